@@ -28,7 +28,7 @@ from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.bench.local_cluster import default_config, running_cluster
 from presence_actors.core.client_entries import entry_of
 from presence_actors.core.gateway.change_delays import ChangeDelays
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
@@ -42,7 +42,7 @@ _QUICK: Final = ((1_000, 16),)
 
 def measure_change() -> Figure:
     """Time the measurement of a delay in a loop, for changes that each get a frame of their own."""
-    view = TopicView(Topic("default/room:lobby"), ShardId(0))
+    view = RoomView(Topic("default/room:lobby"), ShardId(0))
     view.loaded, view.subscribers.live[ConnectionId(1)] = True, None
     key, stamp, origin = (view.topic, "alice", "s1"), pack_stamp(1, 0), Origin("a/w0/01")
     values = (encode_value(EntryValue(WallMs(1), "web", {"at": at})) for at in range(2))

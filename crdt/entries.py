@@ -141,7 +141,7 @@ class Entries:
         """Return the rows of a topic, including tombstones, unordered."""
         rows = self._topics.rows_of(self._hasher.topic_word(topic))
         ids = self.table.ids
-        if ids is None:
+        if ids is None or not rows:
             return rows
         # Another topic may have the same hash.
         return [row for row in rows if ids[row] is None or ids[row][0] == topic]

@@ -380,6 +380,8 @@ class LWWMap:
         """
         entries = self._entries
         rows = entries.topic_rows(topic)
+        if not rows:
+            return []
         if beyond is None:
             rows = entries.live_of(rows)
         elif beyond:

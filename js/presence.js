@@ -679,7 +679,7 @@ class Client extends Emitter {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
-          caps: ["doubt"],
+          caps: ["doubt", "statuses"],
           intent: this.#intentForHello(),
         }
         socket.send(textOf(hello))
@@ -911,6 +911,12 @@ class Client extends Emitter {
         break
       case "status":
         for (const watch of this.#watches) watch._status(frame)
+        break
+      case "statuses":
+        for (const watch of this.#watches) {
+          for (const user of frame.offline ?? []) watch._status({ user, status: "offline" })
+          for (const status of frame.statuses ?? []) watch._status(status)
+        }
         break
       case "doubt":
         this.#doubt = frame.as_of

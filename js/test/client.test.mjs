@@ -19,7 +19,8 @@ test("hello names the token, and the room is joined and watched after the welcom
   assert.equal(peer.socket.url, "ws://one:4000/ws")
   assert.equal(peer.socket.protocol, "presence.v1.json")
   assert.deepEqual(await peer.open(), {
-    type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0, caps: ["doubt"],
+    type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
+    caps: ["doubt", "statuses"],
   })
   await peer.tell({ type: "welcome", session: "s1", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)

@@ -24,6 +24,7 @@ from presence_actors.actors.ray_node import (
 )
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
+from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.handler import start_logging
 from presence_actors.runtime.ticker import Ticker
 
@@ -54,7 +55,7 @@ class NodeActor:
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
         self._ray = RayContact(control_address(), has_token=has_token())
-        self._watching = [loop.create_task(self._ray.run())]
+        self._watching = [loop.create_task(self._ray.run()), loop.create_task(collect_in_slices())]
         for one in self._hosted.values():
             one.process.health.ray = self._ray
             one.process.health.key_files = [*settings.key_files.values(), token_file()]

@@ -44,7 +44,6 @@ from presence_actors.links.hub import LinkHub
 from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock, shift_wall
-from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.wire.peer import INQUIRIES_SINCE, VERSIONS, decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)
@@ -183,7 +182,6 @@ class Process:
             self._host.start()
         if open_edge is not None:
             self._url = await self.retry(open_edge)
-        tune_collector()
         loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
         _log.info(
             "ActorStarted node=%s links=%s:%d url=%s loop=%s",

@@ -17,7 +17,6 @@ __all__ = [
     "COMMANDS_PENDING_MAX",
     "DEAD_NOTIFICATIONS_MAX",
     "DEVICE_CHARACTERS_MAX",
-    "DOUBTS_AT_ONCE",
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
     "EMOJI_CHARACTERS_MAX",
@@ -75,6 +74,7 @@ __all__ = [
     "UNSENT_BYTES_MAX",
     "WATCH_HISTORY_BYTES_MAX",
     "WORKERS_REPORTED_MAX",
+    "WORK_PER_TICK",
     "ZONES_MAX",
 ]
 
@@ -225,8 +225,9 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
 #: that a mass disconnect does not delay the remaining clients.
 DUE_AT_ONCE: Final = 50
-#: Rooms, and subscriptions to users, that learn of a silence in one tick. Beyond: in later ticks.
-DOUBTS_AT_ONCE: Final = 2_000
+#: The work of one kind (lists, sweeps, attaching) that a gateway does in one tick. A unit is about
+#: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.
+WORK_PER_TICK: Final = 5_000
 #: The time between two saves of intents and notification records, and of all other changes. Both
 #: bound what a crash of all replicas can lose.
 SAVE_URGENT_MS: Final = 50

@@ -22,6 +22,7 @@ from presence_actors.core.values import Meta
 
 __all__ = [
     "DOUBT_CAP",
+    "STATUSES_CAP",
     "Broadcast",
     "Bye",
     "ClientMessage",
@@ -50,6 +51,7 @@ __all__ = [
     "ShowPermit",
     "Snap",
     "StatusFrame",
+    "Statuses",
     "Sub",
     "Talk",
     "Unlisten",
@@ -62,6 +64,8 @@ __all__ = [
 
 #: In `Hello.caps`: the client applies `Doubt` to its statuses.
 DOUBT_CAP: Final = "doubt"
+#: In `Hello.caps`: the client takes `Statuses`.
+STATUSES_CAP: Final = "statuses"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -441,6 +445,19 @@ class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_
         return is_known and self.as_of is None
 
 
+class Statuses(msgspec.Struct, frozen=True, tag="statuses", kw_only=True, omit_defaults=True):
+    """The statuses of several watched users, in place of one frame for each."""
+
+    #: The users that are `offline` without any further field.
+    offline: list[UserId] = []
+    statuses: list[StatusFrame] = []
+
+    def frames(self) -> list[StatusFrame]:
+        """Return the frames that this one stands for."""
+        bare = (StatusFrame(user=user, status=UserStatus.OFFLINE) for user in self.offline)
+        return [*bare, *self.statuses]
+
+
 class Doubt(msgspec.Struct, frozen=True, tag="doubt", kw_only=True, omit_defaults=True):
     """Gives its `as_of` to every `offline` status of the connection, until the next `Doubt`."""
 
@@ -480,5 +497,17 @@ class Goaway(msgspec.Struct, frozen=True, tag="goaway", kw_only=True, omit_defau
 
 
 ServerMessage = (
-    Welcome | Ok | Err | Snap | Diff | Count | Lag | StatusFrame | Doubt | ViewFrame | Pong | Goaway
+    Welcome
+    | Ok
+    | Err
+    | Snap
+    | Diff
+    | Count
+    | Lag
+    | StatusFrame
+    | Statuses
+    | Doubt
+    | ViewFrame
+    | Pong
+    | Goaway
 )

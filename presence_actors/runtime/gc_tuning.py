@@ -2,18 +2,28 @@
 
 By default the collector scans all live objects whenever their number has grown by a fraction. With
 20,000 connections each scan takes a tenth of a second and finds nothing.
+
+A server cannot afford even a rare scan of everything, so it scans each object only while it is
+young. What lives as long as a connection must therefore end without a cycle.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
+import sys
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["collector_paused", "tune_collector"]
+__all__ = ["collect_in_slices", "collector_paused", "tune_collector"]
 
 _THRESHOLDS: Final = (5_000, 1_000, 100)
+#: With these, one collection scans some 30,000 objects.
+_SERVER_THRESHOLDS: Final = (5_000, 4, 1_000)
+#: A server scans everything at most this often, and only if its memory has grown by this factor.
+_FULL_SCAN_SECONDS: Final = 3_600
+_FULL_SCAN_GROWTH: Final = 2
 
 
 def tune_collector() -> None:
@@ -21,6 +31,29 @@ def tune_collector() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)
+
+
+async def collect_in_slices() -> None:
+    """Keep the collections of a server short until cancelled, including those that Ray requests."""
+    before, blocks = gc.get_threshold(), sys.getallocatedblocks()
+    gc.freeze()
+    gc.set_threshold(*_SERVER_THRESHOLDS)
+    gc.callbacks.append(_freeze_survivors)
+    try:
+        while True:
+            await asyncio.sleep(_FULL_SCAN_SECONDS)
+            if sys.getallocatedblocks() >= _FULL_SCAN_GROWTH * blocks:
+                gc.unfreeze()  # A library may have left old cycles behind.
+                gc.collect()
+                blocks = sys.getallocatedblocks()
+    finally:
+        gc.callbacks.remove(_freeze_survivors)
+        gc.set_threshold(*before)
+
+
+def _freeze_survivors(phase: str, collection: dict[str, int]) -> None:
+    if phase == "stop" and collection["generation"]:
+        gc.freeze()
 
 
 @contextlib.contextmanager

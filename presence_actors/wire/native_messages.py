@@ -93,6 +93,7 @@ SERVER_TYPES: Final = frozenset(
         "count",
         "lag",
         "status",
+        "statuses",
         "doubt",
         "view",
         "pong",

@@ -34,6 +34,7 @@ from presence_actors.core.vocabulary import (
     Set,
     ShowPermit,
     Snap,
+    Statuses,
     StatusFrame,
     Sub,
     Unset,
@@ -161,6 +162,17 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
         status=UserStatus.OFFLINE,
         last_seen=WallMs(1_764_000_055_000),
         reason="timeout",
+    ),
+    "statuses": Statuses(
+        offline=[UserId("dave"), UserId("erin")],
+        statuses=[
+            StatusFrame(
+                user=UserId("bob"),
+                status=UserStatus.ONLINE,
+                devices=["desktop"],
+                since=WallMs(1_764_000_050_000),
+            )
+        ],
     ),
     "doubt": Doubt(as_of=WallMs(1_764_000_070_000)),
     "doubt-ended": Doubt(),

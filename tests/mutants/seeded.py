@@ -336,7 +336,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "withhold tombstones of unpublished entries from a subscriber that is ahead",
-        "presence_actors/core/gateway/topic_view.py",
+        "presence_actors/core/gateway/room_view.py",
         "and self.resumed.is_ahead\n                    and",
         "and False and",
         _RESUME,
@@ -406,7 +406,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "show unreachable devices of invisible users",
-        "presence_actors/core/gateway/topic_view.py",
+        "presence_actors/core/gateway/room_view.py",
         " or row.key[1] in self._invisible",
         "",
         "tests/simulation/test_invisible.py",

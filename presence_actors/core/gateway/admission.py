@@ -23,6 +23,7 @@ from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
+    STATUSES_CAP,
     CloseCode,
     ErrorCode,
     Goaway,
@@ -129,8 +130,9 @@ class Admission:
         self._permissions.resume(connection, session)
         connection.session, connection.hello_at = session.key, self._context.now
         self._welcome(connection_id, session)
+        connection.takes_lists = STATUSES_CAP in hello.caps
         if DOUBT_CAP in hello.caps:
-            self._connections.doubts.add(connection_id)
+            self._connections.doubts.note_capable(connection_id)
         self._connections.close_kicked(session.topic)
 
     def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:

@@ -149,7 +149,7 @@ class Broadcaster:
             err = Err(code=ErrorCode.TOO_MANY, message=error, id=message.id)
             return [Deliver([connection_id], err)]
         connection.listening[topic] = None
-        view = self._subscriptions.want(topic)
+        view = self._subscriptions.want_room(topic)
         view.subscribers.listeners[connection_id] = None
         if message.id is None:
             return []
@@ -160,7 +160,7 @@ class Broadcaster:
         return []
 
     def _unlisten(self, topic: Topic, connection_id: ConnectionId, now: Now) -> None:
-        view = self._subscriptions.get(topic)
+        view = self._subscriptions.room(topic)
         if view is not None:
             view.subscribers.listeners.pop(connection_id, None)
             self._subscriptions.settle(view, now)
@@ -224,7 +224,7 @@ class Broadcaster:
     ) -> list[GatewayEffect]:
         effects: list[GatewayEffect] = []
         for broadcast in batch:
-            view = self._subscriptions.get(broadcast.topic)
+            view = self._subscriptions.room(broadcast.topic)
             recipients = [
                 listener
                 for listener in (() if view is None else view.subscribers.listeners)
@@ -246,7 +246,7 @@ class Broadcaster:
         """Answer each `listen` once its room has loaded or its deadline has passed."""
         answers: list[GatewayEffect] = []
         for (connection_id, topic), (request, until) in list(self._waiting.items()):
-            view = self._subscriptions.get(topic)
+            view = self._subscriptions.room(topic)
             is_loaded = view is not None and view.loaded
             if (is_loaded and not self._watchers.is_held(connection_id)) or now.instant >= until:
                 del self._waiting[connection_id, topic]

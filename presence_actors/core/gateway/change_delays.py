@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from crdt import Row
 from crdt.hlc import stamp_wall
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.room_view import RoomView
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.ids import Topic, ZoneId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.histogram import Histogram
@@ -25,12 +26,13 @@ class ChangeDelays:
         #: For topics that wait for a tick: the row to measure, and what was published in its place.
         self._waiting: dict[Topic, tuple[Row, object]] = {}
 
-    def note_merged(self, view: TopicView, row: Row) -> None:
+    def note_merged(self, view: RoomView | UserView, row: Row) -> None:
         """Record a new row of a topic. Leave out the rows that load the topic, which are old."""
-        if view.loaded and view.subscribers.live and view.topic not in self._waiting:
+        audience = view.watchers if isinstance(view, UserView) else view.subscribers.live
+        if view.loaded and audience and view.topic not in self._waiting:
             self._waiting[view.topic] = row, _published(view, row)
 
-    def note_ticked(self, view: TopicView, wall: WallMs) -> None:
+    def note_ticked(self, view: RoomView | UserView, wall: WallMs) -> None:
         """Count the topic's row, if the tick has published it."""
         row, before = self._waiting.pop(view.topic, (None, None))
         if row is None or _published(view, row) == before:
@@ -45,5 +47,5 @@ class ChangeDelays:
         self._waiting.pop(topic, None)
 
 
-def _published(view: TopicView, row: Row) -> object:
-    return view.published.entries.get(row.key) if view.user is None else view.published.status
+def _published(view: RoomView | UserView, row: Row) -> object:
+    return view.status if isinstance(view, UserView) else view.published.entries.get(row.key)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import chain
+
 import msgspec
 
 from presence_actors.config import Knobs
@@ -125,12 +128,13 @@ class ClientRequests:
         self, connection_id: ConnectionId, connection: Connection, message: ClientMessage | Talk
     ) -> bool:
         """Return whether the client's credentials allow a request. Refuse it if they do not."""
+        topics: Iterable[str]
         match message:
             case Set(topic=str(topic)) if not topic.startswith("user:"):
                 action, topics = Action.JOIN, [topic]
             case Sub():
                 users = (f"user:{user}" for user in message.users)
-                action, topics = Action.WATCH, [*message.topics, *users]
+                action, topics = Action.WATCH, chain(message.topics, users)
             case Listen():
                 action, topics = Action.WATCH, [message.topic]
             case Broadcast():

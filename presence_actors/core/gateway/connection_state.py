@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from itertools import filterfalse
+from typing import NamedTuple, cast
 
 from crdt import VersionVector
 from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.sessions import SessionKey
+from presence_actors.core.gateway.topic_view import UserView, is_of_user
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
 from presence_actors.core.shared.token_bucket import TokenBucket
 from presence_actors.core.vocabulary import Identity, Intent, KeyRange, Set, Sub, Unsub
 
-__all__ = ["Connection", "Subscription"]
+__all__ = ["Connection", "FriendList", "Subscription"]
 
 
 class Subscription(NamedTuple):
@@ -25,6 +27,19 @@ class Subscription(NamedTuple):
     keys: KeyRange | None
 
 
+class FriendList:
+    """The users that one connection watches. Each is in `queued` or in `views`."""
+
+    __slots__ = ("owed", "queued", "views")
+
+    def __init__(self) -> None:
+        #: The users that wait for the list's turn, each with whether it was sent as `unknown`.
+        self.queued: dict[Topic, bool] = {}
+        self.views: dict[Topic, UserView] = {}
+        #: Those of `views` whose first status is unsent, each with when it stops waiting to load.
+        self.owed: dict[UserView, Instant] = {}
+
+
 class Connection:
     """An authenticated client connection."""
 
@@ -34,13 +49,16 @@ class Connection:
         "account",
         "bad_frames",
         "credentials",
+        "friends",
         "held",
         "hello_at",
         "lease_ms",
         "listening",
+        "rooms",
         "session",
         "supports_counts",
-        "topics",
+        "takes_doubt",
+        "takes_lists",
     )
 
     def __init__(
@@ -62,8 +80,11 @@ class Connection:
         self.session: SessionKey | None = None
         #: When the `hello` arrived.
         self.hello_at: Now | None = None
-        #: The subscribed topics.
-        self.topics: dict[Topic, Subscription] = {}
+        #: Whether the client has announced `DOUBT_CAP`, and `STATUSES_CAP`.
+        self.takes_doubt = self.takes_lists = False
+        #: The subscribed rooms and users.
+        self.rooms: dict[Topic, Subscription] = {}
+        self.friends = FriendList()
         #: While the connection is held: each subscription's cursor, and whether it is new.
         self.held: dict[Topic, tuple[VersionVector | None, bool]] | None = None
         #: The rooms in which the client listens to broadcasts.
@@ -77,6 +98,15 @@ class Connection:
     def identity(self) -> Identity:
         """The identity in the newest token."""
         return self.credentials.identity
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of subscribed rooms and users."""
+        return len(self.rooms) + len(self.friends.views) + len(self.friends.queued)
+
+    def topics(self) -> list[Topic]:
+        """Return the subscribed rooms and users."""
+        return [*self.rooms, *self.friends.views, *self.friends.queued]
 
     def allow_request(self, now: Instant, *, count: int = 1) -> bool:
         """Count a request, and return whether it is within the rate limit."""
@@ -113,7 +143,9 @@ class Connection:
         self._intent_made = Instant(made)
         return self._intent_made
 
-    def named(self, message: Sub | Unsub) -> list[Topic]:
-        """Return the topics in a `sub` or `unsub`, with their namespace."""
-        names = [*message.topics, *(f"user:{user}" for user in message.users)]
-        return [Topic(f"{self.identity.namespace}/{name}") for name in names]
+    def named(self, message: Sub | Unsub) -> tuple[list[Topic], list[Topic]]:
+        """Return the topics of the rooms and of the users in a `sub` or `unsub`."""
+        namespace = self.identity.namespace
+        topics = [Topic(f"{namespace}/{name}") for name in message.topics]
+        users = cast("list[Topic]", [f"{namespace}/user:{user}" for user in message.users])
+        return [*filterfalse(is_of_user, topics)], [*filter(is_of_user, topics), *users]

@@ -7,6 +7,7 @@ from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.doubts import Doubts
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.friend_lists import FriendLists
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_history import cause_of_close
@@ -45,6 +46,7 @@ class Connections:
         watchers: Watchers,
         quotas: UserQuotas,
         doubts: Doubts,
+        lists: FriendLists,
     ) -> None:
         self._context = context
         self._heartbeats = heartbeats
@@ -58,6 +60,9 @@ class Connections:
         #: The limits that all connections of a user share.
         self.quotas = quotas
         self.doubts = doubts
+        self.lists = lists
+        #: The sum of the connections' subscriptions.
+        self.subscriptions = 0
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
         self.tokens: LeaseTable[ConnectionId] = LeaseTable()
@@ -65,6 +70,7 @@ class Connections:
     def open(self, connection_id: ConnectionId, connection: Connection) -> None:
         """Add a connection."""
         self.by_id[connection_id] = connection
+        self.doubts.add(connection_id, connection)
         self.quotas.opened(connection.account)
         self._watchers.add(connection_id, connection, self._context.now)
         self._heartbeats.renew(connection_id, connection)
@@ -114,7 +120,9 @@ class Connections:
         if connection is None:
             return
         self.quotas.closed(connection.account)
-        for topic in connection.topics:
+        self.subscriptions -= connection.subscriptions
+        self.lists.forget(connection_id, connection.friends)
+        for topic in connection.rooms:
             self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
         self._broadcaster.forget(connection_id, connection, self._context.now)
         self._watchers.remove(connection_id, connection, self._context.now)

@@ -46,10 +46,15 @@ class Credentials:
         if not self.is_for(permit) or len(self._permits) + fresh > PERMITTED_TOPICS_MAX:
             return False
         permits = self._permits = self._permits if isinstance(self._permits, dict) else {}
+        # Topics with the same permits share their list, so each list is compared only once.
+        replaced: dict[int, tuple[Sequence[Permit], Sequence[Permit]]] = {}
         for topic in topics:
-            others = [one for one in permits.get(topic, ()) if one != permit]
-            by_expiry = sorted([*others, permit], key=lambda one: one.expires)
-            permits[topic] = by_expiry[-PERMITS_PER_TOPIC_MAX:]
+            old = permits.get(topic, ())
+            if id(old) not in replaced:
+                others = [one for one in old if one != permit]
+                by_expiry = sorted([*others, permit], key=lambda one: one.expires)
+                replaced[id(old)] = old, by_expiry[-PERMITS_PER_TOPIC_MAX:]
+            permits[topic] = replaced[id(old)][1]
         return True
 
     def inherit(self, earlier: Credentials) -> None:
@@ -76,13 +81,15 @@ class Credentials:
         """Drop the expired permits, and return when the next one expires."""
         if not self._permits:
             return None
-        valid = {
-            topic: [permit for permit in permits if permit.expires > wall]
-            for topic, permits in self._permits.items()
+        valid = {id(old): [one for one in old if one.expires > wall] for old in self._lists()}
+        self._permits = {
+            topic: valid[id(old)] for topic, old in self._permits.items() if valid[id(old)]
         }
-        self._permits = {topic: permits for topic, permits in valid.items() if permits}
         return min((permit.expires for permit in self._all_permits()), default=None)
 
     def _all_permits(self) -> Iterator[Permit]:
-        for permits in self._permits.values():
+        for permits in self._lists():
             yield from permits
+
+    def _lists(self) -> Iterable[Sequence[Permit]]:
+        return {id(permits): permits for permits in self._permits.values()}.values()

@@ -15,14 +15,18 @@ import msgspec
 
 from crdt import Row
 from presence_actors.config import Knobs
+from presence_actors.core import limits
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.friend_lists import FriendLists
+from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
+from presence_actors.core.gateway.queries import Queries
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.sweeps import Sweeps
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
-from presence_actors.core.instants import Instant
-from presence_actors.core.limits import DOUBTS_AT_ONCE
+from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Changed
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason, decode_end
@@ -42,6 +46,8 @@ class Doubts:
         context: EventContext,
         upstreams: Upstreams,
         subscriptions: Subscriptions,
+        lists: FriendLists,
+        queries: Queries,
         knobs: Knobs,
     ) -> None:
         self._context = context
@@ -51,28 +57,38 @@ class Doubts:
         self.is_outdated = False
         #: The connections that take `Doubt` frames.
         self._capable: dict[ConnectionId, None] = {}
-        #: The rooms and the users whose subscribers have yet to learn of a change.
-        self._rooms: list[Topic] = []
-        self._users: list[Topic] = []
+        #: The other connections, and the sweeps that send them their offline users again.
+        self._others: dict[ConnectionId, Connection] = {}
+        self._repeats = Sweeps()
+        self._lists = lists
+        self._queries = queries
         self._knobs = knobs
         #: The tombstones that are held back, each with when it is due.
         self._held: LeaseTable[Row] = LeaseTable()
+        #: Whether the last tick had no room for all of those that were due.
+        self._is_releasing = False
         #: Per shard that was cut off: until when its tombstones stay held back.
         self._stays: dict[ShardId, Instant] = {}
 
-    def add(self, connection: ConnectionId) -> None:
+    def add(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Add a connection that takes no `Doubt` frames so far."""
+        self._others[connection_id] = connection
+
+    def note_capable(self, connection: ConnectionId) -> None:
         """Send `Doubt` frames to a connection, beginning with the present doubt."""
         self._capable[connection] = None
+        self._others.pop(connection).takes_doubt = True
         if (since := self._upstreams.silence.since) is not None:
             self._context.send(connection, Doubt(as_of=since))
 
     def forget(self, connection: ConnectionId) -> None:
         """Remove a connection."""
         self._capable.pop(connection, None)
+        self._others.pop(connection, None)
 
     def deadline(self) -> Instant | None:
         """Return when the next slice is due, or the silence ends."""
-        is_due = self._rooms or self._users
+        is_due = self._repeats.is_due or self._is_releasing
         return self._context.now.instant if is_due else self._upstreams.silence.ends_at
 
     def screen(self, changed: Changed) -> Changed:
@@ -85,35 +101,39 @@ class Doubts:
         return msgspec.structs.replace(changed, rows=rows)
 
     def _due(self, row: Row) -> Instant:
-        view = self._subscriptions.get(Topic(row.key[0]))
-        if view and view.user is None and decode_end(row.value).reason == LeaveReason.REPLACED:
+        if decode_end(row.value).reason == LeaveReason.REPLACED:
             return self._context.after(self._knobs.unreachable_ms_max)
         return self._context.after(self._knobs.unreachable_after_ms)
 
     def _is_timeout(self, row: Row) -> bool:
-        view = None if row.live else self._subscriptions.get(Topic(row.key[0]))
+        view = None if row.live else self._subscriptions.room(Topic(row.key[0]))
         is_shown = view is not None and row.key in view.published.entries
         return is_shown and decode_end(row.value).reason in _TIMEOUTS
 
     def update(self) -> None:
         """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
         silence, now = self._upstreams.silence, self._context.now
-        if not (self.is_outdated or self._held or silence.ends_at):
+        if not (self.is_outdated or self._held or self._is_releasing or silence.ends_at):
             return
         since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
-        self._upstreams.note_silences(now)
+        # The mark must outlast the changes that it covers.
+        self._upstreams.note_silences(now, may_end=not self._subscriptions.is_behind)
         for upstream in filter(lambda one: one.cut_off, self._upstreams.by_shard):
             self._stays[upstream.shard] = self._context.after(self._knobs.unreachable_after_ms)
-        for row in self._held.take_expired(now.instant if silence.since else _EVER):
+        limit = limits.WORK_PER_TICK // TOPIC_WORK
+        due = self._held.take_expired(now.instant if silence.since else _EVER, at_most=limit)
+        self._is_releasing = len(due) == limit
+        for row in due:
             stays = self._stays.get(self._upstreams.of(Topic(row.key[0])).shard)
             if silence.since and stays and stays > now.instant:
                 self._held.renew(row, stays)
             else:
                 self._subscriptions.merge_late(row, now)
         if (since, before) != (silence.since, (silence.names, silence.ends_at)):
-            self._rooms = [view.topic for view in self._subscriptions.views() if view.user is None]
+            self._subscriptions.review_rooms()
         if since != silence.since:
-            self._users = [view.topic for view in self._subscriptions.views() if view.user]
+            self._repeats.add("lists", self._others, self._repeat)
+            self._queries.review_statuses()
             if self._capable:
                 self._context.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
 
@@ -124,13 +144,8 @@ class Doubts:
         else:
             for frame in frames:
                 self._deliver_marked(frame)
-        if self._rooms:
-            self._subscriptions.note_doubt_changed(self._rooms[-DOUBTS_AT_ONCE:], self._context.now)
-            del self._rooms[-DOUBTS_AT_ONCE:]
-        room = DOUBTS_AT_ONCE
-        while self._users and room > 0:
-            view = self._subscriptions.get(self._users.pop())
-            room -= 1 if view is None else 1 + self._repeat(view)
+        if self._repeats.is_due:
+            self._repeats.run(self._context.now)
 
     def _deliver_marked(self, frame: Deliver) -> None:
         status, effects = frame.message, self._context.effects
@@ -142,14 +157,6 @@ class Doubts:
         if others := [one for one in frame.connections if one not in self._capable]:
             effects.append(Deliver(others, self._subscriptions.reporter.marked(status)))
 
-    def _repeat(self, view: TopicView) -> int:
-        """Repeat an `offline` for clients that take no `Doubt`. Return the count of subscribers."""
-        subscribers = view.subscribers
-        self._subscriptions.wake_queries(view.topic)
-        others, masks = [c for c in subscribers.live if c not in self._capable], subscribers.masks
-        groups = [([one for one in others if one not in masks], view.published.status)]
-        groups += [([one], masks[one].status) for one in others if one in masks]
-        for group, status in groups:
-            if group and status is not None and status.status == UserStatus.OFFLINE:
-                self._deliver_marked(Deliver(group, status))
-        return len(subscribers.live)
+    def _repeat(self, connection_id: ConnectionId, _now: Now) -> int:
+        connection = self._others.get(connection_id)
+        return 1 if connection is None else self._lists.repeat_offline(connection_id, connection)

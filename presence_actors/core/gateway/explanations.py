@@ -24,7 +24,7 @@ from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import Namespace, NodeId, Topic, UserId, name_of, user_topic
@@ -70,7 +70,7 @@ class Explanations:
     def standing(self, namespace: Namespace, command: Explain, now: Now) -> Standing:
         """Return the status that a subscriber gets, and why. Both users' topics are pinned."""
         user, watcher = command.user, command.watcher
-        view = self._subscriptions.want(user_topic(namespace, user))
+        view = self._subscriptions.want_user(user_topic(namespace, user))
         blocks = self._watchers.blocks_of(Identity(namespace, watcher)) if watcher else NO_BLOCKS
         decisions: list[tuple[StatusRule, Collection[Row]]] = []
         if blocks is None:
@@ -107,7 +107,7 @@ class Explanations:
             sessions=[self._held(session, now) for session in self._registry.of_user(topic)],
         )
 
-    def _stored(self, view: TopicView, row: Row, *, decides: bool) -> StoredEntry:
+    def _stored(self, view: UserView, row: Row, *, decides: bool) -> StoredEntry:
         value = decode_entry(row.value)
         return StoredEntry(
             session=row.key[2],
@@ -119,7 +119,7 @@ class Explanations:
             decides=decides,
         )
 
-    def _restrictions(self, namespace: str, user: UserId, view: TopicView) -> Restrictions:
+    def _restrictions(self, namespace: str, user: UserId, view: UserView) -> Restrictions:
         kinds = [key[2] for key, row in view.rows[DURABLE].items() if is_on(row)]
         return Restrictions(
             hidden_from=sum(kind.startswith(HIDDEN_FROM) for kind in kinds),

@@ -8,7 +8,7 @@ from typing import Final
 from presence_actors.core.commands import Forget
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, ShardId, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -68,7 +68,7 @@ class ForgetCommands:
             return [CommandResult(request, refusal=_NOT_LOADED)]
         marker = self._markers.find(namespace, command.user)
         if not command.only_reports:
-            view = self._subscriptions.want(user_topic(namespace, command.user))
+            view = self._subscriptions.want_user(user_topic(namespace, command.user))
             marker = self._next_marker(namespace, view, marker, now)
         if marker is None:
             return [CommandResult(request)]
@@ -83,7 +83,7 @@ class ForgetCommands:
         return []
 
     def _next_marker(
-        self, namespace: str, view: TopicView, current: Marker | None, now: Now
+        self, namespace: str, view: UserView, current: Marker | None, now: Now
     ) -> Marker:
         """Return the current marker if it erases all of the user's topic, or else a later one."""
         markers = self._markers

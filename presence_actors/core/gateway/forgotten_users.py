@@ -18,8 +18,8 @@ from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.revocations import TOKEN_REVOKED, Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.subscriptions import Subscriptions, View
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.instants import Instant
 from presence_actors.core.markers import is_marker
@@ -58,8 +58,8 @@ class ForgottenUsers:
         #: Set by a new marker. Cleared when a sweep begins.
         self._wants_sweep = False
         #: The unfinished passes of the sweep, and the topics that the first has yet to visit.
-        self._passes: deque[Callable[[TopicView], None]] = deque()
-        self._views: list[TopicView] = []
+        self._passes: deque[Callable[[View], None]] = deque()
+        self._views: list[View] = []
         self._next_step = Instant(0)
 
     def screen(self, changed: Changed) -> Changed:
@@ -105,9 +105,12 @@ class ForgottenUsers:
             self._subscriptions.drop_erased_intents(now)
             self._revocations.drop_erased()
 
-    def _end_sessions(self, view: TopicView) -> None:
+    def _end_sessions(self, view: View) -> None:
         """End what a user began without this marker. A client with a new token may reconnect."""
-        if view.user is None or self._markers.forgotten_at(view.topic, view.user) is None:
+        if (
+            not isinstance(view, UserView)
+            or self._markers.forgotten_at(view.topic, view.user) is None
+        ):
             return
         ended = self._registry.end_forgotten(view.topic, self._context.now)
         for connection_id, connection in self._watchers.of_user(view.topic):
@@ -121,14 +124,15 @@ class ForgottenUsers:
             if session.connection is not None and session.connection in self._connections.by_id:
                 self._connections.close(session.connection, CloseCode.BUSY, "session erased")
 
-    def _drop_entries(self, view: TopicView) -> None:
+    def _drop_entries(self, view: View) -> None:
         entries = view.rows[PRESENCE].values()
         erased = [row for row in entries if row.live and self._markers.ends(row)]
         self._subscriptions.drop_rows(view, PRESENCE, erased, self._context.now)
 
-    def _drop_records(self, view: TopicView) -> None:
+    def _drop_records(self, view: View) -> None:
         now = self._context.now
-        if erased := [*filter(self._markers.erases, view.rows[DURABLE].values())]:
+        erased = [*filter(self._markers.erases, view.rows[DURABLE].values())]
+        if erased and isinstance(view, UserView):
             self._subscriptions.drop_rows(view, DURABLE, erased, now)
             self._watchers.note_records(view, now)
             self._registry.note_intent(view, now)

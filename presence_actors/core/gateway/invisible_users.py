@@ -7,12 +7,10 @@ therefore filters invisible users out of its rooms, whichever gateway holds thei
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from crdt import REMOVED, Row
-from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.ids import Namespace, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallClock
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import intent_of
@@ -69,25 +67,16 @@ class InvisibleUsers:
             return expiry
         return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
 
-    def take_changed(self, views: Mapping[Topic, TopicView], now: Now) -> Iterator[TopicView]:
-        """Yield the topics that contain users that changed visibility.
-
-        The users' own topics come first, as they do when a user connects or disconnects.
-        """
+    def take_changed(self, now: Now) -> dict[str, dict[str, None]]:
+        """Return the users of each namespace that changed visibility, if a scan is due."""
         expired = self._expiries.take_expired(now.instant)
         for topic in self._intents if self._clock.was_set(now) else expired:
             self._update_visibility(self._intents[topic], now)
         if not self._changed or now.instant < self._next_scan_at:
-            return
+            return {}
         self._next_scan_at = Instant(now.instant + _SCAN_INTERVAL_MS)
         changed, self._changed = self._changed, {}
-        for namespace, users in changed.items():
-            own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
-            yield from (views[topic] for topic in own if topic in views)
-            for view in views.values():
-                is_room = view.user is None and view.topic.startswith(f"{namespace}/")
-                if is_room and view.mark_users(users):
-                    yield view
+        return changed
 
     def _update_visibility(self, row: Row, now: Now) -> None:
         topic, user, _ = row.key

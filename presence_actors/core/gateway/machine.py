@@ -55,10 +55,12 @@ from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.explanations import Explanations
 from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.forgotten_users import ForgottenUsers
+from presence_actors.core.gateway.friend_lists import FriendLists
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.measures import GatewayMeasures
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.permissions import Permissions
+from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
 from presence_actors.core.gateway.queries import Queries
 from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
@@ -66,12 +68,14 @@ from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors, cursor_of, mark_for
 from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
 from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import WORK_PER_TICK
 from presence_actors.core.messages import (
     PRESENCE,
     BeatAck,
@@ -83,7 +87,7 @@ from presence_actors.core.messages import (
 from presence_actors.core.randomness import Rng
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.views import GatewayView, ZoneView
-from presence_actors.core.vocabulary import CloseCode, Ok, Ping
+from presence_actors.core.vocabulary import CloseCode, Ok, Ping, Sub
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]
@@ -138,7 +142,10 @@ class GatewayMachine:
         self._broadcaster = Broadcaster(
             upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
         )
-        self._doubts = Doubts(context, upstreams, subscriptions, knobs)
+        self._lists = FriendLists(context, subscriptions, knobs.snapshot_wait_ms)
+        self._doubts = Doubts(context, upstreams, subscriptions, self._lists, self._queries, knobs)
+        #: Whether the last tick had no room to attach all shards.
+        self._is_attaching = False
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
         self._build_requests(rng)
@@ -156,6 +163,7 @@ class GatewayMachine:
             watchers=self._watchers,
             quotas=self._quotas,
             doubts=self._doubts,
+            lists=self._lists,
         )
         self._subscription_requests = SubscriptionRequests(
             self._context,
@@ -266,6 +274,8 @@ class GatewayMachine:
     def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901, PLR0912  # one arm per event
         match event:
             case ClientSent(connection=connection, message=message):
+                if isinstance(message, Sub):
+                    self._note_reach()  # Statuses may go out before the next tick.
                 self._requests.on_frame(connection, message)
             case MessagesReceived(sender=sender, messages=messages):
                 for peer_message in messages:
@@ -310,9 +320,11 @@ class GatewayMachine:
 
     def _next_due(self) -> Instant:
         """Return the earliest deadline of all parts."""
-        earliest = self._upstreams.deadline()
+        now = self._context.now.instant
+        earliest = now if self._is_attaching else self._upstreams.deadline()
+        earliest = min(earliest, self._subscriptions.deadline(now) or earliest)
         parts = (
-            self._subscriptions,
+            self._lists,
             self._queries,
             self._commands,
             self._admission.drain,
@@ -350,7 +362,7 @@ class GatewayMachine:
                 raise InvariantBroken(f"{self._node}: a connection is open without a lease")
 
     def zones(self) -> list[ZoneView]:
-        """Return the state of the other zones. Unlike `inspect`, this visits no topic."""
+        """Return the state of the other zones."""
         return self._upstreams.zones(self._context.now)
 
     def inspect(self) -> GatewayView:
@@ -361,7 +373,7 @@ class GatewayMachine:
             connections=len(self._connections.by_id),
             sessions=len(self._registry),
             lingering=self._registry.in_grace,
-            subscriptions=self._subscriptions.subscriptions,
+            subscriptions=self._connections.subscriptions,
             topics=len(self._subscriptions),
             attachments=self._upstreams.inspect(),
             zones=self.zones(),
@@ -387,6 +399,11 @@ class GatewayMachine:
     def report_on(self, topic: Topic, now: Now) -> SeatReport:
         """Return what this gateway holds and has recorded of the user with this topic."""
         return self._explanations.report(topic, now)
+
+    @property
+    def backlog(self) -> int:
+        """The number of users in the friend lists that wait for their turn."""
+        return self._lists.backlog
 
     @property
     def ready(self) -> bool:
@@ -429,9 +446,8 @@ class GatewayMachine:
                     upstream.progress.note_uncovered(rows, vector)
         self._permissions.note_records(changed.durable)
         for view in self._subscriptions.merge(upstream, changed, self._context.now):
-            self._watchers.note_records(view, self._context.now)
-            self._registry.note_intent(view, self._context.now)
-            self._connections.close_kicked(view.topic)
+            self._apply_records(view)
+        self._lists.note_loaded(changed.loaded)
         for row in changed.superseding:
             upstream.note_superseded(row)
             session = self._registry.note_superseded(row, self._context.now)
@@ -442,6 +458,12 @@ class GatewayMachine:
             else:
                 reason = "the session was resumed elsewhere"
                 self._connections.close(session.connection, CloseCode.REPLACED, reason)
+
+    def _apply_records(self, view: UserView) -> None:
+        self._watchers.note_records(view, self._context.now)
+        if view.pins:
+            self._registry.note_intent(view, self._context.now)
+            self._connections.close_kicked(view.topic)
 
     def _on_acknowledged(self, done: list[RequestId]) -> None:
         """Answer the requests that a replica has acknowledged."""
@@ -482,20 +504,20 @@ class GatewayMachine:
             self._registry.run_due(now)
         self._forgotten.run_due()
         self._registry.history.ring.run_due(now)
+        outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
+        self._attach()
+        self._note_reach()
         self._permissions.run_due()
         self._subscription_requests.run_due()
         self._admission.send_away_due()
-        outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
-        lost = self._upstreams.take_lost(now)
-        if lost:
-            self._attach(lost)
-        self._note_reach()
-        for view in self._subscriptions.take_expired_intents(now):
-            self._registry.note_intent(view, now)
-        frames = self._subscriptions.run_due(now)
+        self._subscriptions.run_due(now)
+        for view in self._subscriptions.sweep(now):
+            self._apply_records(view)
+        frames = self._subscriptions.publish(now)
         self._doubts.deliver(frames)
+        self._lists.run_due()
         for stream in self._stream_cursors.take_due(frames, now):
-            topics = self._connections.by_id[stream].topics
+            topics = self._connections.by_id[stream].rooms
             cursor = cursor_of(
                 topics, stream, subscriptions=self._subscriptions, upstreams=self._upstreams
             )
@@ -516,16 +538,19 @@ class GatewayMachine:
     def _note_reach(self) -> None:
         now = self._context.now
         for upstream in self._upstreams.take_reach_changes(now):
-            self._subscriptions.note_reach_changed(upstream.shard, now)
+            self._subscriptions.review_shard(upstream.shard, absent_too=True)
             self._doubts.is_outdated = True
         self._doubts.update()
-        self._subscriptions.note_doubt_changed(self._upstreams.take_outdated(), now)
+        self._subscriptions.review(self._upstreams.take_outdated(), now)
 
-    def _attach(self, upstreams: list[Upstream]) -> None:
-        """Announce all of this gateway's entries in these shards to their new replicas."""
-        rows = self._registry.rows_of(upstreams)
-        topics = self._subscriptions.topics_of(rows)
-        for upstream in upstreams:
-            entries, (loaded, unloaded) = rows[upstream.shard], topics[upstream.shard]
-            attach = upstream.attach(self._node, entries, loaded, unloaded)
+    def _attach(self) -> None:
+        """Announce this gateway's entries and topics to the new replicas of the next shards."""
+        left = WORK_PER_TICK
+        for upstream in self._upstreams.take_lost(self._context.now):
+            loaded, unloaded = self._subscriptions.topics_of(upstream.shard)
+            attach = upstream.attach(self._node, self._registry.rows_of(upstream), loaded, unloaded)
             self._upstreams.announce(upstream, attach)
+            left -= len(loaded) + len(unloaded) + TOPIC_WORK * len(attach.rows)
+            if left <= 0:
+                break
+        self._is_attaching = left <= 0

@@ -1,6 +1,6 @@
 """Removes hidden users from the frames of one tick, for the subscribers that have blocks.
 
-A topic's frames are built once, as if there were no blocks. A subscriber with a `Mask` stays among
+A room's frames are built once, as if there were no blocks. A subscriber with a `Mask` stays among
 the recipients of a frame unless that frame involves a user that is hidden from it. It then gets its
 own frame, or none if nothing that it may see has changed.
 """
@@ -16,42 +16,40 @@ from msgspec.structs import replace
 from presence_actors.core.client_entries import checksum_of, leave_of
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.blocks import Hidden
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.subscriber_frames import filter_diff, filter_view, is_warned
 from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import Mask
-from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId
-from presence_actors.core.instants import Now
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
     Quality,
     ServerMessage,
     Snap,
-    StatusFrame,
     ViewFrame,
 )
 
 __all__ = ["MaskedTick", "mask_subscriber", "new_mask", "without_users"]
 
 
-def new_mask(view: TopicView, hidden: Hidden, *, is_warned: bool) -> Mask:
+def new_mask(view: RoomView, hidden: Hidden, *, is_warned: bool) -> Mask:
     """Return the mask of a pending subscriber. A client takes a room as complete until warned."""
     return Mask(hidden, None if is_warned else ViewFrame(scope=view.name, quality=Quality.COMPLETE))
 
 
-def mask_subscriber(view: TopicView, connection: ConnectionId, hidden: Hidden) -> bool:
+def mask_subscriber(view: RoomView, connection: ConnectionId, hidden: Hidden) -> bool:
     """Change the users that are hidden from a subscriber. Return whether the topic needs a tick."""
     subscribers, published = view.subscribers, view.published
     mask = subscribers.masks.get(connection)
     if connection in subscribers.paused:
         subscribers.paused[connection] = None  # Its snapshot is outdated.
     if mask is None:
-        if connection in subscribers.paused or not view.hides(hidden):
+        if connection in subscribers.paused or not hidden:
             return False
         mask = new_mask(view, {}, is_warned=is_warned(view, connection))
         if connection not in subscribers.pending:
-            mask.count, mask.status = published.count, published.status
+            mask.count = published.count
             mask.view = _within_scope(view, connection, published.view)
         subscribers.masks[connection] = mask
     mask.hidden = hidden
@@ -59,7 +57,7 @@ def mask_subscriber(view: TopicView, connection: ConnectionId, hidden: Hidden) -
 
 
 def _within_scope(
-    view: TopicView, connection: ConnectionId, frame: ViewFrame | None
+    view: RoomView, connection: ConnectionId, frame: ViewFrame | None
 ) -> ViewFrame | None:
     """Return a view frame with only the refs that the subscriber has asked for."""
     subscribers = view.subscribers
@@ -82,20 +80,17 @@ def without_users(diff: Diff, hidden: Hidden) -> Diff:
 
 
 class MaskedTick:
-    """One tick of a topic that has masks. Create it before the tick changes what is published."""
+    """One tick of a room that has masks. Create it before the tick changes what is published."""
 
-    def __init__(
-        self, view: TopicView, reporter: TopicReporter, now: Now, *, may_count: bool
-    ) -> None:
+    def __init__(self, view: RoomView, reporter: TopicReporter, *, may_count: bool) -> None:
         self._view = view
         self._reporter = reporter
-        self._now = now
         self._may_count = may_count
         self._masks = view.subscribers.masks
         #: {subscriber with changed blocks: the users that were hidden from it until now}.
         self._changed: dict[ConnectionId, Hidden] = {}
         #: The subscribers that need no mask after this tick.
-        self._lifted = [one for one, mask in self._masks.items() if not view.hides(mask.hidden)]
+        self._lifted = [one for one, mask in self._masks.items() if not mask.hidden]
         for connection, mask in self._masks.items():
             if mask.applied is not mask.hidden:
                 if connection in view.subscribers.live:
@@ -153,8 +148,6 @@ class MaskedTick:
                 return self._view_frame(connection, mask)
             case Count():
                 return self._count(mask)
-            case StatusFrame():
-                return self._status(mask)
             case _:
                 return ()  # An earlier part of a snapshot.
 
@@ -175,14 +168,12 @@ class MaskedTick:
     # Frames that depend on the mask. Each is sent only if it differs from the last one.
 
     def _own_frames(self) -> Iterator[Deliver]:
-        subscribers, is_user = self._view.subscribers, self._view.user is not None
+        subscribers = self._view.subscribers
         frames: list[ServerMessage]
         for connection, mask in self._masks.items():
             if connection in subscribers.counts_only:
                 frames = [*self._view_frame(connection, mask)]
                 frames += self._count(mask) if self._may_count else ()
-            elif is_user and connection in subscribers.live:
-                frames = [*self._status(mask)]
             elif connection in self._changed:
                 frames = [*self._change_of(connection, mask), *self._view_frame(connection, mask)]
             else:
@@ -225,12 +216,6 @@ class MaskedTick:
         if count != mask.count:
             mask.count = count
             yield count
-
-    def _status(self, mask: Mask) -> Iterator[StatusFrame]:
-        status = self._reporter.status(self._view, self._now, mask.hidden)
-        if status != mask.status:
-            mask.status = status
-            yield status
 
     # The room.
 

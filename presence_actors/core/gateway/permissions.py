@@ -43,7 +43,7 @@ _TOO_OFTEN: Final = Err(
     message="the token's permissions change too often; the previous token still applies",
     retry_after_ms=REQUESTS_COOLDOWN_MS,
 )
-_USERS_AT_ONCE: Final = 10 * DUE_AT_ONCE
+_USERS_AT_ONCE: Final = 2 * DUE_AT_ONCE
 
 
 class Permissions:
@@ -93,7 +93,7 @@ class Permissions:
         now = self._context.now
         if not self.admits(connection_id, token):
             return False
-        cost = 1 + (len(connection.topics) + len(connection.listening)) // _CHECKS_PER_REQUEST
+        cost = 1 + (connection.subscriptions + len(connection.listening)) // _CHECKS_PER_REQUEST
         is_free = Credentials(token, now.wall).opens_all_of(connection.credentials)
         if is_free or connection.allow_request(now.instant, count=cost):
             return True
@@ -163,7 +163,7 @@ class Permissions:
 
     def deadline(self) -> Instant | None:
         """Return when the next check is due."""
-        if self._due:
+        if self._due or self._watchers.may_release_more:
             return self._context.now.instant
         expiry = self._expiries.deadline()
         if not (self._token_ids or self._namespaces):
@@ -224,10 +224,12 @@ class Permissions:
             )
             return
         self._check_by(credentials.topic, credentials.drop_expired(now.wall))
+        if self._revocations.opens_all(credentials):
+            return
         session = self._connections.session_of(connection)
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
             self._report(connection_id, Action.JOIN, topic)
-        watched = {**connection.topics, **connection.listening}
+        watched = dict.fromkeys([*connection.topics(), *connection.listening])
         for topic in self._forbidden(credentials, Action.WATCH, watched):
             self._subscription_requests.drop(connection_id, connection, topic)
             self._broadcaster.on_frame(connection_id, connection, Unlisten(topic=_name(topic)), now)

@@ -10,13 +10,22 @@ number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from presence_actors.core import limits
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.vocabulary import Diff
 
-__all__ = ["PublishSchedule"]
+__all__ = ["TOPIC_WORK", "PublishSchedule"]
+
+#: The work of the tick of one topic, without its deliveries.
+TOPIC_WORK: Final = 5
 
 
 class PublishSchedule:
@@ -28,6 +37,8 @@ class PublishSchedule:
         self._due: dict[Topic, tuple[Instant, bool]] = {}
         #: The earliest time at which a topic may be due, or None if no topic waits.
         self.at: Instant | None = None
+        #: Whether the last `take` left due topics.
+        self.is_behind = False
 
     def __contains__(self, topic: Topic) -> bool:
         return topic in self._due
@@ -39,7 +50,8 @@ class PublishSchedule:
         """
         scheduled = self._due.get(view.topic)
         if scheduled is None or not (soon or scheduled[1]):
-            due = Instant(max(now if soon else now + self._delay_ms, view.published.rests_until))
+            rest = view.published.rests_until if isinstance(view, RoomView) else now
+            due = Instant(max(now if soon else now + self._delay_ms, rest))
             self._due[view.topic] = due, not soon
             self.at = min(self.at or due, due)
 
@@ -52,17 +64,21 @@ class PublishSchedule:
         """Remove a topic from the schedule."""
         self._due.pop(topic, None)
 
-    def note_published(self, view: TopicView, diff: Diff, now: Instant) -> None:
+    def note_published(self, view: RoomView, diff: Diff, now: Instant) -> None:
         """Let a room rest after a diff was sent to its subscribers."""
         is_burst = len(diff.joins) + len(diff.leaves) >= BURST_ENTRIES
         view.published.rests_until = now + (BURST_DELAY_MS if is_burst else self._delay_ms)
 
-    def take(self, now: Instant) -> list[Topic]:
-        """Return the topics that are due, in the order in which they changed."""
+    def take(self, now: Instant) -> Iterator[Topic]:
+        """Yield due topics in the order in which they changed. Those not taken stay due."""
         if self.at is None or now < self.at:
-            return []
-        taken = [topic for topic, (due, _) in self._due.items() if due <= now]
+            return
+        limit = limits.WORK_PER_TICK // TOPIC_WORK
+        taken = [*islice((topic for topic, (due, _) in self._due.items() if due <= now), limit)]
+        self.is_behind = True
         for topic in taken:
             del self._due[topic]
-        self.at = min(self._due.values())[0] if self._due else None
-        return taken
+            yield topic
+        if len(taken) < limit:
+            self.is_behind = False
+            self.at = min(self._due.values())[0] if self._due else None

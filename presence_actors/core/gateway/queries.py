@@ -12,13 +12,16 @@ from typing import TypeVar
 import msgspec
 
 from presence_actors.config import Knobs
+from presence_actors.core import limits
 from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.masks import without_users
+from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
 from presence_actors.core.gateway.revocations import Revocations
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
@@ -104,8 +107,9 @@ class Queries:
         #: The waiting queries of each topic.
         self._by_topic: dict[Topic, dict[RequestId, None]] = {}
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
-        #: Queries that have not been evaluated yet, and when they became due.
-        self._fresh: dict[RequestId, None] = {}
+        #: The queries to evaluate, in turn.
+        self._due: dict[RequestId, None] = {}
+        self._ran_at = Instant(0)
 
     def note_query(self, event: QueryReceived, now: Now) -> None:
         """Queue a query, and request the topics that are not loaded."""
@@ -127,7 +131,7 @@ class Queries:
             self._by_topic.setdefault(topic, {})[event.request] = None
             self._subscriptions.want(topic).pins += 1
         self._waiting[event.request] = query
-        self._fresh[event.request] = None
+        self._due[event.request] = None
 
     def drop_query(self, request: RequestId, now: Now) -> None:
         """Forget a query that needs no answer any more, if it still waits."""
@@ -135,25 +139,28 @@ class Queries:
         if query is not None:
             self._drop(query, now)
 
+    def review_statuses(self) -> None:
+        """Evaluate the waiting queries again, after the mark of doubt has come or gone."""
+        self._due.update(dict.fromkeys(self._waiting))
+
     def deadline(self) -> Instant | None:
         """Return when the next query must be evaluated."""
-        return self._deadlines.deadline()
+        return self._ran_at if self._due else self._deadlines.deadline()
 
     def run_due(self, now: Now) -> list[Answer]:
         """Answer the queries that have loaded topics with changes, or have waited long enough."""
-        ticked, expired = (
-            self._subscriptions.take_ticked(),
-            self._deadlines.take_expired(now.instant),
-        )
-        if not (self._fresh or self._by_topic or expired):
+        ticked, due = self._subscriptions.take_ticked(), self._due
+        if not self._waiting:
             return []
-        due, self._fresh = self._fresh, {}
         for topic in ticked:
             due.update(self._by_topic.get(topic, {}))
-        due.update(dict.fromkeys(expired))
+        due.update(dict.fromkeys(self._deadlines.take_expired(now.instant)))
         answers: list[Answer] = []
-        for request in due:
-            query = self._waiting[request]
+        self._ran_at, left = now.instant, limits.WORK_PER_TICK
+        while due and left > 0:
+            query = self._waiting[next(iter(due))]
+            del due[query.event.request]
+            left -= TOPIC_WORK * (2 + len(query.pinned))
             answer = self._answer(query, now)
             if answer is None:
                 continue
@@ -168,8 +175,8 @@ class Queries:
         if refusal is not None:
             return Answer(event.request, [], [], refusal=refusal)
         blocks = NO_BLOCKS if event.identity is None else self._watchers.blocks_of(event.identity)
-        rooms = [self._subscriptions.want(topic) for topic in query.rooms]
-        users = [self._subscriptions.want(topic) for topic in query.users]
+        rooms = [self._subscriptions.want_room(topic) for topic in query.rooms]
+        users = self._subscriptions.want_users(query.users)
         settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
         if not (settled and blocks is not None) and now.instant < query.load_by:
             self._deadlines.renew(event.request, query.load_by)
@@ -234,7 +241,7 @@ class Queries:
         )
 
     def _answer_topic(
-        self, view: TopicView, event: QueryReceived, blocks: Blocks, now: Now
+        self, view: RoomView, event: QueryReceived, blocks: Blocks, now: Now
     ) -> TopicAnswer:
         """Return a room's changes since the cursor, or else one page of the room."""
         upstream = self._upstreams.of(view.topic)
@@ -287,6 +294,7 @@ class Queries:
     def _drop(self, query: _Query, now: Now) -> None:
         request = query.event.request
         del self._waiting[request]
+        self._due.pop(request, None)
         self._quotas.closed(query.account)
         self._deadlines.release(request)
         for topic in query.pinned:
@@ -299,7 +307,7 @@ class Queries:
             self._subscriptions.settle(view, now)
 
 
-def _starting(view: TopicView) -> TopicAnswer:
+def _starting(view: RoomView) -> TopicAnswer:
     """Return the answer for a client with blocks that have not loaded."""
     frame = ViewFrame(scope=view.name, quality=Quality.STARTING)
     cursor = write_cursor({}, mark=mark_of(frame))

@@ -2,30 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator
+from typing import Final
 
 from crdt import VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.cursors import is_stale, replaced_origins, with_forgotten
+from presence_actors.core.shared.lease import LeaseTable
 
 __all__ = ["ResumedTopics"]
+
+#: The pause between two looks at the topics of a shard, for each of them.
+_REST_MS: Final = 5
 
 
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    __slots__ = ("_knobs", "_upstreams", "due", "topics")
+    __slots__ = ("_knobs", "_looks", "_poll_at", "_rests", "_rooms", "_upstreams")
 
     def __init__(self, upstreams: Upstreams, knobs: Knobs) -> None:
         self._upstreams = upstreams
         self._knobs = knobs
-        self.topics: dict[Topic, None] = {}
-        #: The time of the next poll.
-        self.due: Instant | None = None
+        self._rooms: dict[ShardId, dict[Topic, RoomView]] = {}
+        self._poll_at: Instant | None = None
+        #: When the topics of each shard are compared with its vector, and the earliest next time.
+        self._looks: LeaseTable[ShardId] = LeaseTable()
+        self._rests: dict[ShardId, Instant] = {}
 
     def waits_ms(self) -> tuple[int, int]:
         """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""
@@ -47,32 +54,43 @@ class ResumedTopics:
         is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
         return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 
-    def note(self, topic: Topic, now: Now) -> None:
-        """Record that a subscriber of the topic has resumed."""
-        self.topics[topic] = None
-        self.due = self.due or self._next(now)
+    def note(self, view: RoomView, now: Now) -> None:
+        """Record that a subscriber of the room has resumed."""
+        self._rooms.setdefault(view.shard, {})[view.topic] = view
+        self._poll_at = self._poll_at or self._next(now)
 
-    def drop(self, topic: Topic) -> None:
-        """Stop tracking a topic."""
-        self.topics.pop(topic, None)
+    def note_vectors(self, shard: ShardId, now: Now) -> None:
+        """Record that the vectors of a shard may have advanced."""
+        if shard in self._rooms and shard not in self._looks:
+            self._looks.renew(shard, self._rests.get(shard, now.instant))
 
-    def still_ahead(self, views: Mapping[Topic, TopicView], shard: ShardId) -> Iterator[TopicView]:
-        """Yield the shard's topics in which a subscriber still counts as ahead."""
-        for topic in list(self.topics):
-            view = views[topic]
-            if not view.resumed.is_ahead:
-                del self.topics[topic]
-            elif view.shard == shard:
-                yield view
+    def is_still_ahead(self, view: RoomView) -> bool:
+        """Return whether a subscriber still counts as ahead. If not, stop tracking the room."""
+        rooms = self._rooms.get(view.shard, {})
+        if not view.resumed.is_ahead and rooms.get(view.topic) is view:
+            del rooms[view.topic]
+        return view.resumed.is_ahead
 
-    def poll(self, views: Mapping[Topic, TopicView], now: Now) -> None:
-        """Request the vectors of the replicas, if a poll is due."""
-        if self.due is None or now.instant < self.due:
-            return
-        ahead = [topic for topic in self.topics if views[topic].resumed.is_ahead]
-        for topic in ahead:
-            self._upstreams.of(topic).request_vectors()
-        self.due = self._next(now) if ahead else None
+    def deadline(self) -> Instant | None:
+        """Return when the next poll or look is due."""
+        look = self._looks.deadline()
+        return self._poll_at if look is None else min(look, self._poll_at or look)
+
+    def take_due(self, now: Now) -> Iterator[tuple[ShardId, Collection[RoomView]]]:
+        """Yield the rooms to look at, and request the replicas' vectors if a poll is due."""
+        for shard in self._looks.take_expired(now.instant):
+            if rooms := self._rooms.get(shard):
+                self._rests[shard] = Instant(now.instant + _REST_MS * len(rooms))
+                yield shard, rooms.values()
+        if self._poll_at is not None and now.instant >= self._poll_at:
+            self._rooms = {
+                shard: rooms
+                for shard, rooms in self._rooms.items()
+                if any(view.resumed.is_ahead for view in rooms.values())
+            }
+            for shard in self._rooms:
+                self._upstreams.by_shard[shard].request_vectors()
+            self._poll_at = self._next(now) if self._rooms else None
 
     def _next(self, now: Now) -> Instant:
         # Idle replicas have promised by then that they write no older stamps.

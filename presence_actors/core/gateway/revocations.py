@@ -103,10 +103,14 @@ class Revocations:
         rows = (self._rows.get(rule_key(namespace, one, REVOKED)) for one in (user, ALL))
         return max((WallMs(row.epoch) for row in rows if row is not None), default=None)
 
+    def opens_all(self, credentials: Credentials) -> bool:
+        """Return whether `allows` needs no look at the topic."""
+        return credentials.identity.grants is None and not self._rows
+
     def allows(self, credentials: Credentials, action: Action, topic: str, wall: WallMs) -> bool:
         """Return whether an unrevoked token, or one of its permits, opens a topic."""
         identity = credentials.identity
-        if identity.grants is None and not self._rows:
+        if self.opens_all(credentials):
             return True
         room = rule_key(identity.namespace, identity.user, REVOKED_ROOM + topic)
         is_granted = identity.grants is None or identity.grants.allows(action, topic)
@@ -128,7 +132,7 @@ class Revocations:
         """Return the error for a revoked token or for the first forbidden topic, if any."""
         if self.is_revoked(credentials.identity, credentials.issued):
             return Err(code=TOKEN_REVOKED.code, message=TOKEN_REVOKED.message, id=request)
-        for topic in topics:
+        for topic in () if self.opens_all(credentials) else topics:
             if not self.allows(credentials, action, topic, wall):
                 return Err(
                     code=ErrorCode.FORBIDDEN,

@@ -7,7 +7,7 @@ greater resume number means that the session has moved, and the gateway drops th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
@@ -41,7 +41,6 @@ from presence_actors.core.ids import (
     NodeId,
     RequestId,
     SessionId,
-    ShardId,
     Topic,
     UserId,
     user_topic,
@@ -80,6 +79,8 @@ class SessionRegistry:
         self._knobs = knobs
         self._intents = Intents(upstreams, subscriptions, knobs)
         self._table = SessionTable(node)
+        #: Per shard, the entries of all sessions.
+        self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
         self.history = SessionHistory(node, subscriptions.markers)
         #: Entries written so far, for metrics.
         #: The numbers of live entries and of tombstones written.
@@ -377,6 +378,8 @@ class SessionRegistry:
 
     def _forget(self, session: Session, now: Now) -> None:
         self._table.enter(session, State.ENDED)
+        for topic in session.entries:
+            self._unlist(session, topic)
         view = self._subscriptions.get(session.topic)
         if view is not None:
             view.pins -= 1
@@ -386,11 +389,12 @@ class SessionRegistry:
 
     def set_entry(self, session: Session, topic: Topic, since: WallMs, meta: Meta) -> WallMs:
         """Create or update the session's entry in a topic, and return its `since`."""
-        number = self._upstreams.of(topic).number
+        upstream = self._upstreams.of(topic)
+        self._entries[upstream.shard][session, topic] = None
         if session.family is not None and topic not in session.entries:
             stored_since = since_in(self._subscriptions.get(topic), session)
             since = since if stored_since is None else stored_since
-        entry = session.set_entry(topic, attachment=number, since=since, meta=meta)
+        entry = session.set_entry(topic, attachment=upstream.number, since=since, meta=meta)
         session.leaving = without(session.leaving, topic)
         self._write(session, topic)
         return entry.since
@@ -409,7 +413,14 @@ class SessionRegistry:
             self._upstreams.of(topic).write(row)
         elif session.resume and not session.is_announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}
+        self._drop(session, topic)
+
+    def _drop(self, session: Session, topic: Topic) -> None:
         session.drop(topic)
+        self._unlist(session, topic)
+
+    def _unlist(self, session: Session, topic: Topic) -> None:
+        self._entries[self._upstreams.of(topic).shard].pop((session, topic), None)
 
     def _announce(self, session: Session, now: Now) -> None:
         self._table.cancel(session, Deadline.ANNOUNCE)
@@ -439,29 +450,10 @@ class SessionRegistry:
             row = session.row(topic, self._node)
             self._upstreams.of(topic).write(row)
 
-    def rows_of(self, upstreams: Collection[Upstream]) -> dict[ShardId, Iterator[Row]]:
-        """Return the rows to announce for each shard, under its new attachment number.
-
-        One pass serves all shards, because a failed worker takes many shards with it. The iterators
-        are lazy, and skip entries that have ended in the meantime.
-        """
-        entries: dict[ShardId, list[tuple[Session, Topic]]] = {
-            upstream.shard: [] for upstream in upstreams
-        }
-        for session in self._table:
-            if not session.is_announced:
-                continue
-            for topic in session.entries:
-                shard = self._upstreams.of(topic).shard
-                if shard in entries and session.is_written(topic):
-                    entries[shard].append((session, topic))
-        return {
-            upstream.shard: self._rows_for(upstream.number, entries[upstream.shard])
-            for upstream in upstreams
-        }
-
-    def _rows_for(self, number: int, entries: list[tuple[Session, Topic]]) -> Iterator[Row]:
-        for session, topic in entries:
+    def rows_of(self, upstream: Upstream) -> Iterator[Row]:
+        """Yield the rows to announce for a shard, without those that end in the meantime."""
+        number = upstream.number
+        for session, topic in list(self._entries[upstream.shard]):
             if topic in session.entries and session.is_written(topic):
                 session.raise_epoch(topic, attachment=number)
                 yield session.row(topic, self._node)
@@ -558,7 +550,7 @@ class SessionRegistry:
         moved: Session | None = None
         if lives_elsewhere and session.family is not None and session.connection is not None:
             moved = self._move(session, session.connection, now)
-        session.drop(topic)
+        self._drop(session, topic)
         if theirs > ours and topic == session.topic and is_goodbye(row):
             # The client left at another gateway before it had restated its rooms there.
             self.end(session, LeaveReason.LEFT, now)

@@ -38,9 +38,7 @@ def cursor_of(
     beyond: dict[ShardId, VersionVector] = {}
     initial: dict[ShardId, VersionVector] = {}
     for topic in topics:
-        upstream, view = upstreams.of(topic), subscriptions.get(topic)
-        if view is not None and view.user is not None:
-            continue  # A user's status is always sent in full.
+        upstream, view = upstreams.of(topic), subscriptions.room(topic)
         if view is None or connection not in view.subscribers.live:
             pending = None if view is None else view.subscribers.pending.get(connection)
             cursor = None if pending is None else pending.cursor

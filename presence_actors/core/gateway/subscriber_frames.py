@@ -14,8 +14,8 @@ import msgspec
 from crdt import VersionVector
 from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
-from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
@@ -63,7 +63,7 @@ def filter_view(
 
 
 def diffs_by_range(
-    view: TopicView, recipients: list[ConnectionId], diff: Diff
+    view: RoomView, recipients: list[ConnectionId], diff: Diff
 ) -> Iterator[tuple[list[ConnectionId], Diff]]:
     """Yield each group of subscribers with its part of the diff, unless that is empty."""
     for group, keys in view.subscribers.by_range(recipients):
@@ -73,7 +73,7 @@ def diffs_by_range(
 
 
 def diffs_by_cursor(
-    view: TopicView, recipients: list[ConnectionId], diff: Diff, ours: VersionVector
+    view: RoomView, recipients: list[ConnectionId], diff: Diff, ours: VersionVector
 ) -> Iterator[tuple[list[ConnectionId], VersionVector | None, Diff]]:
     """Yield each group, its vector if it is ahead, and the part of the diff that it lacks."""
     for in_range, part in diffs_by_range(view, recipients, diff):
@@ -94,7 +94,7 @@ def _without(diff: Diff, refs: Collection[str]) -> Diff:
 
 
 def view_frames(
-    view: TopicView,
+    view: RoomView,
     recipients: list[ConnectionId],
     frame: ViewFrame,
     *,
@@ -108,7 +108,7 @@ def view_frames(
 
 
 def view_frames_for_counts(
-    view: TopicView, frame: ViewFrame, *, before: ViewFrame | None
+    view: RoomView, frame: ViewFrame, *, before: ViewFrame | None
 ) -> Iterator[Deliver]:
     """Yield a changed view frame for counts-only subscribers, without the refs of entries."""
     brief = msgspec.structs.replace(frame, unreachable=[])
@@ -118,9 +118,7 @@ def view_frames_for_counts(
         yield Deliver(list(view.subscribers.counts_only), brief)
 
 
-def first_counts(
-    view: TopicView, fresh: dict[ConnectionId, PendingSubscriber]
-) -> Iterator[Deliver]:
+def first_counts(view: RoomView, fresh: dict[ConnectionId, PendingSubscriber]) -> Iterator[Deliver]:
     """Yield the first frame for new counts-only subscribers, and remove them from `fresh`."""
     counting = [connection for connection, pending in fresh.items() if pending.counts]
     if not counting:
@@ -136,7 +134,7 @@ def first_counts(
 
 
 def frames_for_resumed(
-    view: TopicView, upstream: Upstream, now: Now, silent_ms: int, wait_ms: int
+    view: RoomView, upstream: Upstream, now: Now, silent_ms: int, wait_ms: int
 ) -> Iterator[Deliver]:
     """Yield missing leaves for subscribers that are ahead, and checksums for settled ones.
 
@@ -153,7 +151,7 @@ def frames_for_resumed(
     yield from checksum_frames(view)
 
 
-def leaves_for_waiting(view: TopicView, diff: Diff | None) -> Iterator[Deliver]:
+def leaves_for_waiting(view: RoomView, diff: Diff | None) -> Iterator[Deliver]:
     """Yield the leaves for resumed subscribers that get no snapshot while the room is starting.
 
     Otherwise they would keep showing a user who has signed off or turned invisible.
@@ -170,7 +168,7 @@ def leaves_for_waiting(view: TopicView, diff: Diff | None) -> Iterator[Deliver]:
         yield from (Deliver(*part) for part in diffs_by_range(view, group, frame))
 
 
-def checksum_frames(view: TopicView) -> Iterator[Deliver]:
+def checksum_frames(view: RoomView) -> Iterator[Deliver]:
     """Yield a checksum of the room for the subscribers that this gateway has caught up with."""
     for group, keys in view.subscribers.by_range(view.resumed.take_settled()):
         published = view.published.entries.values()
@@ -178,7 +176,7 @@ def checksum_frames(view: TopicView) -> Iterator[Deliver]:
         yield Deliver(group, Diff(topic=view.name, check=checksum_of(refs)))
 
 
-def is_warned(view: TopicView, connection: ConnectionId) -> bool:
+def is_warned(view: RoomView, connection: ConnectionId) -> bool:
     """Return whether the last view frame sent to the client reported an incomplete view."""
     if connection in view.subscribers.pending:
         return view.subscribers.pending[connection].warned

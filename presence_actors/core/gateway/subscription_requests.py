@@ -6,6 +6,7 @@ The subscriptions of a held connection (`watchers`) are paused until it is relea
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 
 import msgspec
 
@@ -19,7 +20,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
+from presence_actors.core.limits import DUE_AT_ONCE, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
@@ -28,10 +29,8 @@ from presence_actors.core.vocabulary import (
     ErrorCode,
     Lag,
     Quality,
-    StatusFrame,
     Sub,
     Unsub,
-    UserStatus,
     ViewFrame,
 )
 
@@ -58,14 +57,15 @@ class SubscriptionRequests:
         self._slow_readers = slow_readers
         self._upstreams = upstreams
         self._watchers = watchers
+        self._lists = connections.lists
         self._wait_ms = wait_ms
         #: When each held connection is sent `starting` for the topics that have not had it.
         self._warn_at: LeaseTable[ConnectionId] = LeaseTable()
 
     def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""
-        topics = connection.named(message)
-        if err := self._limit_refusal(connection, topics, message.users):
+        rooms, users = connection.named(message)
+        if err := self._limit_refusal(connection, [*rooms, *users], message.users):
             self._context.send(connection_id, msgspec.structs.replace(err, id=message.id))
             if connection.lease_ms is None:
                 # An event stream cannot ask again.
@@ -79,24 +79,36 @@ class SubscriptionRequests:
         may_have_state = session is not None and (
             session.family is not None or (subscription.counts and session.resume > 0)
         )
-        for topic in topics:
-            is_new = (
-                message.cursor is None and topic not in connection.topics and not may_have_state
-            )
-            connection.topics[topic] = subscription
+        before = connection.subscriptions
+        for topic in rooms:
+            is_new = message.cursor is None and topic not in connection.rooms and not may_have_state
+            connection.rooms[topic] = subscription
             if self._slow_readers.is_paused(connection_id):
                 self._subscriptions.pause(topic, connection_id)
                 continue
             cursor = cursors.get(self._upstreams.of(topic).shard)
             self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
+        self._lists.queue(connection_id, connection.friends, users)
+        self._connections.subscriptions += connection.subscriptions - before
+        self._start_list(connection_id, connection)
+
+    def _start_list(self, connection_id: ConnectionId, connection: Connection) -> None:
+        if not connection.friends.queued or self._slow_readers.is_paused(connection_id):
+            return
+        if not self._watchers.is_held(connection_id):
+            self._lists.start(connection_id, connection)
+        elif connection_id not in self._warn_at:
+            self._warn_at.renew(connection_id, self._context.after(self._wait_ms))
 
     def _limit_refusal(
         self, connection: Connection, topics: list[Topic], users: Sequence[str]
     ) -> Err | None:
         """Return the error if the connection or its user would watch too much."""
         quotas = self._connections.quotas
-        fresh = sum(topic not in connection.topics for topic in topics)
-        if len(connection.topics) + fresh <= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+        total = connection.subscriptions + len(topics)
+        if total > SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            total = len({*connection.topics(), *topics})
+        if total <= SUBSCRIPTIONS_PER_CONNECTION_MAX:
             return quotas.subscribe(connection.account, users, self._context.now.instant)
         quotas.note_refusal("connection_watched", connection.identity)
         error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
@@ -104,13 +116,16 @@ class SubscriptionRequests:
 
     def on_unsub(self, connection_id: ConnectionId, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
-        for topic in connection.named(message):
+        for topic in chain(*connection.named(message)):
             self.drop(connection_id, connection, topic)
         self._context.accept(connection_id, message.id, None)
 
     def drop(self, connection_id: ConnectionId, connection: Connection, topic: Topic) -> None:
         """End one subscription."""
-        connection.topics.pop(topic, None)
+        before = connection.subscriptions
+        connection.rooms.pop(topic, None)
+        self._lists.remove(connection_id, connection.friends, [topic])
+        self._connections.subscriptions += connection.subscriptions - before
         if connection.held:
             connection.held.pop(topic, None)
         self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
@@ -122,16 +137,20 @@ class SubscriptionRequests:
         if connection is None:
             return
         held, connection.held = connection.held or {}, None
-        for topic, subscription in connection.topics.items():
+        for topic, subscription in connection.rooms.items():
             cursor, is_new = held.get(topic, (None, False))
             if not self._slow_readers.is_paused(connection_id):
                 self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
+        self._start_list(connection_id, connection)
 
     def resubscribe(self, connection_id: ConnectionId) -> None:
         """Send a client all its topics again, from the start."""
         if not self._slow_readers.is_paused(connection_id):
-            for topic, subscription in self._connections.by_id[connection_id].topics.items():
+            connection = self._connections.by_id[connection_id]
+            for topic, subscription in connection.rooms.items():
                 self._subscribe(topic, connection_id, None, subscription)
+            self._lists.pause(connection_id, connection.friends)
+            self._start_list(connection_id, connection)
 
     def deadline(self) -> Instant | None:
         """Return when the next held connection is due for `starting`."""
@@ -147,8 +166,9 @@ class SubscriptionRequests:
                 connection_id, CloseCode.TOO_SLOW, "too slow to read even counts"
             )
             return
-        for topic in connection.topics:
+        for topic in connection.rooms:
             self._subscriptions.pause(topic, connection_id)
+        self._lists.pause(connection_id, connection.friends)
 
     def on_caught_up(self, connection_id: ConnectionId) -> None:
         """Resume the subscriptions of a client that has read its backlog."""
@@ -160,6 +180,8 @@ class SubscriptionRequests:
         )
         if found is not None:
             self._take_step(connection_id, *found)
+        else:
+            self._start_list(connection_id, connection)
 
     def run_due(self) -> None:
         """Close, restore or refresh the slow readers that are due."""
@@ -170,23 +192,21 @@ class SubscriptionRequests:
             self._take_step(connection_id, LagStep.WHOLE, 0)
         for connection_id in self._slow_readers.take_due_snapshots(now.instant):
             if not self._watchers.is_held(connection_id):
-                for topic in self._connections.by_id[connection_id].topics:
+                for topic in self._connections.by_id[connection_id].rooms:
                     self._subscriptions.refresh_paused(topic, connection_id, now)
-        for connection_id in self._warn_at.take_expired(now.instant):
+        for connection_id in self._warn_at.take_expired(now.instant, at_most=DUE_AT_ONCE):
             if self._watchers.is_held(connection_id):
                 self._warn(connection_id)
 
     def _warn(self, connection_id: ConnectionId) -> None:
         """Send a held connection what it would get for topics that have not loaded."""
-        for view in map(self._subscriptions.want, self._connections.by_id[connection_id].topics):
+        connection = self._connections.by_id[connection_id]
+        for view in map(self._subscriptions.want_room, connection.rooms):
             if connection_id not in view.subscribers.warned:
                 view.subscribers.warned[connection_id] = None
-                self._context.send(
-                    connection_id,
-                    ViewFrame(scope=view.name, quality=Quality.STARTING)
-                    if view.user is None
-                    else StatusFrame(user=view.user, status=UserStatus.UNKNOWN),
-                )
+                frame = ViewFrame(scope=view.name, quality=Quality.STARTING)
+                self._context.send(connection_id, frame)
+        self._lists.warn(connection_id, connection)
 
     def _take_step(self, connection_id: ConnectionId, step: LagStep, behind_ms: int) -> None:
         """Send the `lag` frame, and resubscribe the client to all its topics at the new step."""

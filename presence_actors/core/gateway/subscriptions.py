@@ -2,26 +2,32 @@
 
 Changes accumulate until a tick on which their topic is due (`publish_schedule`). That tick produces
 at most one frame of each kind, encoded once for all subscribers. An unused topic is kept for
-`interest_linger_ms`.
+`interest_linger_ms`. A change that concerns many topics, such as a silence, is a sweep (`sweeps`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from functools import partial
+from typing import cast
 
 import msgspec
 
-from crdt import Row, VersionVector
+from crdt import Row, Stamp, VersionVector
+from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
+from presence_actors.core import limits
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.audiences import Audiences, remove_watcher, set_apart
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.change_delays import ChangeDelays
+from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
 from presence_actors.core.gateway.masks import MaskedTick, mask_subscriber, new_mask
-from presence_actors.core.gateway.publish_schedule import PublishSchedule
+from presence_actors.core.gateway.publish_schedule import TOPIC_WORK, PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.subscriber_frames import (
     diffs_by_cursor,
     filter_diff,
@@ -32,17 +38,28 @@ from presence_actors.core.gateway.subscriber_frames import (
     view_frames,
     view_frames_for_counts,
 )
+from presence_actors.core.gateway.sweeps import Sweeps
 from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import (
     PendingSubscriber,
     keep_pending,
     take_pending,
 )
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.topic_view import TopicView, UserView, is_of_user
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic, started_wall, zone_of
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.ids import (
+    ConnectionId,
+    Namespace,
+    NodeId,
+    ShardId,
+    Topic,
+    UserId,
+    started_wall,
+    user_topic,
+    zone_of,
+)
+from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_shard_cursor
@@ -50,9 +67,32 @@ from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
 
-__all__ = ["Subscriptions"]
+__all__ = ["Subscriptions", "View"]
 
 _COUNT_INTERVAL_MS = 1_000
+#: Old tombstones are dropped this often in each horizon.
+_CLEANUPS_PER_HORIZON = 16
+#: Changes are the most urgent work, so they get this many shares of a tick.
+_PUBLISH_SHARES = 4
+#: Looking at this many rows is one unit of work.
+_ROWS_PER_WORK = 8
+
+View = RoomView | UserView
+
+
+class _ShardViews:
+    """The views of one shard, grouped by the changes that concern them."""
+
+    __slots__ = ("rooms", "users", "with_entries")
+
+    def __init__(self) -> None:
+        self.rooms: dict[Topic, RoomView] = {}
+        self.users: dict[Topic, UserView] = {}
+        #: The rooms, and the users that have had an entry or a tombstone since the last cleanup.
+        self.with_entries: dict[Topic, View] = {}
+
+    def all(self) -> list[View]:
+        return [*self.rooms.values(), *self.users.values()]
 
 
 class Subscriptions:
@@ -62,13 +102,20 @@ class Subscriptions:
         self._node = node
         self._upstreams = upstreams
         self._knobs = knobs
-        self._views: dict[Topic, TopicView] = {}
+        self._views: dict[Topic, View] = {}
+        self._shards = [_ShardViews() for _ in upstreams]
+        #: Sweeps over the topics with entries, then over all users, and those for housekeeping.
+        self._sweeps, self._later_sweeps, self._chores = Sweeps(), Sweeps(), Sweeps()
+        self._next_cleanup = Instant(0)
+        self._clock = WallClock()
+        #: The users with sessions here whose records may apply differently since the last tick.
+        self._reviewed: list[UserView] = []
         self._schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
         #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
         self._withheld: dict[ShardId, dict[Topic, bool]] = {}
         #: Topics that have ticked since the last `take_ticked`.
         self._ticked: dict[Topic, None] = {}
-        #: Unused topics, and when each is dropped.
+        #: When each topic is dropped, unless it is in use again by then.
         self._unwanted: LeaseTable[Topic] = LeaseTable()
         self._intent_expiry = IntentExpiry()
         self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
@@ -82,6 +129,7 @@ class Subscriptions:
         self._loading: LeaseTable[Topic] = LeaseTable()
         #: The blocks of all and only the connections of users that ever had one.
         self.blocks: dict[ConnectionId, Blocks] = {}
+        self.audiences = Audiences(self.reporter, self.blocks)
         self.deliveries = 0
         self.frames = 0
         self.delays = ChangeDelays(zone_of(node))
@@ -90,29 +138,47 @@ class Subscriptions:
         return len(self._views)
 
     @property
-    def subscriptions(self) -> int:
-        """The number of subscriptions over all topics."""
-        return sum(view.subscribers.total for view in self._views.values())
+    def is_sweeping(self) -> bool:
+        """Whether a change has yet to reach some of the topics that it concerns."""
+        return self._sweeps.is_due or self._later_sweeps.is_due
 
-    def get(self, topic: Topic) -> TopicView | None:
+    @property
+    def is_behind(self) -> bool:
+        """Whether changes wait because the last tick had no room for them."""
+        return self._schedule.is_behind
+
+    def get(self, topic: Topic) -> View | None:
         """Return the view of a topic, if it is in use or was recently."""
         return self._views.get(topic)
 
-    def views(self) -> list[TopicView]:
+    def room(self, topic: Topic) -> RoomView | None:
+        """Return `get`, if the topic is a room."""
+        view = self._views.get(topic)
+        return view if isinstance(view, RoomView) else None
+
+    def views(self) -> list[View]:
         """Return the views of all topics."""
         return list(self._views.values())
 
-    def topics_of(self, shards: Collection[ShardId]) -> dict[ShardId, list[list[Topic]]]:
-        """Prepare views for a new attachment. Return each shard's loaded and unloaded topics."""
-        topics: dict[ShardId, list[list[Topic]]] = {shard: [[], []] for shard in shards}
-        for view in self._views.values():
-            if view.shard in topics:
-                # A replica that was unsynced or behind may not have sent all rows.
-                is_partial = self._upstream(view).progress.is_partial(view.topic)
-                view.loaded = self.is_authoritative(view) and not is_partial
-                view.reach_changed = True
-                topics[view.shard][not view.loaded].append(view.topic)
+    def _existing(self, topics: Iterable[Topic]) -> list[View]:
+        return [view for topic in topics if (view := self._views.get(topic)) is not None]
+
+    def topics_of(self, shard: ShardId) -> tuple[list[Topic], list[Topic]]:
+        """Prepare a shard's views for a new attachment. Return the loaded and unloaded topics."""
+        upstream = self._upstreams.by_shard[shard]
+        topics: tuple[list[Topic], list[Topic]] = ([], [])
+        for view in self._shards[shard].all():
+            # A replica that was unsynced or behind may not have sent all rows.
+            if not upstream.reach.ready or upstream.progress.is_partial(view.topic):
+                view.loaded = False
+            topics[not view.loaded].append(view.topic)
+        for room in self._shards[shard].rooms.values():
+            room.reach_changed = True
         return topics
+
+    def load_soon(self, views: Iterable[TopicView]) -> bool:
+        """Return whether each of these topics has a synced replica to load from."""
+        return all(self._upstreams.by_shard[one].is_current for one in {v.shard for v in views})
 
     def is_settled(self, view: TopicView) -> bool:
         """Return whether the view is loaded and has no unpublished changes."""
@@ -125,7 +191,7 @@ class Subscriptions:
         """
         return view.loaded and self._upstream(view).reach.ready
 
-    def published_vector(self, view: TopicView) -> VersionVector:
+    def published_vector(self, view: RoomView) -> VersionVector:
         """Return the shard's vector without the view's unpublished changes."""
         return (
             view.published.vector
@@ -138,22 +204,48 @@ class Subscriptions:
 
     # Interest.
 
-    def want(self, topic: Topic) -> TopicView:
+    def want(self, topic: Topic) -> View:
         """Return the view of a topic, and request it if it is new. Call `settle` when done."""
-        view = self._views.get(topic)
-        if view is None:
-            upstream = self._upstreams.of(topic)
-            view = TopicView(
-                topic,
-                upstream.shard,
-                outlasts_ms=self._knobs.outlasts_ms,
-                invisible=self._invisible.of(topic.partition("/")[0]),
-            )
-            view.withholds = partial(self.reporter.withholds, upstream)
-            self._views[topic] = view
-            upstream.watch(topic)
-        self._unwanted.release(topic)
-        return view
+        return self._views.get(topic) or self._open(topic)
+
+    def want_room(self, topic: Topic) -> RoomView:
+        """Return `want` for a room."""
+        return cast("RoomView", self.want(topic))
+
+    def want_user(self, topic: Topic) -> UserView:
+        """Return `want` for a user."""
+        return cast("UserView", self.want(topic))
+
+    def want_users(self, topics: Iterable[Topic]) -> list[UserView]:
+        """Return `want` for each user of a list."""
+        get = self._views.get
+        return cast("list[UserView]", [get(topic) or self._open(topic) for topic in topics])
+
+    def _open(self, topic: Topic) -> View:
+        upstream = self._upstreams.of(topic)
+        upstream.watch(topic)
+        views = self._shards[upstream.shard]
+        if is_of_user(topic):
+            user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
+            return user
+        room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
+            topic,
+            upstream.shard,
+            outlasts_ms=self._knobs.outlasts_ms,
+            invisible=self._invisible.of(topic.partition("/")[0]),
+        )
+        room.withholds = partial(self.reporter.withholds, upstream)
+        return room
+
+    def _close(self, view: View) -> None:
+        topic, views = view.topic, self._shards[view.shard]
+        for table in (self._views, views.rooms, views.users, views.with_entries):
+            table.pop(topic, None)
+        self.delays.drop(topic)
+        self._schedule.drop(topic)
+        self._intent_expiry.release(topic)
+        self._loading.release(topic)
+        self._upstream(view).unwatch(topic)
 
     def subscribe(
         self,
@@ -167,12 +259,12 @@ class Subscriptions:
         keys: KeyRange | None = None,
         is_new: bool = False,
     ) -> None:
-        """Send a client the topic's state when it is next published, and then its changes.
+        """Send a client a room's state when it is next published, and then its changes.
 
         `counts` limits a room to its counts, and `keys` to a range of users. With `once`, the
         subscriber is paused after it has been sent the state.
         """
-        view = self.want(topic)
+        view = self.want_room(topic)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         if cursor:
             upstream, grace = self._upstream(view), self._upstreams.restart_grace
@@ -187,31 +279,37 @@ class Subscriptions:
         pending.warned = is_warned(view, connection)
         view.drop(connection)
         view.subscribers.pending[connection] = pending
-        if keys is not None and view.user is None:
+        if keys is not None:
             view.subscribers.ranges[connection] = keys
         hidden = self.blocks.get(connection, NO_BLOCKS).hidden
-        if view.hides(hidden):
+        if hidden:
             view.subscribers.masks[connection] = new_mask(view, hidden, is_warned=pending.warned)
         if until < (self._loading.expiry_of(topic) or until + 1):
             self._loading.renew(topic, until)
+        view.reach_changed |= self.is_sweeping
         if view.loaded:
             self._touch(view, now)
 
     def set_blocks(
-        self, connection: ConnectionId, blocks: Blocks, topics: Iterable[Topic], now: Now
+        self, connection_id: ConnectionId, connection: Connection, blocks: Blocks, now: Now
     ) -> None:
         """Hide users from a client in the topics that it has subscribed to, from the next tick."""
-        self.blocks.pop(connection, None)
+        self.blocks.pop(connection_id, None)
         if blocks is not NO_BLOCKS:
-            self.blocks[connection] = blocks
+            self.blocks[connection_id] = blocks
         # Users go first, as they do when a user disconnects.
-        for view in sorted(map(self.want, topics), key=lambda view: view.user is None):
-            if mask_subscriber(view, connection, blocks.hidden):
-                self._touch(view, now)
+        for user in connection.friends.views.values():
+            is_affected = user.user in blocks.hidden or connection_id in (user.apart or ())
+            if is_affected and (sent := remove_watcher(user, connection_id)) is not None:
+                set_apart(user, connection_id, sent)
+                self._touch(user, now)
+        for room in map(self.want_room, connection.rooms):
+            if mask_subscriber(room, connection_id, blocks.hidden):
+                self._touch(room, now)
 
     def pause(self, topic: Topic, connection: ConnectionId) -> None:
         """Stop sending a topic to a client until it subscribes again."""
-        view = self.want(topic)
+        view = self.want_room(topic)
         warned = is_warned(view, connection)
         view.drop(connection)
         view.subscribers.paused[connection] = None
@@ -220,7 +318,7 @@ class Subscriptions:
 
     def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
         """Send a paused subscriber a snapshot, if the topic has changed since its last one."""
-        view = self.want(topic)
+        view = self.want_room(topic)
         if (
             connection in view.subscribers.paused
             and view.subscribers.paused[connection] != view.published.version
@@ -228,30 +326,30 @@ class Subscriptions:
             self.subscribe(topic, connection, None, now, once=True)
 
     def unsubscribe(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
-        """Remove a subscriber from a topic."""
-        view = self._views.get(topic)
+        """Remove a subscriber from a room."""
+        view = self.room(topic)
         if view is not None:
             view.drop(connection)
             self.settle(view, now)
 
     def settle(self, view: TopicView, now: Now) -> None:
         """Schedule the topic to be dropped, if it is unused."""
-        if not view.is_wanted and view.topic not in self._unwanted:
+        if not view.is_wanted:
             self._unwanted.renew(view.topic, Instant(now.instant + self._knobs.interest_linger_ms))
 
     # Changes from replicas.
 
-    def merge(self, upstream: Upstream, changed: Changed, now: Now) -> list[TopicView]:
-        """Merge rows. Return the user topics that loaded, or got durable records or end requests.
+    def merge(self, upstream: Upstream, changed: Changed, now: Now) -> list[UserView]:
+        """Merge rows. Return the users that got records or end requests, or loaded while pinned.
 
         A batch is published only after its last part, because no cursor covers it until then.
         Otherwise a client that resumes would receive the rows twice.
         """
-        user_views: dict[Topic, TopicView] = {}
+        user_views: dict[Topic, UserView] = {}
         if changed.gone or changed.full_resync or upstream.progress.has_lapsed:
             self._take_gone(upstream, changed, now)
-        if changed.durable:
-            self._update_visibility(now, upstream, changed.durable)
+        for row in changed.durable:
+            self._invisible.merge(row, now)
         #: {changed topic: whether it had only joins and updates}.
         dirty = self._withheld.pop(upstream.shard, None) or {}
         for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
@@ -262,24 +360,37 @@ class Subscriptions:
                 self._hold_back(upstream, view, dirty, is_live=row.status > 0)
                 if upstream.reach.ready:  # A replica that is syncing sends old rows.
                     self.delays.note_merged(view, row)
-                if which == DURABLE or is_end_request(row):
+                if isinstance(view, UserView) and self._note_user_row(view, which, row, now):
                     user_views[view.topic] = view
-                    self._intent_expiry.note(view, now)
         for view in self._take_loaded(upstream, changed) if changed.loaded else ():
             self._hold_back(upstream, view, dirty, is_live=False)
-            if view.user is not None:
+            if isinstance(view, UserView) and view.pins:
                 user_views[view.topic] = view
         self._schedule_all(upstream.shard, dirty, now, is_complete=not changed.more)
         if changed.reach is not None:
-            user_views.update(self._take_reach(upstream, changed.reach, now))
+            self._take_reach(upstream, changed.reach)
         return list(user_views.values())
 
-    def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[TopicView]:
-        for view in filter(None, map(self._views.get, changed.loaded)):
-            incremental = view.loaded and view.topic not in changed.full_resync
+    def _note_user_row(self, view: UserView, which: int, row: Row, now: Now) -> bool:
+        """Record a new row of a user, and return whether it may concern the user's sessions."""
+        if which == PRESENCE:
+            self._shards[view.shard].with_entries[view.topic] = view
+            return is_end_request(row)
+        self._intent_expiry.note(view, now)
+        return True
+
+    def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[View]:
+        """Mark topics as loaded, and yield those for which that may change anything."""
+        resynced = set(changed.full_resync)
+        for view in self._existing(changed.loaded):
+            incremental = view.loaded and view.topic not in resynced
             upstream.progress.note_loaded(view.topic, incremental=incremental)
-            view.loaded = view.reach_changed = True
-            yield view
+            view.loaded = True
+            if isinstance(view, RoomView):
+                view.reach_changed = True
+                yield view
+            elif view.pins or (not incremental and (view.watchers or view.apart)):
+                yield view
 
     def _schedule_all(
         self, shard: ShardId, dirty: dict[Topic, bool], now: Now, *, is_complete: bool
@@ -289,56 +400,51 @@ class Subscriptions:
         for topic, all_live in dirty.items() if is_complete else ():
             if topic in self._views:
                 self._schedule.add(self._views[topic], now.instant, soon=all_live)
-        if self._resumed.topics:
-            for view in self._resumed.still_ahead(self._views, shard):
-                self._touch(view, now)
+        self._resumed.note_vectors(shard, now)
 
-    def _take_reach(self, upstream: Upstream, reach: Reach, now: Now) -> dict[Topic, TopicView]:
-        """Record a replica's reach. If it has just synced, return the user topics in use."""
+    def _take_reach(self, upstream: Upstream, reach: Reach) -> None:
         before = upstream.reach
-        for view in self._views.values() if reach.ready and not upstream.was_synced else ():
-            self._touch(view, now)  # Its entries of this shard's users may have been withheld.
+        if reach.ready and not upstream.was_synced:
+            self.review_rooms()  # Their entries of this shard's users may have been withheld.
         upstream.note_reach(reach)
         # Subscribers see nothing of the members, and a move changes them in all shards at once.
         if reach != msgspec.structs.replace(before, members=reach.members):
-            self.note_reach_changed(upstream.shard, now)
-        if before.ready or not reach.ready:
-            return {}
-        return {
-            topic: view
-            for topic, view in self._views.items()
-            if view.shard == upstream.shard and view.user is not None and view.pins
-        }
+            self.review_shard(upstream.shard, absent_too=before.ready != reach.ready)
 
-    def _update_visibility(
-        self, now: Now, upstream: Upstream | None = None, records: Iterable[Row] = ()
-    ) -> None:
+    def _update_visibility(self, now: Now) -> None:
         """Schedule the topics of users that became visible or invisible.
 
-        All these topics wait as long for their tick as they would after a real leave.
+        As after a real leave, the users' own topics come first, and all wait as long for a tick.
         """
-        for row in records:
-            self._invisible.merge(row, now)
-        for view in self._invisible.take_changed(self._views, now):
-            in_shard = upstream is not None and view.shard == upstream.shard
-            self._touch(view, now, upstream.progress.before if upstream and in_shard else None)
+        for namespace, users in self._invisible.take_changed(now).items():
+            own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
+            self.review(own, now)
+            visit = partial(self._mark_users, f"{namespace}/", users)
+            for shard, views in enumerate(self._shards):
+                self._sweeps.add((visit, shard), views.rooms.values(), visit)
+
+    def _mark_users(self, prefix: str, users: Collection[str], view: RoomView, now: Now) -> int:
+        if view.topic.startswith(prefix) and view.mark_users(users):
+            self._touch(view, now)
+        return 1 + len(view.rows[PRESENCE]) // _ROWS_PER_WORK
 
     def _hold_back(
-        self, upstream: Upstream, view: TopicView, dirty: dict[Topic, bool], *, is_live: bool
+        self, upstream: Upstream, view: View, dirty: dict[Topic, bool], *, is_live: bool
     ) -> None:
         """Add a topic to `dirty`, and keep its published vector as it was until its tick."""
-        if view.topic not in dirty and view.topic not in self._schedule:
+        if isinstance(view, UserView):
+            if not (view.watchers or view.apart or view.pins):
+                return
+            view.is_outdated = True
+        elif view.topic not in dirty and view.topic not in self._schedule:
             view.published.vector = upstream.progress.before
         dirty[view.topic] = is_live and dirty.get(view.topic, True)
 
     def _take_gone(self, upstream: Upstream, changed: Changed, now: Now) -> None:
         """Remove the rows that are gone without a tombstone."""
         forgotten = upstream.progress.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
-        affected = [
-            view
-            for view in (self._views.values() if forgotten else ())
-            if view.shard == upstream.shard and view.forget_origins(forgotten)
-        ]
+        candidates = self._shards[upstream.shard].with_entries.values() if forgotten else ()
+        affected = [view for view in candidates if view.forget_origins(forgotten)]
         for row in changed.gone:
             view = self._views.get(Topic(row.key[0]))
             if view is not None and view.forget(row):
@@ -358,7 +464,7 @@ class Subscriptions:
         if view is not None and view.merge(PRESENCE, row):
             self._touch(view, now)
 
-    def drop_rows(self, view: TopicView, which: int, rows: list[Row], now: Now) -> None:
+    def drop_rows(self, view: View, which: int, rows: list[Row], now: Now) -> None:
         """Remove stored rows of a topic without tombstones, and publish the result."""
         for row in rows:
             view.forget(row, which)
@@ -377,9 +483,9 @@ class Subscriptions:
 
         Skips this gateway's own live entries, which are announced anyway.
         """
-        mine = self._node
-        for view in self._views.values():
-            for row in view.rows[which].values() if view.shard == shard else ():
+        mine, views = self._node, self._shards[shard]
+        for view in views.with_entries.values() if which == PRESENCE else views.all():
+            for row in view.rows[which].values():
                 if not theirs.covers(row.origin, row.stamp) and not (
                     row.live and row.holder == mine
                 ):
@@ -390,104 +496,148 @@ class Subscriptions:
             if is_here and not theirs.covers(row.origin, row.stamp):
                 yield row
 
-    def note_reach_changed(self, shard: ShardId, now: Now) -> None:
-        """Schedule all topics of a shard, after the reachability of origins or holders changed."""
-        for view in self._views.values():
-            if view.shard == shard:
-                view.reach_changed = True
-                self._touch(view, now)
+    # Changes of reach.
 
-    def note_doubt_changed(self, topics: Iterable[Topic], now: Now) -> None:
-        """Schedule those of these topics that are in use, after a change to their doubts alone."""
-        for view in filter(None, map(self._views.get, topics)):
+    def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
+        """Publish the topics of a shard again: those with entries, or all."""
+        views = self._shards[shard]
+        self._sweeps.add(("entries", shard), views.with_entries.values(), self._review)
+        if absent_too:
+            self._later_sweeps.add(shard, views.users.values(), self._review_user)
+
+    def review_rooms(self) -> None:
+        """Publish all rooms again."""
+        for shard, views in enumerate(self._shards):
+            self._sweeps.add(("rooms", shard), views.rooms.values(), self._review)
+
+    def review(self, topics: Iterable[Topic], now: Now) -> None:
+        """Publish those of these topics again that are in use."""
+        for view in self._existing(topics):
+            self._review(view, now)
+
+    def _review(self, view: View, now: Now) -> int:
+        self._touch(view, now)
+        if isinstance(view, RoomView):
             view.reach_changed = True
-            self._touch(view, now)
+        return TOPIC_WORK + len(view.rows[PRESENCE]) // _ROWS_PER_WORK
 
-    def _touch(self, view: TopicView, now: Now, vector: VersionVector | None = None) -> None:
-        if not self._awaits_tick(view):
+    def _review_user(self, view: UserView, now: Now) -> int:
+        self._touch(view, now)
+        if not view.pins:
+            return TOPIC_WORK + len(view.watchers)
+        self._intent_expiry.note(view, now)
+        self._reviewed.append(view)
+        return 4 * TOPIC_WORK + len(view.watchers)
+
+    def _touch(self, view: View, now: Now, vector: VersionVector | None = None) -> None:
+        if self._views.get(view.topic) is not view:
+            return  # It was closed after a sweep began.
+        if isinstance(view, UserView):
+            view.is_outdated = True
+        elif not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector
         self._schedule.add(view, now.instant)
 
     # Ticks.
 
-    def deadline(self) -> Instant | None:
+    def deadline(self, now: Instant) -> Instant | None:
         """Return the time of the next tick or other deadline."""
-        ends = earliest_deadline(self._unwanted, self._intent_expiry, self._loading, self._counting)
-        others = (self._schedule.at, self._resumed.due, self._invisible.deadline(), ends)
-        times = [at for at in others if at is not None]
-        return min(times, default=None)
+        if self.is_sweeping or self._chores.is_due:
+            return now
+        tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
+        ends, at = earliest_deadline(*tables, self._resumed, self._invisible), self._schedule.at
+        return ends if at is None or (ends is not None and ends < at) else at
 
-    def take_expired_intents(self, now: Now) -> list[TopicView]:
-        """Return the user topics where an intent may have just expired, or applies again."""
+    def run_due(self, now: Now) -> None:
+        """Handle the deadlines that are due."""
         self._update_visibility(now)
-        ended = self._intent_expiry.take(self._views, now)
-        for view in ended:
-            self._touch(view, now)
-        return ended
-
-    def run_due(self, now: Now) -> list[Deliver]:
-        """Handle due deadlines and ticks, and return the frames for subscribers."""
-        for topic in self._unwanted.take_expired(now.instant):
-            view = self._views[topic]
-            if not view.is_wanted:
-                del self._views[topic]
-                self._resumed.drop(topic)
-                self.delays.drop(topic)
-                self._schedule.drop(topic)
-                self._intent_expiry.release(topic)
-                self._loading.release(topic)
-                self._upstreams.of(topic).unwatch(topic)
-        self._resumed.poll(self._views, now)
+        for upstream in self._upstreams if self._clock.was_set(now) else ():
+            self.review_shard(
+                upstream.shard, absent_too=True
+            )  # Intents may expire, or apply again.
+        for topic in self._intent_expiry.take(now):
+            self._review_user(self.want_user(topic), now)
+        limit = limits.WORK_PER_TICK // TOPIC_WORK
+        for topic in self._unwanted.take_expired(now.instant, at_most=limit):
+            if not self._views[topic].is_wanted:
+                self._close(self._views[topic])
+        for shard, rooms in self._resumed.take_due(now):
+            self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
         for topic in self._counting.take_expired(now.instant):
             if topic in self._views:
                 self._touch(self._views[topic], now)
         for topic in self._loading.take_expired(now.instant):
             self._schedule.hurry(topic, now.instant)
-        topics = self._schedule.take(now.instant)
-        self._ticked.update(dict.fromkeys(topics))
-        frames = [frame for topic in topics for frame in self._tick(self._views[topic], now)]
-        for topic in topics:
-            self.delays.note_ticked(self._views[topic], now.wall)
-        self.frames += len(frames)
-        self.deliveries += sum(len(frame.connections) for frame in frames)
-        return frames
+        if now.instant >= self._next_cleanup:
+            self._begin_cleanup(now)
 
-    def wake_queries(self, topic: Topic) -> None:
-        """Have the queries that wait for a topic evaluated again, as after its tick."""
-        self._ticked[topic] = None
+    def _look_at_resumed(self, view: RoomView, now: Now) -> int:
+        if self._resumed.is_still_ahead(view):
+            self._touch(view, now)
+        return 4 * TOPIC_WORK
+
+    def _begin_cleanup(self, now: Now) -> None:
+        """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""
+        self._next_cleanup = Instant(now.instant + self._knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
+        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+            newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
+            before = self._knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
+            visit = partial(self._clean, before)
+            self._chores.add(("cleanup", upstream.shard), views.with_entries.values(), visit)
+
+    def _clean(self, before: Stamp, view: View, _now: Now) -> int:
+        work, table = 2 + len(view.rows[PRESENCE]) // _ROWS_PER_WORK, self._shards[view.shard]
+        view.drop_tombstones(before)
+        if table.users.get(view.topic) is view and not view.rows[PRESENCE]:
+            table.with_entries.pop(view.topic, None)
+        return work
+
+    def sweep(self, now: Now) -> list[UserView]:
+        """Advance the sweeps. Return the pinned users whose records may now apply differently."""
+        if self._sweeps.is_due:
+            self._sweeps.run(now)
+        if self._later_sweeps.is_due and not self._sweeps.is_due:
+            self._later_sweeps.run(now)
+        if self._chores.is_due:
+            self._chores.run(now)
+        reviewed, self._reviewed = self._reviewed, []
+        return reviewed
+
+    def publish(self, now: Now) -> list[Deliver]:
+        """Run the ticks of the topics that are due, and return the frames for subscribers."""
+        frames: list[Deliver] = []
+        left = _PUBLISH_SHARES * limits.WORK_PER_TICK
+        for topic in self._schedule.take(now.instant):
+            view, self._ticked[topic] = self._views[topic], None
+            for frame in self._tick(view, now):
+                frames.append(frame)
+                self.deliveries += len(frame.connections)
+                left -= TOPIC_WORK + len(frame.connections)
+            self.delays.note_ticked(view, now.wall)
+            if left <= 0:
+                break
+        self.frames += len(frames)
+        return frames
 
     def take_ticked(self) -> list[Topic]:
         """Return the topics that have ticked since the last call."""
         ticked, self._ticked = self._ticked, {}
         return list(ticked)
 
-    def _tick(self, view: TopicView, now: Now) -> Iterable[Deliver]:
-        tick = self._tick_room if view.user is None else self._tick_user
+    def _tick(self, view: View, now: Now) -> Iterable[Deliver]:
+        if isinstance(view, UserView):
+            return self.audiences.publish(view, now)
         if not view.subscribers.masks:
-            return tick(view, now)
+            return self._tick_room(view, now)
         may_count = view.topic not in self._counting
-        frames = MaskedTick(view, self.reporter, now, may_count=may_count).apply(tick(view, now))
+        frames = MaskedTick(view, self.reporter, may_count=may_count).apply(
+            self._tick_room(view, now)
+        )
         if may_count and any(isinstance(frame.message, Count) for frame in frames):
             self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
         return frames
 
-    def _tick_user(self, view: TopicView, now: Now) -> Iterator[Deliver]:
-        if not view.subscribers.total:
-            view.reach_changed = False
-            return  # Most user topics are needed only by the user's own sessions.
-        status = self.reporter.status(view, now)
-        live = list(view.subscribers.live)
-        if live and status != view.published.status:
-            yield Deliver(live, status)
-        view.published.status = status
-        view.reach_changed = False
-        # A status can be `unknown`, so no subscriber has to wait beyond its deadline.
-        fresh = self._take_pending(view, all_of_them=view.loaded, now=now)
-        if fresh:
-            yield Deliver(list(fresh), status)
-        view.enter(fresh)
-
-    def _tick_room(self, view: TopicView, now: Now) -> Iterator[Deliver]:
+    def _tick_room(self, view: RoomView, now: Now) -> Iterator[Deliver]:
         live, upstream = list(view.subscribers.live), self._upstream(view)
         diff = view.take_diff()
         if live and diff is not None:
@@ -516,7 +666,7 @@ class Subscriptions:
         if view.subscribers.pending and self.is_authoritative(view):
             yield from leaves_for_waiting(view, diff)
 
-    def _counts(self, view: TopicView, now: Now) -> Iterator[Deliver]:
+    def _counts(self, view: RoomView, now: Now) -> Iterator[Deliver]:
         """Yield a changed count for counts-only subscribers, at most once per second."""
         if not view.subscribers.counts_only or view.topic in self._counting:
             return
@@ -526,7 +676,7 @@ class Subscriptions:
             self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
             yield Deliver(list(view.subscribers.counts_only), count)
 
-    def _first_frames(self, view: TopicView, frame: ViewFrame, now: Now) -> Iterator[Deliver]:
+    def _first_frames(self, view: RoomView, frame: ViewFrame, now: Now) -> Iterator[Deliver]:
         """Yield the first frames for pending subscribers.
 
         A client that resumes treats an entry that a snapshot lacks as gone. Until the upstream is
@@ -565,7 +715,7 @@ class Subscriptions:
                 view.resumed.add(
                     connection, advanced, newest, diff.leaves, covered=theirs or advanced
                 )
-                self._resumed.note(view.topic, now)
+                self._resumed.note(view, now)
                 after = self.reporter.cursor(view, advanced, keys)
                 diff = msgspec.structs.replace(filter_diff(diff, keys), cursor=after)
                 yield Deliver([connection], diff)
@@ -576,7 +726,7 @@ class Subscriptions:
 
     def resumption(
         self,
-        view: TopicView,
+        view: RoomView,
         theirs: VersionVector | None,
         now: Now,
         *,
@@ -591,7 +741,7 @@ class Subscriptions:
         return None if theirs is None else view.resumption(theirs, ours=ours)
 
     def _take_pending(
-        self, view: TopicView, *, all_of_them: bool, now: Now
+        self, view: RoomView, *, all_of_them: bool, now: Now
     ) -> dict[ConnectionId, PendingSubscriber]:
         """Remove and return pending subscribers: all, or those that have waited long enough."""
         taken = take_pending(view.subscribers.pending, None if all_of_them else now.instant)

@@ -7,7 +7,8 @@ import msgspec
 from crdt import Row, VersionVector
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.room_view import RoomView
+from presence_actors.core.gateway.topic_view import NO_ROWS, Status, TopicView, UserView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, Namespace, NodeId, UserId, user_topic
@@ -30,7 +31,7 @@ class TopicReporter:
 
     def status(
         self,
-        view: TopicView,
+        view: UserView,
         now: Now,
         hidden: Hidden = NO_BLOCKS.hidden,
         *,
@@ -38,21 +39,32 @@ class TopicReporter:
     ) -> StatusFrame:
         """Return the user's status without the mark of doubt, and schedule the intent's expiry."""
         user = view.user
-        if user is None:
-            raise TypeError(f"{view.topic} is not a user's topic")
-        self._intent_expiry.note(view, now)
-        entries, durable = view.user_rows()
+        self._intent_expiry.note(view, now, hidden.get(user))
+        entries, durable = view.rows
         upstream = self._upstream(view)
         return fold_user(
             user,
-            entries,
-            durable,
+            entries.values(),
+            durable.values(),
             doubt=lambda row: self._unreachable_since(upstream, row),
-            is_synced=view.loaded and upstream.is_synced and not upstream.cut_off,
+            is_synced=view.loaded and upstream.knows_absence,
             wall=now.wall,
             instead=hidden.get(user),
             on_rule=on_rule,
         )
+
+    def brief_status(self, view: UserView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> Status:
+        """Return `status`, or only its word if it has no details, whatever the reason for that."""
+        if view.rows is NO_ROWS and view.user not in hidden:
+            is_known = view.loaded and self._upstreams.by_shard[view.shard].knows_absence
+            return UserStatus.OFFLINE if is_known else UserStatus.UNKNOWN
+        frame = self.status(view, now, hidden)
+        return frame.status if frame == StatusFrame(user=frame.user, status=frame.status) else frame
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether every `offline` has a mark."""
+        return self._upstreams.silence.since is not None
 
     def marked(self, status: StatusFrame) -> StatusFrame:
         """Set `as_of` on an `offline` while a server is silent, since the user may be behind it."""
@@ -61,7 +73,7 @@ class TopicReporter:
             return status
         return msgspec.structs.replace(status, as_of=since)
 
-    def view_frame(self, view: TopicView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
+    def view_frame(self, view: RoomView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
         """Return the frame that reports how complete this gateway's view of a room is."""
         upstream = self._upstream(view)
         return view.view_frame(
@@ -92,12 +104,12 @@ class TopicReporter:
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]
 
-    def cursor_for(self, view: TopicView, connection: ConnectionId) -> str:
+    def cursor_for(self, view: RoomView, connection: ConnectionId) -> str:
         """Return the cursor for a subscriber that has had the frames of this tick."""
         ((_, theirs),) = view.resumed.by_cursor([connection])
         return self.cursor(view, theirs, view.subscribers.ranges.get(connection))
 
-    def cursor(self, view: TopicView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
+    def cursor(self, view: RoomView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
         """Return a cursor for a range of users that covers both our vector and `theirs`."""
         upstream = self._upstream(view)
         both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())

@@ -1,4 +1,4 @@
-"""The subscribers of one topic, by what each of them receives."""
+"""The subscribers of one room, by what each of them receives."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from crdt import VersionVector
 from presence_actors.core.gateway.blocks import Hidden
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
-from presence_actors.core.vocabulary import Count, KeyRange, StatusFrame, ViewFrame
+from presence_actors.core.vocabulary import Count, KeyRange, ViewFrame
 
 __all__ = ["Mask", "PendingSubscriber", "TopicSubscribers", "keep_pending", "take_pending"]
 
@@ -45,7 +45,7 @@ class PendingSubscriber:
 class Mask:
     """The users that are hidden from one subscriber, and the frames that it was last sent."""
 
-    __slots__ = ("applied", "count", "hidden", "status", "view")
+    __slots__ = ("applied", "count", "hidden", "view")
 
     def __init__(self, hidden: Hidden, view: ViewFrame | None) -> None:
         self.hidden = hidden
@@ -54,7 +54,6 @@ class Mask:
         #: None stands for a frame that differs from every other.
         self.view = view
         self.count: Count | None = None
-        self.status: StatusFrame | None = None
 
 
 class TopicSubscribers:

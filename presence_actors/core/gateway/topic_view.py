@@ -1,187 +1,70 @@
-"""Stores a gateway's copy of one topic: its rows, its published state, and the pending changes.
+"""Stores a gateway's copy of the rows of one topic. `room_view` adds what only rooms need.
 
 Rows merge in the same order as in the map, so it does not matter which replica sent them or how
-often. Each tick publishes the difference between the rows and the published state, which is the net
-change. New subscribers get their snapshot on the same tick, after the diff for existing ones, so
-all continue from the same state.
+often.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from types import MappingProxyType
+from collections.abc import Collection
 from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
-from crdt.hlc import STAMP_MAX, stamp_wall
 from crdt.rows import order_of
-from presence_actors.core.client_entries import entry_of, leave_of
-from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
-from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
-from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
-from presence_actors.core.gateway.topic_subscribers import PendingSubscriber, TopicSubscribers
+from presence_actors.core.gateway.blocks import NO_BLOCKS
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
-from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.cursors import after_changes, superseded_since, without_dead
-from presence_actors.core.values import IntentStatus, decode_end, decode_entry
-from presence_actors.core.vocabulary import (
-    Count,
-    Diff,
-    Entry,
-    KeyRange,
-    Leave,
-    Quality,
-    Snap,
-    StatusFrame,
-    ViewFrame,
-)
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["Published", "TopicView"]
+__all__ = ["NO_ROWS", "Status", "TopicView", "UserView", "is_of_user"]
 
-UnreachableSince = Callable[[Row], WallMs | None]
 _USER: Final = "user:"
-_LAST: Final = Stamp(STAMP_MAX)
-#: A shared empty vector, which most topics never replace.
-_NOTHING: Final = VersionVector()
-#: The time in which a holder ends the entries of a user that became invisible, with clock drift.
-_GOODBYE_MS: Final = 4_000
-#: {invisible user: the time of the goodbye that subscribers see instead}.
-Users = Mapping[str, int]
-_NO_USERS: Final[Users] = MappingProxyType({})
+#: Shared by all views that have no row, and never written.
+NO_ROWS: Final[tuple[dict[Key, Row], dict[Key, Row]]] = ({}, {})
+#: A status without any detail, as most are, needs no frame.
+Status = StatusFrame | UserStatus
 
 
-class Published:
-    """What subscribers have been sent of one topic."""
-
-    __slots__ = ("count", "entries", "rests_until", "status", "vector", "version", "view")
-
-    def __init__(self) -> None:
-        self.entries: dict[Key, Entry] = {}
-        #: The number of diffs so far.
-        self.version = 0
-        #: The instant before which no further diff is sent.
-        self.rests_until = 0
-        #: The shard's vector without the changes that wait for a tick. Stale while none wait.
-        self.vector = _NOTHING
-        self.count: Count | None = None
-        self.view: ViewFrame | None = None
-        self.status: StatusFrame | None = None
+def is_of_user(topic: str) -> bool:
+    """Return whether a topic with its namespace is a user's."""
+    return topic.startswith(_USER, topic.find("/") + 1)
 
 
 class TopicView:
-    """One topic: `namespace/room:lobby` as topic, `room:lobby` as name."""
+    """The rows of one topic, such as `namespace/room:lobby`."""
 
-    __slots__ = (
-        "_dirty",
-        "_dropped",
-        "_invisible",
-        "_outlasts_ms",
-        "_removed",
-        "blocks",
-        "has_blocks",
-        "loaded",
-        "name",
-        "pins",
-        "published",
-        "reach_changed",
-        "resumed",
-        "rows",
-        "shard",
-        "subscribers",
-        "topic",
-        "user",
-        "withholds",
-    )
+    __slots__ = ("loaded", "pins", "rows", "shard", "topic")
 
-    def __init__(
-        self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, invisible: Users = _NO_USERS
-    ) -> None:
+    def __init__(self, topic: Topic, shard: ShardId) -> None:
         self.topic = topic
-        self.name = topic.partition("/")[2]
-        #: The user, if this is a user's topic.
-        self.user = UserId(self.name[len(_USER) :]) if self.name.startswith(_USER) else None
         self.shard = shard
-        #: Invisible users. Their entries are never published, whichever gateway holds them.
-        self._invisible = invisible
-        #: Says whether a new entry has to wait, because its user may be invisible.
-        self.withholds: Callable[[Row], bool] = lambda _: False
-        self._outlasts_ms = outlasts_ms
         #: Per map, the newest row of each key, including tombstones.
-        self.rows: tuple[dict[Key, Row], dict[Key, Row]] = ({}, {})
-        #: Keys that changed since the last diff.
-        self._dirty: dict[Key, None] = {}
-        #: Keys of tombstones, in order of arrival.
-        self._removed: dict[Key, None] = {}
-        #: Per origin, the newest dropped tombstone. A cursor must cover it to resume.
-        self._dropped = _NOTHING
+        self.rows = NO_ROWS
         #: Set when a replica has sent the whole topic; cleared if it must be requested again.
         self.loaded = False
-        #: Set when the reachability of the rows may have changed; cleared by the next tick.
-        self.reach_changed = False
-        #: The users that are hidden from the topic's user. `has_blocks` is set once they have come
-        #: from a synced replica, and never cleared.
-        self.blocks = NO_BLOCKS
-        self.has_blocks = False
         #: The number of connections, sessions, queries and commands that need the topic.
         self.pins = 0
-        self.published = Published()
-        self.subscribers = TopicSubscribers()
-        self.resumed = ResumedSubscribers(self.name, outlasts_ms)
-
-    @property
-    def has_only_diffs(self) -> bool:
-        """Whether a tick sends nothing but one diff for all subscribers, as most ticks do."""
-        subscribers = self.subscribers
-        return not (
-            self.reach_changed
-            or self.published.view is None
-            or subscribers.pending
-            or subscribers.ranges
-            or subscribers.counts_only
-            or self.resumed.is_ahead
-        )
 
     @property
     def is_wanted(self) -> bool:
         """Whether this gateway needs the topic."""
-        return bool(self.pins or self.subscribers.total or self.subscribers.listeners)
-
-    def hides(self, hidden: Hidden) -> bool:
-        """Return whether these blocks can affect the topic."""
-        return bool(hidden) if self.user is None else self.user in hidden
-
-    def enter(self, served: dict[ConnectionId, PendingSubscriber]) -> None:
-        """Make subscribers live, or pause them, after their first frame."""
-        view = self.published.view
-        for connection, pending in served.items():
-            if pending.once:
-                self.subscribers.paused[connection] = self.published.version
-                if view is not None and view.quality != Quality.COMPLETE:
-                    self.subscribers.warned[connection] = None
-            else:
-                self.subscribers.live[connection] = None
-
-    def drop(self, connection: ConnectionId) -> None:
-        """Remove a subscriber."""
-        self.subscribers.drop(connection)
-        self.resumed.drop(connection)
+        return self.pins > 0
 
     def merge(self, which: int, row: Row) -> bool:
         """Merge a row, and return whether it was newer than the stored one."""
+        if self.rows is NO_ROWS:
+            self.rows = ({}, {})
         rows = self.rows[which]
         stored = rows.get(row.key)
         if stored is not None and order_of(stored) >= order_of(row):
             return False
         rows[row.key] = row
-        self._dirty[row.key] = None
-        if which == PRESENCE:
-            self._removed.pop(row.key, None)
-            if not row.status:
-                self._removed[row.key] = None
-                self._drop_oldest()
+        self._note_merged(which, row)
         return True
+
+    def _note_merged(self, which: int, row: Row) -> None:
+        raise NotImplementedError
 
     def forget(self, row: Row, which: int = PRESENCE) -> bool:
         """Remove a row, or an older version, without a tombstone. Return whether one was stored."""
@@ -193,7 +76,6 @@ class TopicView:
 
     def forget_origins(self, origins: Collection[Origin]) -> bool:
         """Remove all rows of these origins without tombstones. Return whether there were any."""
-        self._dropped = self._dropped.without(origins)
         keys = [key for key, row in self.rows[PRESENCE].items() if row.origin in origins]
         for key in keys:
             self._forget(key)
@@ -205,194 +87,59 @@ class TopicView:
             if key not in received and theirs.covers(row.origin, row.stamp):
                 self._forget(key)
 
+    def drop_tombstones(self, before: Stamp) -> None:
+        """Remove the tombstones that are older than a stamp."""
+        for key, row in list(self.rows[PRESENCE].items()):
+            if not row.status and row.stamp < before:
+                self._forget(key)
+
     def _forget(self, key: Key, which: int = PRESENCE) -> None:
         del self.rows[which][key]
-        self._removed.pop(key, None)
-        self._dirty[key] = None
+        if not self.rows[which]:
+            self.rows[which].clear()  # Frees the table.
+        if not any(self.rows):
+            self.rows = NO_ROWS
 
-    def _drop_oldest(self) -> None:
-        while len(self._removed) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
-            key = next(iter(self._removed))
-            if key in self.published.entries:
-                return  # Its leave is not published yet.
-            del self._removed[key]
-            row = self.rows[PRESENCE].pop(key)
-            self._dirty.pop(key, None)
-            self._dropped = self._dropped.with_component(row.origin, row.stamp)
 
-    def defer_excess_ranges(self, fresh: dict[ConnectionId, PendingSubscriber]) -> bool:
-        """Defer the subscribers beyond one tick's limit of ranges. Return whether there are any."""
-        if not self.subscribers.ranges:
-            return False
-        wanted = dict.fromkeys(
-            self.subscribers.ranges[one] for one in fresh if one in self.subscribers.ranges
-        )
-        deferred = set(list(wanted)[ranges_max(len(self.published.entries)) :])
-        for one in [one for one in fresh if self.subscribers.ranges.get(one) in deferred]:
-            self.subscribers.pending[one] = fresh.pop(one)
-        return bool(deferred)
+class UserView(TopicView):
+    """One user: a status and an array of watchers. A gateway has ten or more for each client."""
 
-    # Publishing.
+    __slots__ = (
+        "apart",
+        "blocks",
+        "has_blocks",
+        "is_outdated",
+        "lists",
+        "status",
+        "user",
+        "watchers",
+    )
 
-    def take_diff(self) -> Diff | None:
-        """Return the net change since the last call, and record it as published."""
-        joins: list[Entry] = []
-        updates: list[Entry] = []
-        leaves: list[Leave] = []
-        rows, dirty, self._dirty = self.rows[PRESENCE], self._dirty, {}
-        for key in dirty:
-            row = rows.get(key)
-            old = self.published.entries.get(key)
-            new = self._visible(row, ref=None if old is None else old.ref)
-            if new == old:
-                if (
-                    row is not None
-                    and not row.live
-                    and self.resumed.is_ahead
-                    and self._may_name(row)
-                ):
-                    is_invisible = key[1] in self._invisible
-                    self.resumed.note_unknown_leave(leave_of(key, row), is_invisible=is_invisible)
-                continue
-            if new is None:
-                del self.published.entries[key]
-                leaves.append(leave_of(key, row))
-            elif old is None and self.withholds(rows[key]):
-                self._dirty[key] = None
-            else:
-                self.published.entries[key] = new
-                (joins if old is None else updates).append(new)
-        if not (joins or updates or leaves):
-            return None
-        self.resumed.note_diff(dirty, rows, leaves)
-        self.published.version += 1
-        return Diff(topic=self.name, joins=joins, updates=updates, leaves=leaves)
+    def __init__(self, topic: Topic, shard: ShardId) -> None:
+        TopicView.__init__(self, topic, shard)
+        self.user = UserId(topic.partition("/")[2][len(_USER) :])
+        #: The number of friend lists that name the user.
+        self.lists = 0
+        #: The connections that were last sent `status`, ascending. Without any, it may be stale.
+        self.watchers: list[ConnectionId] = []
+        self.status: Status = UserStatus.UNKNOWN
+        #: The connections that may see another status, each with the one that it was last sent.
+        self.apart: dict[ConnectionId, Status] | None = None
+        #: Set when the status may have changed; cleared by the next tick.
+        self.is_outdated = False
+        #: The users that are hidden from this one. `has_blocks` is set once they have come from a
+        #: synced replica, and never cleared.
+        self.blocks = NO_BLOCKS
+        self.has_blocks = False
 
-    def snapshot(
-        self, cursor: str | None, keys: KeyRange | None = None, hidden: Collection[str] = ()
-    ) -> list[Snap]:
-        """Return the published entries in parts. A range of users is sorted by name."""
-        entries = self.published.entries
-        if hidden:
-            entries = {key: entry for key, entry in entries.items() if key[1] not in hidden}
-        return snapshot(self.name, entries, self.rows[PRESENCE], cursor=cursor, keys=keys)
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this gateway needs the topic."""
+        return bool(self.pins or self.lists)
 
-    def visible_entries(self, hidden: Collection[str]) -> Iterable[Entry]:
-        """Return the published entries without those of hidden users."""
-        entries = self.published.entries.values()
-        return (entry for entry in entries if entry.key not in hidden) if hidden else entries
-
-    def resumption(
-        self, theirs: VersionVector, *, ours: VersionVector
-    ) -> tuple[Diff, VersionVector] | None:
-        """Return the diff for a client that resumes from `theirs`, and its vector afterwards.
-
-        Return None if the client needs a snapshot. `ours` is this gateway's vector of the shard.
-        See `after_changes` for the returned vector.
-        """
-        if not self.loaded or not theirs.dominates(without_dead(self._dropped, ours)):
-            return None
-        if not theirs and self.rows[PRESENCE]:
-            return None  # The client lacks everything, so a snapshot is shorter.
-        updates: list[Entry] = []
-        leaves: list[Leave] = []
-        oldest = _LAST
-        for key, row in self.rows[PRESENCE].items():
-            if theirs.covers(row.origin, row.stamp):
-                continue
-            entry = self.published.entries.get(key)
-            if entry is not None:
-                updates.append(entry)
-            elif not row.live and self._may_name(row):
-                leaves.append(leave_of(key, row))
-            else:
-                continue
-            oldest = min(oldest, superseded_since(row, self._outlasts_ms))
-        is_long = not is_short(len(updates) + len(leaves), room_size=len(self.published.entries))
-        if is_long and ours.dominates(without_dead(theirs, ours)):
-            return None  # A snapshot is safe only if the client has no entries that we lack.
-        diff = Diff(topic=self.name, updates=updates, leaves=leaves, resumed=True)
-        return diff, after_changes(theirs, ours, oldest)
-
-    def mark_users(self, users: Collection[str]) -> bool:
-        """Mark the entries of these users as changed, and return whether there are any."""
-        keys = [key for key, row in self.rows[PRESENCE].items() if key[1] in users and row.live]
-        self._dirty.update(dict.fromkeys(keys))
-        return bool(keys)
-
-    def invisible_leaves(self) -> list[Leave]:
-        """Return leaves for the live entries of invisible users, sorted by ref.
-
-        Their holder has yet to end these entries, and a client that resumes may still have them.
-        """
-        rows = self.rows[PRESENCE].items() if self._invisible else ()
-        live = (row for key, row in rows if row.live and key[1] in self._invisible)
-        keys = (row.key for row in live if self._may_name(row))
-        return sorted((leave_of(key, None) for key in keys), key=lambda leave: leave.ref)
-
-    def all_leaves(self) -> list[Leave]:
-        """Return the leaves of all tombstones, and of the entries of invisible users."""
-        ended = filter(self._may_name, map(self.rows[PRESENCE].__getitem__, self._removed))
-        return [*(leave_of(row.key, row) for row in ended), *self.invisible_leaves()]
-
-    def _may_name(self, row: Row) -> bool:
-        """Return whether a client that may lack an entry can be sent its leave.
-
-        Behind a partition an invisible user can still join rooms, and a leave would reveal that.
-        If a client has such an entry, the checksum repairs its state.
-        """
-        goodbye = self._invisible.get(row.key[1])
-        if goodbye is None:
-            return True
-        since = decode_entry(row.value).since if row.live else decode_end(row.value).since
-        return (since or stamp_wall(row.stamp)) <= goodbye + _GOODBYE_MS
-
-    def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
-        """Return the entry to publish for a row, if any. Pass `ref` to avoid computing it."""
-        if row is None or not row.status or row.key[1] in self._invisible:
-            return None
-        entry = entry_of(row, ref=ref)
-        return None if entry.intent == IntentStatus.INVISIBLE else entry
-
-    def count(self) -> Count:
-        """Return the numbers of published users and devices."""
-        users = len({entry.key for entry in self.published.entries.values()})
-        return Count(topic=self.name, users=users, devices=len(self.published.entries))
-
-    def view_frame(
-        self,
-        unreachable_since: UnreachableSince | None,
-        silent: list[str],
-        *,
-        is_synced: bool,
-        silent_since: WallMs | None = None,
-    ) -> ViewFrame:
-        """Return the frame that reports how complete this view is.
-
-        `silent_since` limits `as_of` even if all entries are reachable, since joins may be missing.
-        If `unreachable_since` is None, no entry is scanned: a large room may publish on every tick.
-        """
-        unreachable: list[str] = []
-        as_of: list[WallMs] = [] if silent_since is None else [silent_since]
-        for key, entry in self.published.entries.items() if unreachable_since is not None else ():
-            row = self.rows[PRESENCE].get(key)
-            since = None if row is None or unreachable_since is None else unreachable_since(row)
-            if since is not None:
-                unreachable.append(entry.ref)
-                as_of.append(since)
-        if not (self.loaded and is_synced):
-            quality = Quality.STARTING
-        else:
-            quality = Quality.PARTIAL if silent or unreachable else Quality.COMPLETE
-        return ViewFrame(
-            scope=self.name,
-            quality=quality,
-            silent=silent,
-            as_of=min(as_of, default=None),
-            unreachable=sorted(unreachable),
-        )
-
-    def user_rows(self) -> tuple[list[Row], list[Row]]:
-        """Return the entries and the durable records of a user's topic."""
-        self._dirty = {}
-        return list(self.rows[PRESENCE].values()), list(self.rows[DURABLE].values())
+    def _note_merged(self, which: int, row: Row) -> None:
+        rows = self.rows[which]
+        if which == PRESENCE and not row.status and len(rows) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
+            ended = (key for key, one in rows.items() if not one.status and one is not row)
+            if (oldest := next(ended, None)) is not None:
+                del rows[oldest]

@@ -116,6 +116,11 @@ class Upstream:
         return self.reach.ready and not self.in_restart_grace
 
     @property
+    def knows_absence(self) -> bool:
+        """Whether a user without entries is `offline`, and not `unknown`."""
+        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
+
+    @property
     def is_current(self) -> bool:
         """Whether the replica that is attached now has reported that it is synced."""
         return self.lost_at is None

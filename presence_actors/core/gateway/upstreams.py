@@ -317,9 +317,8 @@ class Upstreams:
             recheck = recheck or (state.silent_before and not was_silent)
         return silent, recheck
 
-    def take_lost(self, now: Now) -> list[Upstream]:
-        """Choose a replica for each upstream without one, and return those that got one."""
-        chosen: list[Upstream] = []
+    def take_lost(self, now: Now) -> Iterator[Upstream]:
+        """Choose a replica for one upstream after the other, and yield those that got one."""
         for upstream in self.by_shard if self._is_unsettled else ():
             if upstream.worker is not None:
                 continue
@@ -328,8 +327,7 @@ class Upstreams:
             if name is not None and node is not None:
                 upstream.choose(name, node)
                 self._workers[name].silent_before = False
-                chosen.append(upstream)
-        return chosen
+                yield upstream
 
     def take_reach_changes(self, now: Now) -> list[Upstream]:
         """Update `cut_off` and `in_restart_grace`, and return the upstreams that changed."""
@@ -353,13 +351,13 @@ class Upstreams:
             self._is_unsettled |= bool(upstream.delayed.statuses)
         return changed
 
-    def note_silences(self, now: Now) -> None:
+    def note_silences(self, now: Now, *, may_end: bool = True) -> None:
         """Update `silence`. It does not end while any shard lacks a synced replica."""
         silences = [one for upstream in self.by_shard for one in upstream.reach.silences()]
         for upstream in self.by_shard:
             if upstream.cut_off or (self.silence.since and not upstream.is_current):
                 silences += [(name, upstream.last_contact_wall) for name in upstream.candidates]
-        self.silence.note(silences, now.instant)
+        self.silence.note(silences, now.instant, may_end=may_end)
 
     def take_outdated(self) -> Iterator[Topic]:
         """Yield the topics in which our own rows have become outdated, or current again."""

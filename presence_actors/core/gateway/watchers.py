@@ -7,15 +7,17 @@ revocations have loaded from synced replicas. A held connection is shown no user
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks, blocks_in
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
 from presence_actors.core.instants import Now
+from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.vocabulary import Identity
 
@@ -38,6 +40,8 @@ class Watchers:
         self._held: dict[ShardId, _Connections] = {}
         #: The same connections, with that shard.
         self._shard_of_held: dict[ConnectionId, ShardId] = {}
+        #: Whether `take_released` stopped at its limit.
+        self.may_release_more = False
 
     def of_user(self, topic: Topic) -> list[tuple[ConnectionId, Connection]]:
         """Return the connections with a token of the user with this topic."""
@@ -47,10 +51,10 @@ class Watchers:
         """Add a connection, held unless its user's blocks are loaded."""
         if not connection.identity.user:
             return  # An anonymous reader at an open gateway has no blocks.
-        view = self._subscriptions.want(connection.credentials.topic)
+        view = self._subscriptions.want_user(connection.credentials.topic)
         view.pins += 1
         self._by_user.setdefault(view.topic, {})[connection_id] = connection
-        self._subscriptions.set_blocks(connection_id, view.blocks, connection.topics, now)
+        self._subscriptions.set_blocks(connection_id, connection, view.blocks, now)
         if self.blocks_of(connection.identity) is None:
             self._held.setdefault(view.shard, {})[connection_id] = connection
             self._shard_of_held[connection_id] = view.shard
@@ -59,12 +63,12 @@ class Watchers:
         """Remove a connection."""
         if not connection.identity.user:
             return
-        view = self._subscriptions.want(connection.credentials.topic)
+        view = self._subscriptions.want_user(connection.credentials.topic)
         del self._by_user[view.topic][connection_id]
         if not self._by_user[view.topic]:
             del self._by_user[view.topic]
         self._release(connection_id)
-        self._subscriptions.set_blocks(connection_id, NO_BLOCKS, (), now)
+        self._subscriptions.blocks.pop(connection_id, None)
         view.pins -= 1
         self._subscriptions.settle(view, now)
 
@@ -86,27 +90,34 @@ class Watchers:
         """Return the blocks of a user with a pinned topic, or None while the user must be held."""
         if not identity.user:
             return NO_BLOCKS
-        view = self._subscriptions.want(user_topic(identity.namespace, identity.user))
+        view = self._subscriptions.want_user(user_topic(identity.namespace, identity.user))
         if view.loaded and self._upstreams.by_shard[view.shard].is_current:
             view.has_blocks = True
         return view.blocks if view.has_blocks and self._revocations.are_loaded(identity) else None
 
-    def note_records(self, view: TopicView, now: Now) -> None:
+    def note_records(self, view: UserView, now: Now) -> None:
         """Apply a user's blocks after the durable records have loaded or changed."""
         blocks = blocks_in(view.rows[DURABLE].values())
         if blocks != view.blocks:
             view.blocks = blocks
             for connection_id, connection in self.of_user(view.topic):
-                self._subscriptions.set_blocks(connection_id, blocks, connection.topics, now)
+                self._subscriptions.set_blocks(connection_id, connection, blocks, now)
 
     def take_released(self) -> Iterator[ConnectionId]:
-        """Yield the connections that stop being held."""
+        """Yield the connections that stop being held, among the next few of each shard."""
+        self.may_release_more = False
+        limit = 1 + 4 * DUE_AT_ONCE // (len(self._held) or 1)
         for shard, connections in list(self._held.items()):
-            if self._upstreams.by_shard[shard].is_current:
-                for connection_id, connection in list(connections.items()):
-                    if self.blocks_of(connection.identity) is not None:
-                        self._release(connection_id)
-                        yield connection_id
+            if not self._upstreams.by_shard[shard].is_current:
+                continue
+            has_more = len(connections) > limit
+            for connection_id, connection in [*islice(connections.items(), limit)]:
+                if self.blocks_of(connection.identity) is None:
+                    connections[connection_id] = connections.pop(connection_id)  # To the back.
+                else:
+                    self.may_release_more |= has_more
+                    self._release(connection_id)
+                    yield connection_id
 
     def _release(self, connection: ConnectionId) -> None:
         shard = self._shard_of_held.pop(connection, None)

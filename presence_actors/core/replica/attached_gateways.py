@@ -10,6 +10,7 @@ then newly requested topics. Small topics overtake the remainder of a large one.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
@@ -20,7 +21,11 @@ from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
+from presence_actors.core.limits import (
+    GOSSIP_ROWS_MAX,
+    ROWS_PER_SEGMENT_MAX,
+    TOPICS_PER_SEGMENT_MAX,
+)
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -35,10 +40,10 @@ from presence_actors.core.shared.outbox import Outbox
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.values import FOR_ALL
 
-__all__ = ["AttachedGateway", "AttachedGateways"]
+__all__ = ["NO_VECTORS", "AttachedGateway", "AttachedGateways"]
 
 _Outboxes = tuple[Outbox, Outbox]
-_NO_VECTORS: Final = (VersionVector(), VersionVector())
+NO_VECTORS: Final = (VersionVector(), VersionVector())
 
 
 class AttachedGateway:
@@ -54,6 +59,7 @@ class AttachedGateway:
         "_pending",
         "_reach",
         "_superseding",
+        "alone",
         "beat",
         "cursors",
         "gateway",
@@ -73,6 +79,8 @@ class AttachedGateway:
         self, gateway: NodeId, number: int, stream: Stream | None, last_message_at: Instant
     ) -> None:
         self.gateway = gateway
+        #: Shared by the topics that no other gateway watches.
+        self.alone = (gateway,)
         self.number = number
         #: The stream that brought the `Attach`, or None if the replica is driven alone.
         self.stream = stream
@@ -89,7 +97,7 @@ class AttachedGateway:
         self.topics: dict[Topic, None] = {}
         #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
         self.resumed_topics: dict[Topic, None] = {}
-        self.cursors = _NO_VECTORS
+        self.cursors = NO_VECTORS
         #: Per map, the newest version of each row to send.
         self._pending: _Outboxes = (Outbox(), Outbox())
         #: {topic that the gateway loads from scratch: its unsent rows, per map}.
@@ -152,13 +160,16 @@ class AttachedGateway:
         """
         if full_resync:
             self._full_resync[topic] = None
-        if full_resync or any(cursors):
+        entries = maps[PRESENCE].topic_rows(topic, beyond=cursors[PRESENCE])
+        records = maps[DURABLE].topic_rows(topic, beyond=cursors[DURABLE])
+        if not (entries or records) or full_resync or any(cursors):
             self._loaded[topic] = None
         else:
             self._opening[topic] = (Outbox(), Outbox())
-        for which in (PRESENCE, DURABLE):
-            for row in maps[which].topic_rows(topic, beyond=cursors[which]):
-                self.gather(which, row)
+        for row in entries:
+            self.gather(PRESENCE, row)
+        for row in records:
+            self.gather(DURABLE, row)
         self.is_dirty = True
 
     def take_resumed_topics(self) -> list[Topic]:
@@ -239,8 +250,10 @@ class AttachedGateways:
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
         self._attachments: dict[NodeId, AttachedGateway] = {}
-        #: {topic: the attachments that watch it, in insertion order}. No topic is without one.
-        self._watchers: dict[str, dict[NodeId, AttachedGateway]] = {}
+        #: {topic: the gateways that watch it, in insertion order}. No topic is without one.
+        self._watchers: dict[str, tuple[NodeId, ...]] = {}
+        #: The removed attachments whose topics still list them in `_watchers`.
+        self._removed: deque[AttachedGateway] = deque()
         #: The cached result of `interest`. Cleared when attachments or watched topics change.
         self._interest: Interest | None = None
 
@@ -277,31 +290,55 @@ class AttachedGateways:
         attachment = self._attachments.pop(gateway, None)
         if attachment is not None:
             self._interest = None
-            for topic in list(attachment.topics):
-                self.unwatch(attachment, topic)
+            self._removed.append(attachment)
+            self.tidy()
+
+    def tidy(self) -> None:
+        """Take a removed attachment off the next few of its topics."""
+        if not self._removed:
+            return
+        old = self._removed[0]
+        new = self._attachments.get(old.gateway)
+        for _ in range(min(len(old.topics), TOPICS_PER_SEGMENT_MAX)):
+            topic, _nothing = old.topics.popitem()
+            if new is None or topic not in new.topics:
+                self._unlist(old.gateway, topic)
+        if not old.topics:
+            self._removed.popleft()
 
     def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Register a gateway's interest in a topic."""
         self._interest = None
-        self._watchers.setdefault(topic, {})[attachment.gateway] = attachment
         attachment.topics[topic] = None
+        others = self._watchers.setdefault(topic, attachment.alone)
+        if attachment.gateway not in others:
+            self._watchers[topic] = (*others, attachment.gateway)
 
     def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Remove a gateway's interest in a topic."""
-        self._interest = None
         attachment.resumed_topics.pop(topic, None)
-        if topic in attachment.topics:
-            del attachment.topics[topic], self._watchers[topic][attachment.gateway]
-            if not self._watchers[topic]:
-                del self._watchers[topic]
+        attachment.topics.pop(topic, None)
+        self._unlist(attachment.gateway, topic)
+
+    def _unlist(self, gateway: NodeId, topic: Topic) -> None:
+        self._interest = None
+        if others := [one for one in self._watchers.pop(topic, ()) if one != gateway]:
+            self._watchers[topic] = tuple(others)
 
     def watchers_of(self, topic: str) -> Iterable[AttachedGateway]:
         """Return the attachments that watch a topic."""
-        watchers = self._watchers.get(topic)
-        return () if watchers is None else watchers.values()
+        listed = self._watchers.get(topic, ())
+        if not self._removed:
+            return map(self._attachments.__getitem__, listed)
+        return [one for one in map(self._attachments.get, listed) if one and topic in one.topics]
 
-    def interest(self, hasher: KeyHasher) -> Interest:
-        """Return the topics and gateways for which rows are extracted from a batch."""
+    def interest(self, hasher: KeyHasher) -> Interest | None:
+        """Return the topics and gateways for which rows are extracted from a batch.
+
+        Return None, for all rows, if a batch has fewer rows than there are topics to hash.
+        """
+        if len(self._watchers) > GOSSIP_ROWS_MAX:
+            return None
         if self._interest is None:
             topics = np.array([hasher.topic_word(topic) for topic in self._watchers], np.uint64)
             topics.sort()

@@ -68,7 +68,11 @@ from presence_actors.core.replica.adoption import (
     records_to_compact,
     restored_records,
 )
-from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
+from presence_actors.core.replica.attached_gateways import (
+    NO_VECTORS,
+    AttachedGateway,
+    AttachedGateways,
+)
 from presence_actors.core.replica.departure import Departure
 from presence_actors.core.replica.erasure import Erasure
 from presence_actors.core.replica.gateway_liveness import GatewayLiveness
@@ -612,7 +616,7 @@ class ReplicaMachine:
         self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
-            attachment.gather_topic(topic, self._store.maps, (VersionVector(), VersionVector()))
+            attachment.gather_topic(topic, self._store.maps, NO_VECTORS)
         for topic in body.unwatch:
             self._attached.unwatch(attachment, topic)
         if body.wants_vectors:
@@ -887,6 +891,7 @@ class ReplicaMachine:
                 self._send(name, delta)
             return
         self._store.promise(now)
+        self._attached.tidy()
         self.departure.advance(self._gateways.silent, now)
         for attachment in self._attached:
             self._gateways.note_attached(attachment, is_synced=self.is_ready)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
-from presence_actors.core.vocabulary import DOUBT_CAP, Hello, Intent, Welcome
+from presence_actors.core.vocabulary import DOUBT_CAP, STATUSES_CAP, Hello, Intent, Welcome
 
 __all__ = ["Handshake"]
 
@@ -46,7 +46,7 @@ class Handshake:
             status=status,
             idle_ms=now - used_at,
             intent=intent,
-            caps=[DOUBT_CAP],
+            caps=[DOUBT_CAP, STATUSES_CAP],
         )
 
     def token_hello(self) -> Hello:

@@ -81,6 +81,7 @@ from presence_actors.core.vocabulary import (
     Set,
     ShowPermit,
     Snap,
+    Statuses,
     StatusFrame,
     Unset,
     ViewFrame,
@@ -450,14 +451,18 @@ class SessionMachine(PublicState):
             case Pong():
                 self._clock.note_pong(message, now.instant)
                 return []
-            case Doubt():
-                return [Tell(event=event) for event in self._presence.take_doubt(message)]
             case frame:
                 return self._on_presence(frame, now)
 
     def _on_presence(
-        self, message: Snap | Diff | Count | Lag | StatusFrame | ViewFrame, now: Now
+        self,
+        message: Snap | Diff | Count | Lag | StatusFrame | Statuses | Doubt | ViewFrame,
+        now: Now,
     ) -> list[SessionEffect]:
+        if isinstance(message, Doubt):
+            return [Tell(event=event) for event in self._presence.take_doubt(message)]
+        if isinstance(message, Statuses):
+            return [Tell(event=e) for frame in message.frames() for e in self._presence.take(frame)]
         if isinstance(message, Snap) and self._presence.has_gap(message):
             return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
         effects: list[SessionEffect] = [Tell(event=event) for event in self._presence.take(message)]

@@ -29,7 +29,9 @@ class Silence:
         """Whether a server has yet to return."""
         return self.since is not None and self.ends_at is None
 
-    def note(self, contacts: Iterable[tuple[str, WallMs]], now: Instant) -> None:
+    def note(
+        self, contacts: Iterable[tuple[str, WallMs]], now: Instant, *, may_end: bool = True
+    ) -> None:
         """Set the silent servers, each with its last contact."""
         if silent := sorted(contacts):
             oldest = min(at for _, at in silent) or WallMs(1)  # Clients take 0 for no mark.
@@ -37,5 +39,5 @@ class Silence:
             self.since, self.ends_at = min(oldest, self.since or oldest), None
         elif self.since is not None:
             self.ends_at = self.ends_at or Instant(now + self._linger_ms)
-            if now >= self.ends_at:
+            if may_end and now >= self.ends_at:
                 self.since, self.names, self.ends_at = None, [], None

@@ -46,7 +46,6 @@ __all__ = [
     "as_shared",
     "fold_user",
     "goodbye_of",
-    "has_expiry",
     "intent_expiry",
     "intent_of",
 ]
@@ -71,12 +70,6 @@ def intent_expiry(durable: Iterable[Row], wall: WallMs) -> WallMs | None:
     intent = intent_of(durable, wall)
     ends = [intent.until, None if intent.instead is None else intent.instead.until]
     return min((end for end in ends if end is not None and end > wall), default=None)
-
-
-def has_expiry(durable: Iterable[Row]) -> bool:
-    """Return whether the user's intent has an expiry, past or future."""
-    intents = (row for row in durable if row.key[2] == INTENT_KEY and row.live)
-    return any(decode_intent(row.value).until is not None for row in intents)
 
 
 def fold_user(

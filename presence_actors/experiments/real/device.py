@@ -32,7 +32,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.vocabulary import ClientMessage, Doubt, StatusFrame
+from presence_actors.core.vocabulary import ClientMessage, Doubt, Statuses, StatusFrame
 from presence_actors.runtime.host import MachineHost
 
 __all__ = ["Device"]
@@ -110,7 +110,7 @@ class Device:
         self._host.post(event)
         if isinstance(event, ServerSent) and isinstance(event.message, StatusFrame):
             self._on_event(self.machine.status(event.message.user) or event.message)
-        elif isinstance(event, ServerSent) and isinstance(event.message, Doubt):
+        elif isinstance(event, ServerSent) and isinstance(event.message, Doubt | Statuses):
             for status in self.machine.statuses.values():
                 self._on_event(status)
 

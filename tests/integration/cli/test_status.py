@@ -111,8 +111,7 @@ class Zone:
 
 
 @pytest.fixture
-def zone(tmp_path: Path, monkeypatch) -> Iterator[Zone]:
-    monkeypatch.setattr("presence_actors.actors.process.tune_collector", lambda: None)
+def zone(tmp_path: Path) -> Iterator[Zone]:
     zone = Zone(tmp_path)
     zone.loop = asyncio.new_event_loop()
     thread = threading.Thread(target=zone.loop.run_forever)

@@ -1,7 +1,9 @@
 """Tuning of the garbage collector."""
 
 import gc
+import weakref
 
+from presence_actors.runtime import gc_tuning
 from presence_actors.runtime.gc_tuning import tune_collector
 
 
@@ -22,3 +24,30 @@ def test_existing_objects_are_frozen_and_the_threshold_is_raised() -> None:
     finally:
         gc.unfreeze()
         gc.set_threshold(*before)
+
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+
+def test_a_server_scans_old_objects_only_after_its_memory_has_doubled(monkeypatch) -> None:
+    blocks = 100
+    monkeypatch.setattr(gc_tuning, "_FULL_SCAN_SECONDS", 0)
+    monkeypatch.setattr(gc_tuning.sys, "getallocatedblocks", lambda: blocks)
+    server = gc_tuning.collect_in_slices()
+    server.send(None)
+    try:
+        kept = Cycle()
+        young, old = weakref.ref(Cycle()), weakref.ref(kept)
+        gc.collect(1)
+        del kept
+        gc.collect()
+        server.send(None)
+        assert (young(), old() is None) == (None, False)
+        blocks = 200
+        server.send(None)
+        assert old() is None
+    finally:
+        server.close()
+        gc.unfreeze()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from presence_actors.core import limits
 from presence_actors.core.commands import Hide, ShareLastSeen
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import DeadlineReached
-from presence_actors.core.gateway import doubts
 from presence_actors.core.ids import ConnectionId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
@@ -81,14 +81,17 @@ def test_a_client_with_the_capability_gets_one_frame_for_all_its_friends() -> No
 
 
 def test_released_clients_get_their_marks_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doubts, "DOUBTS_AT_ONCE", 20)
     stage = Stage()
-    carol, friends = stage.enters("carol"), [f"friend{n}" for n in range(35)]
-    stage.says(carol, Sub(users=friends))
+    watchers = [stage.enters(f"watcher{n}") for n in range(7)]
+    friends = [f"friend{n}" for n in range(9)]
+    for watcher in watchers:
+        stage.says(watcher, Sub(users=friends))
     stage.ticks()
+    monkeypatch.setattr(limits, "WORK_PER_TICK", 20)
     stage.hears(stage.replica.says(reach=GATEWAY_SILENT))
-    slices = [_frames(stage.happens(DeadlineReached()), carol) for _ in range(5)]
-    assert [len(one) for one in slices] == [10, 10, 10, 5, 0]
+    ticks = [stage.happens(DeadlineReached()) for _ in range(5)]
+    slices = [[frame for one in watchers for frame in _frames(tick, one)] for tick in ticks]
+    assert [len(one) for one in slices] == [18, 18, 18, 9, 0]
     assert {frame for one in slices for frame in one} == {(user, SILENT) for user in friends}
 
 

@@ -66,6 +66,6 @@ def test_a_marker_ends_the_sessions_and_drops_the_records_and_a_new_token_works(
     assert (len(stage.replica.chosen), [*stage.machine._revocations.rows]) == (1, [])
     stage.enters("alice", resume=1)
     assert stage.replica.heard[ALICE].status & RETURNED
-    stage.says(bob, Sub(users=["alice"]))
-    frames = [one for one in told(stage.ticks(), bob) if isinstance(one, StatusFrame)]
+    answer = stage.says(bob, Sub(users=["alice"]))
+    frames = [one for one in told(answer, bob) if isinstance(one, StatusFrame)]
     assert frames[-1].status == "online"

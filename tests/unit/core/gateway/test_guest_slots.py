@@ -19,9 +19,9 @@ from presence_actors.core.gateway.guest_slots import (
     since_in,
     slots,
 )
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, session_start
-from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -89,9 +89,9 @@ def adopted(*sessions: Session, meta: Meta | None = None) -> Session | None:
     return adoptable(sessions, family=FAMILY, device="web", topic=ROOM, meta=meta or {})
 
 
-def view(*rows: tuple[int, Meta, bool], family: str = FAMILY, since: int = 7) -> TopicView:
+def view(*rows: tuple[int, Meta, bool], family: str = FAMILY, since: int = 7) -> RoomView:
     """Return the room with Paul's rows, each given as (slot, meta, live)."""
-    made = TopicView(ROOM, ShardId(0))
+    made = RoomView(ROOM, ShardId(0))
     for slot, meta, live in rows:
         row = Row(
             key=(ROOM, PAUL, guest_session(family, slot)),
@@ -106,7 +106,7 @@ def view(*rows: tuple[int, Meta, bool], family: str = FAMILY, since: int = 7) ->
     return made
 
 
-def likely(seen: TopicView | None, meta: Meta, *taken: int) -> SessionId:
+def likely(seen: RoomView | None, meta: Meta, *taken: int) -> SessionId:
     """Return the slot for a guest with this meta, if the slots `taken` are in use."""
     names = [guest_session(FAMILY, slot) for slot in taken]
     return free_slot(

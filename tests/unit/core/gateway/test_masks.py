@@ -174,7 +174,7 @@ def test_a_watcher_is_shown_nobody_until_its_blocks_have_loaded() -> None:
     stage.hears(
         stage.replica.says(durable=blocks, loaded=["default/user:zoe"], reach=ALL_REACHABLE)
     )
-    view, snap, status = told(stage.ticks(), zoe)
+    status, view, snap = told(stage.ticks(), zoe)
     assert (view.quality, [one.key for one in snap.state]) == (Quality.COMPLETE, ["bob"])
     assert status.status == "offline"
 

@@ -6,7 +6,7 @@ import pytest
 
 from crdt import Row
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
@@ -23,7 +23,7 @@ class Schedule(PublishSchedule):
 
     def __init__(self) -> None:
         super().__init__(delay_ms=DELAY_MS)
-        self.lobby, self.office = TopicView(LOBBY, 0), TopicView(OFFICE, 0)
+        self.lobby, self.office = RoomView(LOBBY, 0), RoomView(OFFICE, 0)
 
 
 def leaves(count: int) -> Diff:
@@ -34,12 +34,12 @@ def leaves(count: int) -> Diff:
 def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
     """Each topic appears once, in the order of its first change."""
     schedule = Schedule()
-    assert schedule.take(Instant(0)) == []
+    assert [*schedule.take(Instant(0))] == []
     schedule.add(schedule.office, Instant(1), soon=True)
     schedule.add(schedule.lobby, Instant(3), soon=True)
     schedule.add(schedule.office, Instant(4), soon=True)
     assert (schedule.at, OFFICE in schedule) == (1, True)
-    assert (schedule.take(Instant(4)), schedule.at) == ([OFFICE, LOBBY], None)
+    assert ([*schedule.take(Instant(4))], schedule.at) == ([OFFICE, LOBBY], None)
     assert OFFICE not in schedule
 
 
@@ -47,7 +47,7 @@ def test_a_delayed_topic_does_not_delay_another_one() -> None:
     schedule = Schedule()
     schedule.add(schedule.lobby, Instant(1))
     schedule.add(schedule.office, Instant(2), soon=True)
-    assert (schedule.take(Instant(2)), schedule.at) == ([OFFICE], 1 + DELAY_MS)
+    assert ([*schedule.take(Instant(2))], schedule.at) == ([OFFICE], 1 + DELAY_MS)
 
 
 @pytest.mark.parametrize("join_at", [None, 1_000, 1_002])
@@ -56,8 +56,8 @@ def test_a_leave_waits_even_with_a_join_before_or_after_it(join_at: int | None) 
     schedule = Schedule()
     for instant in sorted({1_001, join_at or 1_001}):
         schedule.add(schedule.lobby, Instant(instant), soon=instant == join_at)
-    assert schedule.take(Instant(1_000 + DELAY_MS)) == []
-    assert schedule.take(Instant(1_001 + DELAY_MS)) == [LOBBY]
+    assert [*schedule.take(Instant(1_000 + DELAY_MS))] == []
+    assert [*schedule.take(Instant(1_001 + DELAY_MS))] == [LOBBY]
 
 
 def test_a_room_with_constant_leaves_is_still_published() -> None:
@@ -85,14 +85,14 @@ def test_a_room_rests_after_a_diff_and_longer_after_a_burst(
     schedule = Schedule()
     schedule.note_published(schedule.lobby, leaves(entries), Instant(0))
     schedule.add(schedule.lobby, Instant(changed_at), soon=True)
-    assert (schedule.take(Instant(due - 1)), schedule.take(Instant(due))) == ([], [LOBBY])
+    assert ([*schedule.take(Instant(due - 1))], [*schedule.take(Instant(due))]) == ([], [LOBBY])
 
 
 def test_a_dropped_topic_is_not_published_and_leaves_no_deadline() -> None:
     schedule = Schedule()
     schedule.add(schedule.lobby, Instant(1))
     schedule.drop(LOBBY)
-    assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], None)
+    assert ([*schedule.take(Instant(1 + DELAY_MS))], schedule.at) == ([], None)
 
 
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
@@ -100,10 +100,10 @@ def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     schedule = Schedule()
     schedule.note_published(schedule.lobby, leaves(BURST_ENTRIES), Instant(0))
     schedule.add(schedule.lobby, Instant(1))
-    assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], BURST_DELAY_MS)
+    assert ([*schedule.take(Instant(1 + DELAY_MS))], schedule.at) == ([], BURST_DELAY_MS)
     schedule.hurry(LOBBY, Instant(50))
     schedule.add(schedule.lobby, Instant(50))
-    assert schedule.take(Instant(50)) == [LOBBY]
+    assert [*schedule.take(Instant(50))] == [LOBBY]
 
 
 def watcher(stage: Stage, *rooms: str) -> ConnectionId:

@@ -554,7 +554,8 @@ def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
     session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
     registry.set_entry(session, LOBBY, WallMs(WALL), {})
     registry.run_due(at(KNOBS.snapshot_wait_ms))
-    rows = registry.rows_of(list(upstreams))
-    found = {row.key[0]: upstream.shard for upstream in upstreams for row in rows[upstream.shard]}
+    found = {
+        row.key[0]: upstream.shard for upstream in upstreams for row in registry.rows_of(upstream)
+    }
     assert found == {topic: shard_of(topic, shards=8) for topic in (session.topic, LOBBY)}
     assert len(set(found.values())) == 2

@@ -7,8 +7,8 @@ import pytest
 from crdt import Origin, VersionVector
 from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.snapshots import snapshot
-from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.limits import (
     ENTRIES_PER_PART_MAX,
@@ -20,10 +20,10 @@ from presence_actors.core.vocabulary import KeyRange, Snap, Sub
 from presence_actors.wire.native import encode_server_bytes
 from tests.unit.core.builders import G1, SHARD, W0, W1, end, entry, stamp
 from tests.unit.core.gateway.gateway_stage import Stage, told
-from tests.unit.core.gateway.test_topic_view import view
+from tests.unit.core.gateway.test_room_view import view
 
 
-def parts_of(room: TopicView, keys: KeyRange | None = None) -> list[Snap]:
+def parts_of(room: RoomView, keys: KeyRange | None = None) -> list[Snap]:
     """Return the snapshot for a new subscriber."""
     return snapshot("room:lobby", room.published.entries, room.rows[0], cursor="c", keys=keys)
 
@@ -68,7 +68,7 @@ def test_a_client_that_missed_many_changes_gets_a_snapshot(change: str) -> None:
 
 def test_ranges_over_the_limit_are_served_a_tick_later(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise all clients would wait while the room is scanned for every range."""
-    monkeypatch.setattr("presence_actors.core.gateway.topic_view.ranges_max", lambda _: 2)
+    monkeypatch.setattr("presence_actors.core.gateway.room_view.ranges_max", lambda _: 2)
     stage = Stage()
     users = [stage.enters(name) for name in ("alice", "bob", "carol", "dave", "erin")]
     for person, first in zip(users, "aaxyz", strict=True):

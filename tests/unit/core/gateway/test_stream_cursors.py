@@ -44,7 +44,7 @@ def test_a_stream_receives_its_topics_and_has_no_session() -> None:
     """A program that only watches does not count as online."""
     stage = Stage()
     heard = told(watches(stage, Sub(topics=["room:lobby"], users=["alice"])), WATCHER)
-    assert [type(message) for message in heard] == [Snap, StatusFrame]
+    assert [type(message) for message in heard] == [StatusFrame, Snap]
     assert stage.machine.inspect().sessions == 0
     assert stage.replica.rows == {}
     alice = stage.connects()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.subscriber_frames import (
     checksum_frames,
     diffs_by_range,
@@ -12,7 +13,6 @@ from presence_actors.core.gateway.subscriber_frames import (
     is_warned,
 )
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
-from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Leave, Quality, ViewFrame
@@ -58,7 +58,7 @@ def test_a_diff_is_filtered_by_the_range() -> None:
         resumed=True,
         cursor="c",
     )
-    view = TopicView(Topic("default/room:hall"), ShardId(0))
+    view = RoomView(Topic("default/room:hall"), ShardId(0))
     whole, some, none = (ConnectionId(number) for number in (1, 2, 3))
     view.subscribers.ranges = {some: B_TO_D, none: KeyRange(start="e", end="f")}
     told = list(diffs_by_range(view, [whole, some, none], diff))
@@ -78,7 +78,7 @@ def test_a_view_frame_lists_only_the_unreachable_entries_in_the_range() -> None:
 
 def test_a_checksum_covers_only_the_range() -> None:
     """Otherwise a subscriber with a range would resubscribe forever."""
-    view = TopicView(Topic("default/room:hall"), ShardId(0))
+    view = RoomView(Topic("default/room:hall"), ShardId(0))
     for number, name in ((0xA1, "alice"), (0xB0, "bob"), (0xB1, "caro")):
         view.published.entries["default/room:hall", name, "s"] = entry(f"{number:x}", name)
     whole, some = ConnectionId(1), ConnectionId(2)
@@ -95,7 +95,7 @@ def test_a_checksum_covers_only_the_range() -> None:
 
 def test_a_subscriber_stays_warned_until_it_is_sent_a_complete_view() -> None:
     """This also holds while it resubscribes on the same connection."""
-    view, carol = TopicView(Topic("default/room:hall"), ShardId(0)), ConnectionId(1)
+    view, carol = RoomView(Topic("default/room:hall"), ShardId(0)), ConnectionId(1)
     view.published.view = ViewFrame(scope="room:hall", quality=Quality.PARTIAL)
     assert not is_warned(view, carol)
     view.subscribers.live[carol] = None

@@ -39,7 +39,6 @@ from tests.unit.core.builders import (
     W0,
     W1,
     WALL,
-    at,
     end,
     entry,
     incarnation,
@@ -488,8 +487,8 @@ def test_a_status_is_sent_on_subscribing_and_when_it_changes() -> None:
     written(stage, user_row(meta={"not": "shown"}, written=9))
     assert stage.ticks() == []
     dave = stage.enters("dave")
-    stage.says(dave, Sub(users=["bob"]))
-    assert stage.ticks() == [Deliver([dave], online)]
+    assert stage.says(dave, Sub(users=["bob"])) == [Deliver([dave], online)]
+    assert stage.ticks() == []
 
 
 def test_a_user_is_unknown_if_the_topic_does_not_load_in_time() -> None:
@@ -533,13 +532,3 @@ def test_the_expiry_of_an_intent_of_an_unwatched_user_sends_nothing() -> None:
     stage.passes(KNOBS.interest_linger_ms)
     stage.says(carol, Ping())
     assert stage.passes(5_000) == []
-
-
-def test_a_status_is_asked_of_users_only() -> None:
-    """A room has none."""
-    stage = Stage()
-    watcher(stage)
-    room = stage.machine._subscriptions.get(LOBBY)
-    assert room is not None
-    with pytest.raises(TypeError, match="is not a user's topic"):
-        stage.machine._subscriptions.reporter.status(room, at(stage.at))

@@ -7,13 +7,13 @@ import pytest
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.core.client_entries import checksum_of, entry_ref
-from presence_actors.core.gateway import topic_view as module
+from presence_actors.core.gateway import room_view as module
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
-from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import EntryStatus, pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from tests.unit.core.builders import (
@@ -24,7 +24,6 @@ from tests.unit.core.builders import (
     WALL,
     end,
     entry,
-    intent,
     stamp,
     user,
 )
@@ -32,9 +31,9 @@ from tests.unit.core.builders import (
 CLIENT = ConnectionId(1)
 
 
-def view(*rows: Row, hidden: dict[str, int] | None = None) -> TopicView:
+def view(*rows: Row, hidden: dict[str, int] | None = None) -> RoomView:
     """Return the loaded lobby with these rows published."""
-    found = TopicView(LOBBY, SHARD, invisible={} if hidden is None else hidden)
+    found = RoomView(LOBBY, SHARD, invisible={} if hidden is None else hidden)
     found.loaded = True
     for row in rows:
         found.merge(PRESENCE, row)
@@ -54,13 +53,6 @@ def left(row: Row, reason: str = "left") -> Leave:
 
 
 # Names.
-
-
-def test_a_users_topic_knows_its_user() -> None:
-    """A room has none."""
-    assert TopicView(Topic("default/user:alice"), SHARD).user == "alice"
-    assert view().user is None
-    assert view().name == "room:lobby"
 
 
 def test_a_topic_is_wanted_while_it_has_subscribers_or_pins() -> None:
@@ -318,7 +310,7 @@ def test_sending_a_leave_moves_the_vector_back_by_outlasts_ms() -> None:
 
     Otherwise a client that resumes from there would miss the entry until that replica is given up.
     """
-    found, there = TopicView(LOBBY, SHARD, outlasts_ms=20), Origin("a/w9/01")
+    found, there = RoomView(LOBBY, SHARD, outlasts_ms=20), Origin("a/w9/01")
     found.loaded = True
     found.merge(PRESENCE, entry("alice", written=30))
     found.take_diff()
@@ -456,15 +448,6 @@ def test_a_silent_zone_sets_as_of_without_any_unreachable_entry() -> None:
     found = view(entry("alice"))
     frame = found.view_frame(lambda _: None, ["b"], is_synced=True, silent_since=WallMs(7))
     assert (frame.quality, frame.unreachable, frame.as_of) == (Quality.PARTIAL, [], 7)
-
-
-def test_a_users_topic_gives_entries_and_records() -> None:
-    """It returns both maps, including tombstones."""
-    found = TopicView(Topic("default/user:alice"), SHARD)
-    alice = end(entry(topic="default/user:alice"), written=2)
-    found.merge(PRESENCE, alice)
-    found.merge(DURABLE, intent(status="dnd"))
-    assert found.user_rows() == ([alice], [intent(status="dnd")])
 
 
 def test_a_row_that_is_removed_without_a_tombstone_leaves() -> None:

@@ -1,0 +1,231 @@
+"""Loads the users that connections watch, and sends their first statuses.
+
+A list is answered at once if the gateway knows its users and has not done a tick's work since the
+last tick. Otherwise it waits for its turn. After the loss of a node, sessions therefore resume
+first, and their lists follow.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+from presence_actors.core import limits
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.audiences import frame_of, last_sent, remove_watcher
+from presence_actors.core.gateway.connection_state import Connection, FriendList
+from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.topic_view import Status, UserView
+from presence_actors.core.ids import ConnectionId, Topic, UserId
+from presence_actors.core.instants import Instant
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.vocabulary import Statuses, StatusFrame, UserStatus
+
+__all__ = ["FriendLists"]
+
+_OFFLINE: Final = UserStatus.OFFLINE
+#: The work for a user that a replica has to look up.
+_LOAD_WORK: Final = 4
+
+
+class FriendLists:
+    """Takes each watched user from `FriendList.queued` through `owed` to its watchers."""
+
+    def __init__(self, context: EventContext, subscriptions: Subscriptions, wait_ms: int) -> None:
+        self._context = context
+        self._subscriptions = subscriptions
+        self._wait_ms = wait_ms
+        #: The lists that wait for their turn, each with its share of `backlog`.
+        self._turns: OrderedDict[ConnectionId, tuple[Connection, int]] = OrderedDict()
+        #: The number of users in those lists.
+        self.backlog = 0
+        #: The lists that wait for users to load, by user, and when they are sent `unknown`.
+        self._loading: dict[ConnectionId, Connection] = {}
+        self._awaited: dict[Topic, dict[ConnectionId, None]] = {}
+        self._overdue: LeaseTable[ConnectionId] = LeaseTable()
+        #: The work that may be done before the next tick.
+        self._left = limits.WORK_PER_TICK
+
+    def queue(self, connection_id: ConnectionId, friends: FriendList, topics: list[Topic]) -> None:
+        """Add users to a list, or take them back to the start. Nothing is sent before `start`."""
+        if friends.views:
+            self.remove(connection_id, friends, topics)
+        friends.queued.update(dict.fromkeys(topics, False))
+
+    def start(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Send the statuses of the queued users, now or in turn, and then their changes."""
+        if not connection.friends.queued:
+            return
+        if self._turns or self._left <= 0:
+            self._line_up(connection_id, connection)
+        else:
+            self._serve(connection_id, connection)
+
+    def pause(self, connection_id: ConnectionId, friends: FriendList) -> None:
+        """Take a whole list back to the start."""
+        self.queue(connection_id, friends, [*friends.views])
+        self._leave_line(connection_id)
+
+    def forget(self, connection_id: ConnectionId, friends: FriendList) -> None:
+        """Remove a closed connection."""
+        self.remove(connection_id, friends, [*friends.views])
+        self._leave_line(connection_id)
+
+    def remove(
+        self, connection_id: ConnectionId, friends: FriendList, topics: Iterable[Topic]
+    ) -> None:
+        """Remove from a list those of these users that it has."""
+        for topic in topics:
+            view = friends.views.pop(topic, None)
+            if view is None:
+                friends.queued.pop(topic, None)
+                continue
+            if remove_watcher(view, connection_id) is None:
+                del friends.owed[view]
+                self._stop_awaiting(topic, connection_id)
+            view.lists -= 1
+            if not view.lists:
+                self._subscriptions.settle(view, self._context.now)
+        if not friends.owed:
+            self._stop_loading(connection_id)
+        else:
+            self._overdue.renew(connection_id, self._context.now.instant)  # The rest may be loaded.
+
+    def warn(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Send `unknown`, once, for the queued users of a list that cannot start."""
+        queued = connection.friends.queued
+        topics = [topic for topic, is_warned in queued.items() if not is_warned]
+        queued.update(dict.fromkeys(topics, True))
+        users = (UserId(topic.partition("/user:")[2]) for topic in topics)
+        for user in users:
+            self._context.send(connection_id, StatusFrame(user=user, status=UserStatus.UNKNOWN))
+
+    def repeat_offline(self, connection_id: ConnectionId, connection: Connection) -> int:
+        """Send each `offline` of a list again, with the present mark. Return the work."""
+        friends = connection.friends
+        views: list[UserView] = []
+        statuses: list[Status] = []
+        for view in friends.views.values():
+            status = last_sent(view, connection_id)
+            word = status.status if isinstance(status, StatusFrame) else status
+            if word is _OFFLINE and view not in friends.owed:
+                views.append(view)
+                statuses.append(status)
+        self._send(connection_id, connection, views, statuses)
+        return 1 + len(friends.views)
+
+    def note_loaded(self, topics: Iterable[Topic]) -> None:
+        """Give the lists that wait for these topics the next turns."""
+        woken: dict[ConnectionId, None] = {}
+        for topic in topics if self._awaited else ():
+            woken.update(self._awaited.pop(topic, ()))
+        for connection_id in reversed(woken):
+            self._line_up(connection_id, self._loading[connection_id])
+            self._turns.move_to_end(connection_id, last=False)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next list is due."""
+        return self._context.now.instant if self._turns else self._overdue.deadline()
+
+    def run_due(self) -> None:
+        """Serve the lists of one tick."""
+        self._left = limits.WORK_PER_TICK
+        for late in self._overdue.take_expired(self._context.now.instant) if self._loading else ():
+            self._line_up(late, self._loading[late])
+        while self._turns and self._left > 0:
+            connection_id, (connection, size) = self._turns.popitem(last=False)
+            self.backlog -= size
+            self._serve(connection_id, connection)
+
+    def _line_up(self, connection_id: ConnectionId, connection: Connection) -> None:
+        size = len(connection.friends.queued) + len(connection.friends.owed)
+        self.backlog += size - self._turns.get(connection_id, (connection, 0))[1]
+        self._turns[connection_id] = connection, size
+
+    def _leave_line(self, connection_id: ConnectionId) -> None:
+        if connection_id in self._turns:
+            self.backlog -= self._turns.pop(connection_id)[1]
+
+    def _serve(self, connection_id: ConnectionId, connection: Connection) -> None:
+        friends, subscriptions = connection.friends, self._subscriptions
+        fresh, friends.queued = subscriptions.want_users(friends.queued), {}
+        for view in fresh:
+            view.lists += 1
+            friends.views[view.topic] = view  # The view's string, so that all lists share it.
+        ready = [*friends.owed, *fresh]
+        unloaded = [view for view in ready if not view.loaded]
+        self._left -= 1 + len(ready) + _LOAD_WORK * len(unloaded)
+        if unloaded:
+            friends.owed.update(dict.fromkeys(fresh, self._context.after(self._wait_ms)))
+            ready = self._wait_for(unloaded, connection_id, connection)
+        if not (unloaded and friends.owed):
+            friends.owed = {}
+            self._stop_loading(connection_id)
+        statuses = subscriptions.audiences.add(
+            connection_id, ready, self._context.now, is_sweeping=subscriptions.is_sweeping
+        )
+        self._send(connection_id, connection, ready, statuses)
+
+    def _wait_for(
+        self, unloaded: list[UserView], connection_id: ConnectionId, connection: Connection
+    ) -> list[UserView]:
+        """Wait for users to load. Remove and return the owed users that go out without them."""
+        owed, now = connection.friends.owed, self._context.now.instant
+        for view in unloaded:
+            if owed[view] > now:
+                self._awaited.setdefault(view.topic, {})[connection_id] = None
+            else:
+                self._stop_awaiting(view.topic, connection_id)
+        ready: list[UserView] = []
+        is_brief = next(iter(owed.values())) > now and self._subscriptions.load_soon(unloaded)
+        if not (connection.takes_lists and is_brief):
+            ready = [view for view, until in owed.items() if view.loaded or until <= now]
+        for view in ready:
+            del owed[view]
+        if owed:
+            self._loading[connection_id] = connection
+            self._overdue.renew(connection_id, next(iter(owed.values())))
+        return ready
+
+    def _stop_awaiting(self, topic: Topic, connection_id: ConnectionId) -> None:
+        if (waiting := self._awaited.get(topic)) is not None:
+            waiting.pop(connection_id, None)
+            if not waiting:
+                del self._awaited[topic]
+
+    def _stop_loading(self, connection_id: ConnectionId) -> None:
+        if self._loading.pop(connection_id, None) is not None:
+            self._overdue.release(connection_id)
+
+    def _send(
+        self,
+        connection_id: ConnectionId,
+        connection: Connection,
+        views: list[UserView],
+        statuses: list[Status],
+    ) -> None:
+        subscriptions, to = self._subscriptions, [connection_id]
+        if subscriptions.reporter.is_in_doubt and not connection.takes_doubt:
+            statuses = [*map(subscriptions.reporter.marked, map(frame_of, views, statuses))]
+        if connection.takes_lists:
+            size = limits.ENTRIES_PER_PART_MAX
+            parts = (slice(start, start + size) for start in range(0, len(views), size))
+            frames = [Deliver(to, _list_frame(views[part], statuses[part])) for part in parts]
+        else:
+            frames = [Deliver(to, frame) for frame in map(frame_of, views, statuses)]
+        self._context.effects.extend(frames)
+        subscriptions.frames += len(frames)
+        subscriptions.deliveries += len(frames)
+
+
+def _list_frame(views: list[UserView], statuses: list[Status]) -> Statuses:
+    offline: list[UserId] = []
+    others: list[StatusFrame] = []
+    for view, status in zip(views, statuses, strict=True):
+        if status is _OFFLINE:
+            offline.append(view.user)
+        else:
+            others.append(frame_of(view, status))
+    return Statuses(offline=offline, statuses=others)
