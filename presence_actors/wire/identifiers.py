@@ -102,9 +102,9 @@ def split_watched(topics: list[str], users: list[str]) -> tuple[list[str], list[
         FrameRefused: A room name or user id is invalid.
     """
     rooms: dict[str, None] = {}
-    user_ids: dict[str, None] = {}
-    for index, user in enumerate(users):
-        user_ids[identifier(user, what=f"users[{index}]")] = None
+    if not _are_plain(users):
+        users = [identifier(user, what=f"users[{index}]") for index, user in enumerate(users)]
+    user_ids = dict.fromkeys(users)
     for index, topic in enumerate(topics):
         what = f"topics[{index}]"
         if topic.startswith(USER):
@@ -112,6 +112,12 @@ def split_watched(topics: list[str], users: list[str]) -> tuple[list[str], list[
         else:
             rooms[room_topic(topic, what=what)] = None
     return list(rooms), list(user_ids)
+
+
+def _are_plain(ids: list[str]) -> bool:
+    """Return whether all ids are valid ASCII, without a step in Python for each."""
+    text, longest = "".join(ids), max(map(len, ids), default=0)
+    return text.isascii() and text.isprintable() and all(ids) and longest <= ID_CHARACTERS_MAX
 
 
 def _is_clean(text: str) -> bool:

@@ -19,8 +19,12 @@ from typing import Final
 
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
-from presence_actors.core.messages import Body, Segment
+from presence_actors.core.limits import (
+    ITEMS_PER_SEGMENT_MAX,
+    PARTS_UNACKNOWLEDGED_MAX,
+    SEGMENTS_UNACKNOWLEDGED_MAX,
+)
+from presence_actors.core.messages import Attach, Body, Operations, Segment
 
 __all__ = ["Stream"]
 
@@ -48,6 +52,8 @@ class Stream:
         self._bodies: list[Body] = []
         self._parts = 0
         self._is_urgent = False
+        #: The rows and topics in those bodies.
+        self._items = 0
         #: (sequence number, bodies, parts) of each unacknowledged segment, and the sum of parts.
         self._unacknowledged: deque[tuple[int, list[Body], int]] = deque()
         self._parts_in_flight = 0
@@ -61,13 +67,19 @@ class Stream:
         """Return whether a body may be queued. Parts of large updates have a smaller window."""
         if for_part and self._parts_in_flight + self._parts >= PARTS_UNACKNOWLEDGED_MAX:
             return False
+        if self._items >= ITEMS_PER_SEGMENT_MAX:
+            return False
         return len(self._unacknowledged) < SEGMENTS_UNACKNOWLEDGED_MAX
 
     def queue(self, body: Body, *, is_part: bool = False, urgent: bool = False) -> None:
         """Add a body to the next segment. The peer acknowledges a part or urgent body at once."""
         self._bodies.append(body)
         self._parts += is_part
-        self._is_urgent = self._is_urgent or urgent or is_part
+        self._items += len(body.rows)
+        if not isinstance(body, Attach):
+            self._items += len(body.watch if isinstance(body, Operations) else body.loaded)
+        # The acknowledgement of a full segment causes the tick that sends the next.
+        self._is_urgent |= urgent or is_part or self._items >= ITEMS_PER_SEGMENT_MAX
 
     def receive(self, segment: Segment, now: Instant) -> list[Body]:
         """Return a segment's bodies if it is the next one. A duplicate is acknowledged again."""
@@ -118,7 +130,7 @@ class Stream:
             self._repeat_at = self._repeat_at or Instant(now + self._resend_ms)
             urgent = self._is_urgent or 2 * len(self._unacknowledged) > SEGMENTS_UNACKNOWLEDGED_MAX
             segments.append(self._segment(self._sent, self._bodies, urgent=urgent))
-            self._bodies, self._parts, self._is_urgent = [], 0, False
+            self._bodies, self._parts, self._items, self._is_urgent = [], 0, 0, False
         elif self._ack_at is not None and now >= self._ack_at:
             segments.append(self._segment(self._sent, [], urgent=False))
         return segments
