@@ -143,6 +143,14 @@ class LinkConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def abandon(self) -> None:
+        """End a connection whose dial was cancelled, perhaps just after it had succeeded.
+
+        uvloop then closes the socket without `connection_lost`, and raises on each write.
+        """
+        self.abort()
+        self.connection_lost(None)
+
     # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -173,6 +181,8 @@ class LinkConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the closed socket to the owner and, unless partitioned, to the machine."""
+        if self._transport is None:
+            return
         hidden = self._gate is not None and self._gate.hides_end()
         self._transport = None
         if self._linger is not None:

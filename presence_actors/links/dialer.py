@@ -116,7 +116,11 @@ class Dialer:
         try:
             async with asyncio.timeout(self._limits.connect_ms / 1000):
                 await asyncio.get_running_loop().create_connection(lambda: connection, host, port)
+        except asyncio.CancelledError:
+            connection.abandon()
+            raise
         except TimeoutError:
+            connection.abandon()
             self._fail("unreachable", self._timed_out())
         # A host name that cannot be encoded raises UnicodeError.
         except (OSError, UnicodeError) as error:

@@ -10,6 +10,7 @@ import pytest
 
 from presence_actors.core.ids import NodeId
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.links.connection import LinkConnection
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
@@ -383,3 +384,33 @@ def test_a_target_that_makes_no_sense_is_refused(
             assert one.info("a/w1").open
 
     play(scenario)
+
+
+def test_a_dial_that_times_out_as_it_succeeds_leaves_nothing_behind(
+    play: Play, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """After a stall, both are due in the same iteration of the event loop."""
+    timeouts, late = list[asyncio.Timeout](), list[LinkConnection]()
+    timeout, connection_made = asyncio.timeout, LinkConnection.connection_made
+
+    def recorded(seconds: float) -> asyncio.Timeout:
+        made = timeout(seconds)
+        if seconds != STEP_SECONDS:
+            timeouts.append(made)
+        return made
+
+    def made_late(connection: LinkConnection, transport: asyncio.BaseTransport) -> None:
+        if not connection.incoming and not late:
+            late.append(connection)
+            timeouts[-1].reschedule(0)
+        connection_made(connection, transport)
+
+    monkeypatch.setattr(asyncio, "timeout", recorded)
+    monkeypatch.setattr(LinkConnection, "connection_made", made_late)
+
+    async def scenario() -> None:
+        async with linked_pair():
+            assert late[0].gone.is_set()
+
+    play(scenario)
+    assert "RuntimeError" not in caplog.text
