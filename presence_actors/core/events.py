@@ -44,6 +44,7 @@ __all__ = [
     "ClientLagging",
     "ClientRefused",
     "ClientSent",
+    "ClientTurnedAway",
     "ClusterChanged",
     "ConnectFailed",
     "ConnectionLost",
@@ -317,6 +318,12 @@ class DrainRequested(msgspec.Struct, frozen=True, tag=True):
     pause_ms: int = 0
 
 
+class ClientTurnedAway(msgspec.Struct, frozen=True, tag=True):
+    """The gateway had no capacity for a client that may have a session."""
+
+    retry_after_ms: int
+
+
 class DrainCancelled(msgspec.Struct, frozen=True, tag=True):
     """The gateway may admit clients again."""
 
@@ -407,6 +414,7 @@ GatewayEvent = (
     | ActRequested
     | DrainRequested
     | DrainCancelled
+    | ClientTurnedAway
     | MessagesReceived
     | ClusterChanged
     | DeadlineReached

@@ -29,6 +29,7 @@ __all__ = [
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
     "HANDOVER_ROWS_MAX",
+    "HELLO_WAIT_MS_MIN",
     "HTTP_LEASE_MS_MAX",
     "HTTP_LEASE_MS_MIN",
     "HTTP_SESSIONS_PER_USER_MAX",
@@ -134,6 +135,8 @@ RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
 #: to finish within `reconnect_jitter_ms`, and well before their grace periods expire.
 RECONNECTS_PER_SECOND: Final = 400
+#: How long a `hello` may wait for admission, however many gateways share a client's grace period.
+HELLO_WAIT_MS_MIN: Final = 500
 #: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if
 #: the browser throttles the timers of a background page. On expiry: close 4508.
 GUEST_LEASE_MS_MIN: Final = 90_000
@@ -226,7 +229,8 @@ BROADCAST_DEPTH_MAX: Final = 64
 #: presence. Beyond: the listeners behind that link miss the broadcast.
 RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
-#: that a mass disconnect does not delay the remaining clients.
+#: that a mass disconnect does not delay the remaining clients. Likewise the entries of a lost
+#: gateway that a replica ends in one step.
 DUE_AT_ONCE: Final = 50
 #: The work of one kind (lists, sweeps, attaching) that a gateway does in one tick. A unit is about
 #: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.

@@ -243,6 +243,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: For each shard that is attached to a replica that cannot reach this worker: that replica's
     #: durable vector, and the position in this worker's log up to which the gateway has relayed.
     relays: dict[ShardId, tuple[VersionVector, _Number]] = {}
+    #: How long the clients that this gateway has turned away may still take to return.
+    awaits_ms: _Number = 0
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -268,6 +270,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     layout: _Number = 0
     #: How old the worker's news of a gateway may be that it has not reported as silent.
     lag_ms: _Number = 0
+    #: What is left of the longest `Beat.awaits_ms` of any gateway.
+    awaits_ms: _Number = 0
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

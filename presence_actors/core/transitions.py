@@ -27,6 +27,7 @@ class Cause(enum.StrEnum):
     LEASE_EXPIRED = "lease_expired"
     DRAINED = "drained"
     CLOSED = "closed"
+    AWAITED = "awaited"
     GRACE_OVER = "grace_over"
     HTTP_LEASE_EXPIRED = "http_lease_expired"
     BYE = "bye"
@@ -54,13 +55,14 @@ _TEXTS: Final[dict[str, str]] = {
     Cause.LEASE_EXPIRED: "lease expired without a heartbeat; the grace period began",
     Cause.DRAINED: "the gateway drained and sent the client elsewhere; the grace period began",
     Cause.CLOSED: "the gateway closed the connection ({}); the grace period began",
+    Cause.AWAITED: "grace period over while clients are turned away; the session is unreachable",
     Cause.GRACE_OVER: "grace period over; the session ended",
     Cause.HTTP_LEASE_EXPIRED: "no HTTP request within the lease; the session ended",
     Cause.BYE: "signed off",
     Cause.KICKED: "kicked by an app server",
     Cause.REVOKED: "the token was revoked; the session ended",
     Cause.ENDED: "the session ended with the reason {}",
-    Cause.UNREACHABLE: "last contact with the entry's gateway or replica",
+    Cause.UNREACHABLE: "last contact with the entry's client, gateway or replica",
     Cause.GATEWAY_LOST: "gateway lost and the client did not resume; a replica ended the session",
     Cause.RETIRED: "the gateway's zone was retired; a replica ended the session",
     Cause.INTENT_SET: "intent set to {}",

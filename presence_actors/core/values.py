@@ -5,7 +5,7 @@ Both are opaque to the map in `crdt/`. Only this module interprets them.
 ========  =======================  =========================================
 key       status byte              value
 ========  =======================  =========================================
-session   `EntryStatus` + flags    `EntryValue`
+session   `EntryStatus` + flags    `EntryValue` or `OverdueValue`
 removed   0                        `EndValue`: why it ended
 intent    1                        `IntentValue` (durable map)
 last seen 1                        `LastSeenValue` (durable map)
@@ -19,10 +19,11 @@ format (`storage.schema`).
 from __future__ import annotations
 
 import enum
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
+from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.instants import WallMs
 
 __all__ = [
@@ -42,6 +43,8 @@ __all__ = [
     "LeaveReason",
     "Meta",
     "NotifiedValue",
+    "OverdueValue",
+    "as_overdue",
     "decode_end",
     "decode_entry",
     "decode_intent",
@@ -51,6 +54,7 @@ __all__ = [
     "entry_intent",
     "entry_status",
     "is_unsure",
+    "overdue_since",
     "pack_status",
     "with_intent_of",
 ]
@@ -133,6 +137,13 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     meta: Meta
 
 
+class OverdueValue(EntryValue, frozen=True, array_like=True, gc=False):
+    """An entry that is kept past its grace period. It also decodes as an `EntryValue`."""
+
+    #: When the session lost its connection.
+    lost_at: Annotated[WallMs, msgspec.Meta(ge=0, le=WALL_MS_MAX)] = WallMs(0)
+
+
 class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The tombstone of one session in one topic."""
 
@@ -190,6 +201,9 @@ class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _ENTRY: Final = msgspec.msgpack.Decoder(EntryValue)
+_OVERDUE: Final = msgspec.msgpack.Decoder(OverdueValue)
+#: How MessagePack begins an array of that length.
+_OVERDUE_START: Final = bytes([0x90 + len(OverdueValue.__struct_fields__)])
 _END: Final = msgspec.msgpack.Decoder(EndValue)
 _INTENT: Final = msgspec.msgpack.Decoder(IntentValue)
 _LAST_SEEN: Final = msgspec.msgpack.Decoder(LastSeenValue)
@@ -208,6 +222,21 @@ def encode_value(
 def decode_entry(value: bytes) -> EntryValue:
     """Decode the value of a live session row."""
     return _ENTRY.decode(value)
+
+
+def as_overdue(value: EntryValue, lost_at: WallMs) -> OverdueValue:
+    """Return an entry with the time at which its connection was lost."""
+    return OverdueValue(**msgspec.structs.asdict(value), lost_at=lost_at)
+
+
+def overdue_since(value: bytes) -> WallMs | None:
+    """Return when a live entry's connection was lost, if it is kept past its grace period.
+
+    >>> value = encode_value(OverdueValue(WallMs(1), "web", {}, lost_at=WallMs(7)))
+    >>> overdue_since(value), overdue_since(encode_value(decode_entry(value)))
+    (7, None)
+    """
+    return _OVERDUE.decode(value).lost_at if value[:1] == _OVERDUE_START else None
 
 
 def decode_end(value: bytes) -> EndValue:

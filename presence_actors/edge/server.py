@@ -73,7 +73,8 @@ _NATIVE: Final[dict[str, Adapter]] = {
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
-_BACKLOG: Final = 4_096
+#: `Acceptor` takes this many in a second. A longer queue would outlast the patience of its clients.
+_BACKLOG: Final = 2_048
 #: Enough for a URL with a thousand names as long as a UUID.
 _URL_BYTES_MAX: Final = 40 * 1_024
 #: Enough for the longest accepted token and its scheme.
@@ -299,14 +300,16 @@ class EdgeServer:
             return False
 
     async def _upgrade(self, check: UpgradeCheck, request: web.Request) -> web.StreamResponse:
-        decision = check(request)
+        decision, wait_ms = check(request), 0
         if isinstance(decision, Admitted):
-            wait_ms = decision.wait_ms()
-            if wait_ms is not None:
-                await asyncio.sleep(wait_ms / 1_000)
+            if decision.gate is not None:
+                refused = {} if self._router is None else self._router.refused
+                wait_ms = refused.pop(request.transport, 0) or await decision.gate.admit_stock()
+            if not wait_ms:
                 return await serve_socket(request, self._driver, decision, lease_ms=self._lease_ms)
-            self._driver.counts["turned_away"] += 1
             decision = TOO_MANY
+        if decision.is_full:
+            wait_ms = self._driver.note_refused(request.remote or "")
         if decision.limit:
             self._driver.abuse.report_address(decision.limit, request.remote or "")
         if decision.late:
@@ -314,8 +317,7 @@ class EdgeServer:
         headers = decision.headers
         if decision.status == _BUSY:
             # Assign the retry slot here: the check runs twice, since `PortRouter` calls it too.
-            now_ms = asyncio.get_running_loop().time() * 1_000
-            wait_ms = self._driver.admission_rate.assign_retry(now_ms)
+            wait_ms = wait_ms or self._driver.admission.assign_retry()
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
         response = failure(decision.status, decision.code, decision.message, headers=headers)
         if decision.status == _BUSY:
@@ -396,7 +398,7 @@ class EdgeServer:
         full = self._driver.refusal(address, waiting=waiting)
         if full is not None:
             limit = "address_unauthenticated" if self._driver.is_crowded(address) else ""
-            return Refused(_BUSY, ErrorCode.UNAVAILABLE, full, limit=limit)
+            return Refused(_BUSY, ErrorCode.UNAVAILABLE, full, limit=limit, is_full=True)
         over = self._driver.abuse.connect(address)
         if over is None:
             return None

@@ -525,6 +525,22 @@ MUTANTS: Final = (
         "no_breach and 11",
     ),
     Mutant(
+        "end the sessions of a dead gateway while their clients are turned away",
+        _LIVENESS,
+        "may_end = is_overdue or not self._awaited.left_ms(now.instant)",
+        "may_end = True",
+        "tests/simulation/test_overload.py",
+        "until_it_is_back and kill",
+    ),
+    Mutant(
+        "ignore that another gateway turns clients away",
+        "presence_actors/core/gateway/upstreams.py",
+        "self.awaited.note(message.awaits_ms, now.instant)",
+        "pass",
+        "tests/simulation/test_overload.py",
+        "until_it_is_back and drain",
+    ),
+    Mutant(
         "take the silence of a gateway for its death",
         _LIVENESS,
         "is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max",

@@ -9,6 +9,7 @@ Rules:
 
 * The gateway is the holder of its sessions: only it ends them, with a reason.
 * A lost connection has no visible effect for `grace_connection_ms`. A `bye` takes effect at once.
+* While the zone turns returning clients away, a session past that grace period is unreachable.
 * If one of our rows is superseded under the same resume number, the gateway refutes that. A greater
   resume number means that the session has moved, and the gateway drops it silently.
 * If a replica is silent for `peer_silence_ms`, the gateway fails over. It sends the next replica
@@ -31,6 +32,7 @@ from presence_actors.core.events import (
     ClientLagging,
     ClientRefused,
     ClientSent,
+    ClientTurnedAway,
     ClusterChanged,
     DeadlineReached,
     DrainCancelled,
@@ -75,7 +77,7 @@ from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import WORK_PER_TICK
+from presence_actors.core.limits import HELLO_WAIT_MS_MIN, WORK_PER_TICK
 from presence_actors.core.messages import (
     PRESENCE,
     BeatAck,
@@ -290,6 +292,8 @@ class GatewayMachine:
                 self._connections.on_disconnected(event.connection, orderly=event.orderly)
             case ClientRefused():
                 self._connections.on_bad_frame(event.connection)
+            case ClientTurnedAway():
+                self._upstreams.note_turned_away(event.retry_after_ms, self._context.now)
             case ClientLagging():
                 self._subscription_requests.on_lagging(event.connection)
             case ClientCaughtUp():
@@ -409,6 +413,12 @@ class GatewayMachine:
     def ready(self) -> bool:
         """Whether the gateway can take clients: all shards are synced, and it is not draining."""
         return self._upstreams.is_ready and self._admission.drain.reason is None
+
+    @property
+    def patience_ms(self) -> int:
+        """How long a `hello` may wait: half of the time that a client gives each gateway."""
+        gateways = max(1, len(self._admission.gateways))
+        return max(HELLO_WAIT_MS_MIN, self._knobs.grace_connection_ms // (4 * gateways))
 
     # Messages from replicas.
 

@@ -23,7 +23,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import after_changes, superseded_since, without_dead
-from presence_actors.core.values import IntentStatus, decode_end, decode_entry
+from presence_actors.core.values import IntentStatus, decode_end, decode_entry, overdue_since
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -74,6 +74,7 @@ class RoomView(TopicView):
         "_invisible",
         "_outlasts_ms",
         "_removed",
+        "has_overdue",
         "name",
         "published",
         "reach_changed",
@@ -100,6 +101,8 @@ class RoomView(TopicView):
         self._dropped = _NOTHING
         #: Set when the reachability of the rows may have changed; cleared by the next tick.
         self.reach_changed = False
+        #: Whether an entry was past its grace period at the last diff.
+        self.has_overdue = False
         self.published = Published()
         self.subscribers = TopicSubscribers()
         self.resumed = ResumedSubscribers(self.name, outlasts_ms)
@@ -193,6 +196,7 @@ class RoomView(TopicView):
         updates: list[Entry] = []
         leaves: list[Leave] = []
         rows, dirty, self._dirty = self.rows[PRESENCE], self._dirty, {}
+        self._note_overdue(dirty)
         for key in dirty:
             row = rows.get(key)
             old = self.published.entries.get(key)
@@ -220,6 +224,16 @@ class RoomView(TopicView):
         self.resumed.note_diff(dirty, rows, leaves)
         self.published.version += 1
         return Diff(topic=self.name, joins=joins, updates=updates, leaves=leaves)
+
+    def _note_overdue(self, dirty: Iterable[Key]) -> None:
+        """Update `has_overdue`. Such entries change the view frame, even without a diff."""
+        rows = self.rows[PRESENCE]
+        self.reach_changed |= self.has_overdue
+        keys, self.has_overdue = rows if self.has_overdue else dirty, False
+        for row in map(rows.get, keys):
+            if row is not None and row.status and overdue_since(row.value):
+                self.has_overdue = self.reach_changed = True
+                return
 
     def snapshot(
         self, cursor: str | None, keys: KeyRange | None = None, hidden: Collection[str] = ()

@@ -25,6 +25,7 @@ from presence_actors.core.gateway.intents import Intents
 from presence_actors.core.gateway.session_history import SessionHistory
 from presence_actors.core.gateway.session_states import EXPIRES_BY, Announcement, Deadline, State
 from presence_actors.core.gateway.session_table import SessionTable
+from presence_actors.core.gateway.session_timers import SessionTimers
 from presence_actors.core.gateway.sessions import (
     NO_TOPICS,
     Session,
@@ -82,7 +83,9 @@ class SessionRegistry:
         #: Per shard, the entries of all sessions.
         self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
         self.history = SessionHistory(node, subscriptions.markers)
-        #: Entries written so far, for metrics.
+        self._timers = SessionTimers(
+            self._table, self.history, upstreams.awaited, knobs, self.rewrite
+        )
         #: The numbers of live entries and of tombstones written.
         self.changes = self.ends = 0
 
@@ -218,6 +221,9 @@ class SessionRegistry:
         """Grant or renew a session's HTTP lease, which makes it an HTTP session."""
         session.posted = now.wall
         self._table.enter(session, State.POSTING, self._in(lease_ms, now))
+        if session.overdue is not None:
+            session.overdue = None
+            self.rewrite(session)
 
     def connect(self, session: Session, connection: ConnectionId) -> None:
         """Bind a session to a connection, even if it was an HTTP session."""
@@ -298,7 +304,8 @@ class SessionRegistry:
 
     def resume(self, session: Session, hello: Hello, status: EntryStatus, now: Now) -> None:
         """Resume a session, which may have been at other gateways in the meantime."""
-        was_replaced = session.state is State.REPLACED
+        was_away = session.state is State.REPLACED or session.overdue is not None
+        session.overdue = None
         self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
             session.unconfirm_rooms()
@@ -311,37 +318,20 @@ class SessionRegistry:
         if missing:
             self.set_entry(session, session.topic, session.since, {})
         changed = before != (hello.resume, session.effective_status, hello.device)
-        if missing or was_replaced or changed:
+        if missing or was_away or changed:
             self.rewrite(session)
         self.note_intent(self._subscriptions.want(session.topic), now)
 
     def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
         """Record that the device was used `age_ms` ago."""
-        if not session.is_native:
-            return
-        idle_at = self._in(self._knobs.auto_away_ms - age_ms, now)
-        if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
-            self._table.schedule(session, Deadline.IDLE, idle_at)
-            self._set_idle(session, now, idle=False)
+        self._timers.note_use(session, now, age_ms=age_ms)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
         intent = hello.intent
         session.restated = (
             None if intent is None else (intent, Instant(now.instant - intent.age_ms))
         )
-        if not session.is_native:
-            return  # A guest cannot report activity, so it never counts as idle.
-        remaining_ms = self._knobs.auto_away_ms - hello.idle_ms
-        session.idle = remaining_ms <= 0
-        if remaining_ms > 0:
-            self._table.schedule(session, Deadline.IDLE, self._in(remaining_ms, now))
-
-    def _set_idle(self, session: Session, now: Now, *, idle: bool) -> None:
-        before = session.effective_status
-        session.idle = idle
-        if session.effective_status != before:
-            self.history.note(session, Cause.IDLE if idle else Cause.ACTIVE, now)
-            self.rewrite(session)
+        self._timers.note_hello(session, now, idle_ms=hello.idle_ms)
 
     def start_grace(
         self, session: Session, now: Now, cause: Cause = Cause.CONNECTION_LOST, detail: str = ""
@@ -573,6 +563,8 @@ class SessionRegistry:
         """Handle up to `DUE_AT_ONCE` due deadlines of each kind. The rest stay due."""
         for session, deadline in self._table.take_due(now.instant):
             match deadline:
+                case Deadline.GRACE if self._timers.prolong_grace(session, now):
+                    pass
                 case Deadline.GRACE | Deadline.HTTP_LEASE:
                     replaced = session.state is State.REPLACED
                     self.end(
@@ -583,7 +575,7 @@ class SessionRegistry:
                 case Deadline.ANNOUNCE:
                     self._announce(session, now)
                 case Deadline.IDLE:
-                    self._set_idle(session, now, idle=True)
+                    self._timers.set_idle(session, now, idle=True)
 
     def check(self) -> None:
         """Raise `InvariantBroken` if a session is in an illegal state."""

@@ -154,6 +154,10 @@ def _rules(session: Session, deadlines: list[Deadline]) -> list[tuple[bool, str]
             (Deadline.ANNOUNCE in deadlines) == is_pending,
             "all and only unannounced sessions wait for the user's intent",
         ),
+        (
+            session.overdue is None or Deadline.GRACE in deadlines,
+            "only sessions with a grace period are overdue",
+        ),
         (is_pending or not session.leaving, "only unannounced sessions withhold leaves"),
         (
             Deadline.CONFIRM_ROOMS in deadlines or not session.unconfirmed,

@@ -20,7 +20,7 @@ from presence_actors.core.ids import (
     UserId,
     user_topic,
 )
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.randomness import Rng
 from presence_actors.core.values import (
@@ -31,6 +31,7 @@ from presence_actors.core.values import (
     IntentStatus,
     LeaveReason,
     Meta,
+    as_overdue,
     encode_value,
     pack_status,
 )
@@ -116,6 +117,7 @@ class Session:
         "last_frame_at",
         "leaving",
         "namespace",
+        "overdue",
         "posted",
         "restated",
         "resume",
@@ -156,6 +158,8 @@ class Session:
         self.connection: ConnectionId | None = None
         #: When the last frame of the previous connection arrived.
         self.last_frame_at = Instant(0)
+        #: When the connection was lost, if the session is kept past its grace period.
+        self.overdue: Now | None = None
         #: What the client last showed, while it has no connection. An app server shows nothing.
         self.credentials: Credentials | None = None
         self.entries: dict[Topic, SessionEntry] = {}
@@ -250,6 +254,8 @@ class Session:
         entry = self.entries[topic]
         since = WallMs(max(entry.since, self.forgotten_at + 1))
         value = EntryValue(since, self.device, entry.meta)
+        if self.overdue is not None:
+            value = as_overdue(value, self.overdue.wall)
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,

@@ -16,6 +16,7 @@ from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
 from presence_actors.core.shared.user_status import OnRule, fold_user
+from presence_actors.core.values import overdue_since
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
 
 __all__ = ["TopicReporter"]
@@ -78,7 +79,7 @@ class TopicReporter:
         upstream = self._upstream(view)
         return view.view_frame(
             (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
-            if upstream.has_unreachable
+            if upstream.has_unreachable or view.has_overdue
             else None,
             self._upstreams.silence.names,
             is_synced=upstream.is_synced,
@@ -97,6 +98,8 @@ class TopicReporter:
         return self._unreachable_since(self._upstream(view), row)
 
     def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
+        if row.status and (lost_at := overdue_since(row.value)):
+            return lost_at
         if row.holder == self._node:
             return upstream.outdated_since(row)
         return upstream.unreachable_since(row)

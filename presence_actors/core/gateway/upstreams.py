@@ -36,6 +36,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import JITTER_MS, Instant, Now, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
+from presence_actors.core.shared.awaited_clients import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.silence import Silence
@@ -99,6 +100,8 @@ class Upstreams:
         self._replicas = replicas
         self._knobs = knobs
         self.clock = ClusterClock()
+        #: The clients that this gateway has turned away, and those that any gateway has.
+        self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
         self.silence = Silence(linger_ms=knobs.peer_silence_ms)
         #: The upstreams with operations to send, in the order in which they take turns.
@@ -209,6 +212,12 @@ class Upstreams:
         start = gateways.index(mine) if mine in gateways else 0
         return {name: (place - start) % len(names) for place, name in enumerate(names)}
 
+    def note_turned_away(self, retry_after_ms: int, now: Now) -> None:
+        """Await a refused client for its retry delay, its longest backoff and a grace period."""
+        within_ms = retry_after_ms + self._knobs.reconnect_ms_max + self._knobs.grace_connection_ms
+        self._turned_away.note(within_ms, now.instant)
+        self.awaited.note(within_ms, now.instant)
+
     def note_beat_ack(self, message: BeatAck, now: Now) -> None:
         """Record a worker's answer to a beat."""
         name = name_of(message.worker)
@@ -228,6 +237,7 @@ class Upstreams:
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
         self.clock.note(message, now)
+        self.awaited.note(message.awaits_ms, now.instant)
         for shard, relayed in message.relayed.items():
             self.by_shard[shard].relay(message.worker, *relayed)
         state.zones = {
@@ -288,6 +298,7 @@ class Upstreams:
                     [one.shard for one in self.by_shard if one.worker == name and one.attached],
                     now.instant,
                     {} if state.node is None else self._relay_requests(state.node, now),
+                    self._turned_away.left_ms(now.instant),
                 )
             ]
             for name, state in self._workers.items()

@@ -20,6 +20,7 @@ from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport
 from presence_actors.core.replica.attached_gateways import AttachedGateway
 from presence_actors.core.roster import Roster
+from presence_actors.core.shared.awaited_clients import AwaitedClients
 
 __all__ = ["GatewayLiveness"]
 
@@ -40,7 +41,8 @@ class _Contact:
 class GatewayLiveness:
     """Tracks the last contact with each incarnation that may be running or has entries."""
 
-    def __init__(self, zone: ZoneId, knobs: Knobs) -> None:
+    def __init__(self, zone: ZoneId, knobs: Knobs, awaited: AwaitedClients | None = None) -> None:
+        self._awaited: Final = awaited or AwaitedClients()
         self._zone: Final = zone
         self._knobs: Final = knobs
         self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
@@ -131,7 +133,8 @@ class GatewayLiveness:
                 contact.awaited_from = None
             else:
                 contact.awaited_from = contact.awaited_from or now.instant
-                is_overdue = now.instant - contact.awaited_from >= knobs.lost_grace_ms
+                may_end = is_overdue or not self._awaited.left_ms(now.instant)
+                is_overdue = may_end and now.instant - contact.awaited_from >= knobs.lost_grace_ms
             # No evidence will come from a zone without a roster.
             is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
             if is_over and not has_entries(gateway):

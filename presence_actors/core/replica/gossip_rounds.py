@@ -153,9 +153,10 @@ class Gossip:
         """Schedule a round as soon as `gossip_interval_ms` allows."""
         self.next_round = min(self.next_round, max(now.instant, self._next_rows))
 
-    def want_idle_round(self, now: Now) -> None:
-        """Schedule the next idle round immediately."""
-        self._next_promise, self.next_round = now.instant, min(self.next_round, now.instant)
+    def want_idle_round(self, now: Now, *, within_ms: int = 0) -> None:
+        """Bring the next idle round forward."""
+        self._next_promise = min(self._next_promise, Instant(now.instant + within_ms))
+        self.next_round = min(self.next_round, self._next_promise)
 
     def is_idle_round(self, now: Now) -> bool:
         """Return whether promises to all peers are due, and schedule the next idle round."""

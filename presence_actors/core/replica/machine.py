@@ -10,7 +10,7 @@ The main rules (see the invariants in ARCHITECTURE.md):
   the gateway is overdue, or omits the entry from its announcement. That tombstone has the row's
   epoch and no holder, so a live holder can refute it with a greater epoch.
 * A silent gateway's entries are unreachable. It is overdue `lost_grace_ms` after the evidence of
-  its death, and otherwise after `unreachable_ms_max`.
+  its death, and otherwise after `unreachable_ms_max`. Clients that are turned away postpone it.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 * With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
   its local peers and of every handover, and one of them had the shard in a file. Otherwise it could
@@ -94,6 +94,7 @@ from presence_actors.core.replica.user_records import (
     rule_records,
 )
 from presence_actors.core.rules import is_rule
+from presence_actors.core.shared.awaited_clients import AwaitedClients
 from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.stall_guard import StallGuard
@@ -104,6 +105,7 @@ from presence_actors.core.values import (
     LeaveReason,
     decode_entry,
     encode_value,
+    overdue_since,
 )
 from presence_actors.core.views import PeerLag, ReplicaView
 from presence_actors.errors import InvariantBroken
@@ -127,6 +129,7 @@ class ReplicaMachine:
         speaks: bool = False,
         has_disk: bool = False,
         history: RowHistory | None = None,
+        awaited: AwaitedClients | None = None,
     ) -> None:
         self._node = node
         self._shard = shard
@@ -148,7 +151,7 @@ class ReplicaMachine:
         if has_disk:
             self._gossip.saved, self._gossip.lacks_records = VersionVector(), not first
         self.departure = Departure(node, self._store, self._gossip, self._attached, knobs)
-        self._gateways = GatewayLiveness(zone_of(node), knobs)
+        self._gateways = GatewayLiveness(zone_of(node), knobs, awaited)
         #: Whether a synced peer has said which gateways are silent, or none is expected to.
         self._has_reports = first
         self._invisible = InvisibleIntents(markers)
@@ -694,7 +697,7 @@ class ReplicaMachine:
                 written = _ended_again(written, stored)
             accepted.append(written)
             if not written.status and self.erasure.leaves_last_seen(written, stored):
-                departures.append((written, self._now.wall))
+                departures.append((written, _lost_at(written, stored) or self._now.wall))
         self._write(PRESENCE, accepted)
         if departures:
             self._write_last_seen(departures)
@@ -732,6 +735,7 @@ class ReplicaMachine:
             reach.origins.get(NodeId(row.origin)),
             self._gateways.silent.get(NodeId(row.holder)),
             reach.zones.get(zone_of(row.origin)),
+            overdue_since(row.value),
         )
         return min((at for at in contacts if at is not None), default=self._now.wall)
 
@@ -960,15 +964,28 @@ class ReplicaMachine:
         is_leader = self._gossip.is_zone_leader(self._now)
         for gateway in overdue if self.is_ready else ():
             rows = self._orphans.of_gateway(gateway, self._now, is_leader=is_leader)
-            self._end(rows, LeaveReason.GATEWAY_LOST)
+            self._end_slice(rows, LeaveReason.GATEWAY_LOST)
         self._end_deferred()
         if self._retired and is_leader:
-            self._end(self._orphans.of_zones(self._retired, self._now), LeaveReason.RETIRED)
+            self._end_slice(self._orphans.of_zones(self._retired, self._now), LeaveReason.RETIRED)
+
+    def _end_slice(self, rows: Sequence[Row], reason: LeaveReason) -> None:
+        """End some orphans. Another sweep finds the rest, unless their gateway has returned."""
+        self._end(rows, reason)
+        if rows:
+            self._gossip.want_idle_round(self._now, within_ms=self._knobs.gossip_interval_ms)
 
     # Helpers.
 
     def _send(self, to: NodeName, message: PeerMessage) -> None:
         self._out.append(Send(to, [message]))
+
+
+def _lost_at(tombstone: Row, stored: Row | None) -> WallMs | None:
+    """Return when the connection was lost, if the tombstone ends a session past its grace."""
+    if stored is None or not is_same_resume(tombstone.epoch, stored.epoch):
+        return None
+    return overdue_since(stored.value) if stored.live else None
 
 
 def _ended_again(row: Row, stored: Row) -> Row:

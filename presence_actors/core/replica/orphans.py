@@ -9,6 +9,7 @@ from crdt import Origin, Row
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import Reach
 from presence_actors.core.replica.gateway_liveness import GatewayLiveness
 from presence_actors.core.replica.store import ShardStore
@@ -60,29 +61,28 @@ class Orphans:
         return ended is None or now.instant - ended < self._knobs.unreachable_after_ms
 
     def of_gateway(self, gateway: NodeId, now: Now, *, is_leader: bool) -> list[Row]:
-        """Return the entries of an overdue gateway that are ours to end.
+        """Return the next entries of an overdue gateway that are ours to end.
 
         Those have the origin of this worker or, for the zone's leader, of one that the shard has
         left. Otherwise a replica that was cut off alone would end the entries of the whole zone.
         Only the entries of a dead gateway are the leader's to end in any case.
         """
-        rows = self._store.presence.holder_rows(gateway)
-        if is_leader and self._gateways.is_dead(gateway):
-            return list(rows)
+        ends_all = is_leader and self._gateways.is_dead(gateway)
         after_ms = self._knobs.grace_gateway_ms
 
         def is_ours(origin: Origin) -> bool:
-            if origin == self._origin or is_newer(self._node, origin):
+            if ends_all or origin == self._origin or is_newer(self._node, origin):
                 return True
             # An origin that sorts after ours had a wrong clock, or has replaced us while we run.
             is_left = is_leader and is_departed(origin, self._store.members)
             is_heir = is_left or name_of(origin) == name_of(self._node)
             return is_heir and self._store.is_over(origin, now, after_ms=after_ms)
 
-        return [row for row in rows if is_ours(row.origin)]
+        origins = [*filter(is_ours, self._store.origins())]
+        return self._store.some_entries(gateway, origins, DUE_AT_ONCE)
 
     def of_zones(self, retired: Collection[ZoneId], now: Now) -> list[Row]:
-        """Return the entries of silent origins in retired zones.
+        """Return the next entries of silent origins in retired zones.
 
         An origin may still be reachable through a zone that has not retired it yet. Its holders
         would refute every tombstone, and users would leave and join endlessly.
@@ -92,7 +92,8 @@ class Orphans:
             row
             for origin in self._store.origins()
             if zone_of(origin) in retired and self._store.is_silent(origin, now, after_ms=after_ms)
-            for row in self._store.presence.origin_rows(origin)
+            for holder in self._store.holders_of(origin)
+            for row in self._store.some_entries(holder, [origin], DUE_AT_ONCE)
         ]
 
     def reach(

@@ -23,6 +23,7 @@ from presence_actors.core.values import (
     decode_last_seen,
     decode_notified,
     entry_status,
+    overdue_since,
 )
 
 __all__ = ["is_readable"]
@@ -41,6 +42,7 @@ def is_readable(which: int, row: Row) -> bool:
             end_requests_in([row])
             if row.live:
                 entry_status(row.status)
+                overdue_since(row.value)
             (decode_entry if row.live else decode_end)(row.value)
         elif is_marker(row):
             marker_in(row)

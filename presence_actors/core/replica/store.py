@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 import numpy as np
@@ -112,6 +113,13 @@ class ShardStore:
         table, rows = columns.entries.table, columns.origin_rows((origin,))
         numbers = np.unique(table.holders.take(rows[table.statuses.take(rows) > 0]))
         return [NodeId(columns.entries.holders[number]) for number in numbers.tolist()]
+
+    def some_entries(self, holder: NodeId, origins: Collection[Origin], count: int) -> list[Row]:
+        """Return up to `count` live entries of a gateway that have one of these origins."""
+        entries = self.presence.columns.entries
+        names, origin_at = entries.origins.names, entries.table.origins_at
+        rows = (row for row in entries.holder_rows(holder) if names[origin_at[row]] in origins)
+        return sorted(map(entries.row, islice(rows, count)))
 
     def has_entries(self, holder: NodeId) -> bool:
         """Return whether a gateway holds any live entry."""

@@ -77,6 +77,7 @@ from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.user_records import records_to_relay
 from presence_actors.core.replica.zones import ZoneDirectory
+from presence_actors.core.shared.awaited_clients import AwaitedClients
 from presence_actors.core.shared.moves import Progress
 from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -132,6 +133,7 @@ class WorkerMachine:
         self._sending: dict[ShardId, None] = {}
         self._streams = GatewayStreams(knobs)
         self._history = RowHistory(node)
+        self._awaited = AwaitedClients()
         self._due: Instant | None = None
         self._now = now
         self._cluster = ClusterChanged([])
@@ -330,6 +332,7 @@ class WorkerMachine:
                 speaks=self._notifies,
                 has_disk=disk is not None,
                 history=self._history,
+                awaited=self._awaited,
             )
             if self._is_vouched_for and disk is not None and not disk.has_started:
                 replica.note_records_complete()
@@ -465,6 +468,7 @@ class WorkerMachine:
                 return
 
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
+        self._awaited.note(beat.awaits_ms, self._now.instant)
         stream = self._streams.note_message(sender, beat.stream, self._now.instant)
         if stream is not None and stream.is_open:
             self._tick_by(stream.deadline())  # Retransmissions stop while a gateway is silent.
@@ -493,6 +497,7 @@ class WorkerMachine:
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
             lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
+            awaits_ms=self._awaited.left_ms(now.instant),
         )
 
 

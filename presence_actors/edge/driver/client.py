@@ -19,6 +19,7 @@ class Client:
         "adapter",
         "address",
         "authorization",
+        "awaits_admission",
         "backlog_min",
         "bad_frames",
         "closing",
@@ -67,7 +68,9 @@ class Client:
         self.deadline: asyncio.TimerHandle | None = None
         #: Whether the connection counts as unauthenticated.
         self.pending = identity is None
-        #: Received frames that wait in the fair queue.
+        #: Whether a valid `hello` waits for its turn.
+        self.awaits_admission = False
+        #: Received frames that wait in the fair queue, or behind that `hello`.
         self.queued_frames: list[str | bytes] | None = None
         #: Whether the connection is registered with the machine.
         self.registered = False

@@ -6,7 +6,6 @@ connections (with a deadline and caps), and each connection's count of invalid f
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -62,7 +61,8 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
 from presence_actors.edge.driver.abuse_guard import AbuseGuard
-from presence_actors.edge.driver.admission_rate import AdmissionRate
+from presence_actors.edge.driver.admission_gate import AdmissionGate
+from presence_actors.edge.driver.admission_queue import Lane
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
 from presence_actors.edge.driver.delivery import Delivery
@@ -139,12 +139,6 @@ class GatewayDriver:
         #: Interleaves connects and disconnects with the traffic of open connections.
         self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
         self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_frame)
-        #: Limits admissions during a storm, and assigns retry slots.
-        self.admission_rate = AdmissionRate(
-            per_s=self.limits.admissions_per_s,
-            burst=self.limits.admissions_burst,
-            wait_ms_max=self.limits.retry_ms_max,
-        )
         self._requests = PendingRequests()
         self._ids = itertools.count(1)
         self._slow_readers = SlowReaderDetector(self.host.post)
@@ -152,6 +146,8 @@ class GatewayDriver:
         self._drained = False
         #: Counters for /v1/stats and metrics.
         self.counts: Counter[str] = Counter()
+        #: Paces admissions during a storm, and assigns retry slots.
+        self.admission = AdmissionGate(machine, self.host.post, self.limits, self.counts)
         self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
         self._write_queue = WriteQueue(self.counts, rings=rings)
         self._delivery = Delivery(
@@ -185,7 +181,7 @@ class GatewayDriver:
     def queue_lengths(self) -> dict[str, int]:
         """Return how many items wait in each of the driver's queues."""
         return {
-            "connects": len(self.fair_queue),
+            "connects": len(self.fair_queue) + self.admission.waiting,
             "http_requests": len(self._requests),
             "socket_writes": len(self._write_queue),
         }
@@ -224,13 +220,15 @@ class GatewayDriver:
         """Return whether an address has as many unauthenticated connections as it may."""
         return self._unauthenticated.is_crowded(address, self.limits)
 
-    def reserve(self) -> int | None:
-        """Reserve a stock client's admission. Return the wait in ms, or None if it is too long."""
-        now_ms = asyncio.get_running_loop().time() * 1_000
-        wait_ms = self.admission_rate.reserve(now_ms, wait_ms_max=self.limits.upgrade_wait_ms_max)
-        if wait_ms:
-            self.counts["kept_waiting"] += 1
-        return wait_ms
+    def note_refused(self, address: str) -> int:
+        """Record that a connection got a `refusal`, and return its retry delay in ms.
+
+        Its token is unread. So it is awaited only if the gateway is full for everybody.
+        """
+        retry_ms = self.admission.assign_retry()
+        if not (self._drained or self.host.stopped or self.is_crowded(address)):
+            self.admission.await_return(retry_ms)
+        return retry_ms
 
     def opened(
         self, conn: Conn, *, adapter: Adapter, address: str, authorization: str | None = None
@@ -299,6 +297,8 @@ class GatewayDriver:
             self._disconnect(client, CloseCode.TOO_MANY, err.message)
         elif not client.registered:
             self._unauthenticated.received(client, frame)
+            if self._unauthenticated.is_overflowing(client):
+                self._refuse_admission(client, self.admission.assign_retry())
         elif self._ticker is None:
             self._handle_frame(client, frame)
         else:
@@ -473,14 +473,6 @@ class GatewayDriver:
 
     def _handle_hello(self, client: Client, hello: Hello) -> None:
         """Authenticate a client. A later hello renews the token, or changes nothing if refused."""
-        wait_ms = (
-            0
-            if client.registered
-            else self.admission_rate.take(asyncio.get_running_loop().time() * 1_000)
-        )
-        if wait_ms:
-            self._refuse_admission(client, wait_ms)
-            return
         token = hello.token if hello.token is not None else client.authorization
         if token is None:
             reason = "give a token, in hello or in the Authorization header"
@@ -495,27 +487,36 @@ class GatewayDriver:
             return
         if client.registered:
             self.host.post(TokenRenewed(client.id, identity))
-        else:
-            self._welcome(client, identity, hello)
+            return
+        self._unauthenticated.settle(client)
+        client.awaits_admission = True
+        self.admission.enter(
+            Lane.RESUMING if hello.session else Lane.NEW,
+            partial(self._welcome, client, identity, hello),
+            partial(self._refuse_admission, client),
+        )
 
     def _refuse_admission(self, client: Client, wait_ms: int) -> None:
-        """Refuse a client that exceeds the admission rate, and send it a retry delay."""
-        self.counts["turned_away"] += 1
+        """Refuse a client that cannot be admitted in time, and send it a retry delay."""
+        if client.closing:
+            return
         reason = f"too many clients are connecting: retry after {wait_ms} ms"
-        self._delivery.write(
-            client, Err(code=ErrorCode.RATE_LIMITED, message=reason, retry_after_ms=wait_ms)
-        )
+        err = Err(code=ErrorCode.RATE_LIMITED, message=reason, retry_after_ms=wait_ms)
+        self._delivery.write(client, err)
         self._disconnect(client, CloseCode.TOO_MANY, reason)
 
-    def _welcome(self, client: Client, identity: Identity, hello: Hello) -> None:
-        self._unauthenticated.settle(client)
-        client.registered = True
+    def _welcome(self, client: Client, identity: Identity, hello: Hello) -> bool:
+        if client.closing:
+            return False
+        client.registered, client.awaits_admission = True, False
         client.heartbeat = client.shared.heartbeat
         client.authorization = None
         self.counts["greeted"] += 1
         self.host.post(ClientConnected(client.id, identity))
         # Strip the token, because events are kept in the flight recorder.
         self.host.post(ClientSent(client.id, msgspec.structs.replace(hello, token=None)))
+        self._unauthenticated.handle_queued(client)
+        return True
 
     def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
         """Send the frames of a dialog's turn, and post its events."""

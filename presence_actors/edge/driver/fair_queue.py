@@ -19,15 +19,17 @@ from typing import Final
 __all__ = ["FairQueue"]
 
 #: The queue's time budget, as a fraction of the previous iteration's duration.
-_SHARE: Final = 0.25
+_SHARE: Final = 0.5
+#: The largest budget. Otherwise the queue would prolong a stall.
+_BUDGET_S_MAX: Final = 0.02
 
 
 class FairQueue:
     """Runs a limited number of callbacks per iteration, immediately while none is queued.
 
     Args:
-        per_turn: Callbacks allowed in even the shortest iteration. More run if they fit in a
-            quarter of the time.
+        per_turn: Callbacks allowed in even the shortest iteration. More run if they fit in
+            half of the time.
         clock: Returns the time in seconds.
     """
 
@@ -63,7 +65,7 @@ class FairQueue:
             return
         asyncio.get_running_loop().call_soon(self._run_batch)
         now = self._clock()
-        until, self._began = now + _SHARE * (now - self._began), now
+        until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
         while self._waiting and (self._left or self._clock() < until):
             self._left = max(0, self._left - 1)

@@ -29,16 +29,20 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     #: not forward the client's address is exempt from the limit per address.
     unauthenticated_max: int = 10_000
     unauthenticated_per_address_max: int = 100
-    #: Connections accepted per iteration of the event loop. Beyond: they wait in the kernel's queue
-    #: while open connections are served.
+    #: Connections accepted in a short iteration of the event loop; more after a long one. Beyond:
+    #: they wait in the kernel's queue while open connections are served.
     accepts_per_turn: int = 4
-    #: Handshakes, first frames and disconnects per iteration, or as many as fit in a quarter of the
-    #: time if that is more. Beyond: deferred to later iterations.
+    #: Handshakes, first frames and disconnects per iteration, or as many as fit in half of the time
+    #: if that is more. Beyond: deferred to later iterations.
     arrivals_per_turn: int = 1
-    #: Clients admitted per second, and in a burst. Beyond: `rate_limited` with an individual retry
-    #: delay of at most `retry_ms_max`, and close 4529.
-    admissions_per_s: int = 2_000
-    admissions_burst: int = 10_000
+    #: Clients admitted per second if the process keeps up, and at once. Beyond: they wait.
+    admissions_per_s: int = 10_000
+    admissions_burst: int = 64
+    #: Users in lists that wait to be loaded. Beyond: new sessions are admitted one at a time.
+    backlog_max: int = 20_000
+    #: How long a `hello` waits, unless clients give up sooner. Beyond: `rate_limited` with an
+    #: individual retry delay of at most `retry_ms_max`, and close 4529.
+    hello_wait_ms_max: int = 2_000
     retry_ms_max: int = 60_000
     #: How long the upgrade of a stock client is delayed instead, since it accepts no retry delay.
     #: Some give up after 10 s. Beyond: HTTP 503.

@@ -23,6 +23,16 @@ class GatewayState(Protocol):
 class GatewayLike(Protocol):
     """The methods of the gateway machine that the driver calls."""
 
+    @property
+    def backlog(self) -> int:
+        """The number of users in lists that wait to be loaded."""
+        ...
+
+    @property
+    def patience_ms(self) -> int:
+        """How long a `hello` may wait for admission before its client might give up."""
+        ...
+
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
         """Handle one event and return its effects."""
         ...

@@ -16,6 +16,8 @@ __all__ = ["UnauthenticatedClients"]
 
 #: Queued frames per connection. At this many, they are handled at once.
 _QUEUED_FRAMES_MAX: Final = 16
+#: Frames behind a `hello` that waits for admission. At this many, the client is refused.
+_HELD_FRAMES_MAX: Final = 32
 
 
 class UnauthenticatedClients:
@@ -32,9 +34,10 @@ class UnauthenticatedClients:
         self._fair_queue = fair_queue
         self._handle_frame = handle_frame
         self._per_address: Counter[str] = Counter()
+        self._count = 0
 
     def __len__(self) -> int:
-        return self._per_address.total()
+        return self._count
 
     def refusal(self, address: str, limits: EdgeLimits) -> str | None:
         """Return why a new connection is refused, or None."""
@@ -53,6 +56,7 @@ class UnauthenticatedClients:
         """Count a new connection if it is unauthenticated."""
         if client.pending:
             self._per_address[client.address] += 1
+            self._count += 1
 
     def expect(self, client: Client, within_ms: int, missed: Callable[[Client], None]) -> None:
         """Start a timeout that calls `missed` after `within_ms`, unless `settle` cancels it.
@@ -73,6 +77,7 @@ class UnauthenticatedClients:
         if client.pending:
             client.pending = False
             self._per_address[client.address] -= 1
+            self._count -= 1
             if self._per_address[client.address] <= 0:
                 del self._per_address[client.address]
             # The address was needed only for the count.
@@ -83,14 +88,22 @@ class UnauthenticatedClients:
         if client.queued_frames:
             client.queued_frames.append(frame)
             if len(client.queued_frames) >= _QUEUED_FRAMES_MAX:
-                self._handle_queued(client)
+                self.handle_queued(client)
         else:
             client.queued_frames = [frame]
-            self._fair_queue.add(partial(self._handle_queued, client))
+            self._fair_queue.add(partial(self.handle_queued, client))
 
-    def _handle_queued(self, client: Client) -> None:
-        frames, client.queued_frames = client.queued_frames, None
-        for frame in frames or ():
+    def is_overflowing(self, client: Client) -> bool:
+        """Return whether a client has sent too many frames without waiting for its `welcome`."""
+        return len(client.queued_frames or ()) >= _HELD_FRAMES_MAX
+
+    def handle_queued(self, client: Client) -> None:
+        """Handle a connection's queued frames, up to a `hello` that has to wait."""
+        frames, client.queued_frames = client.queued_frames or [], None
+        for index, frame in enumerate(frames):
+            if client.awaits_admission:
+                client.queued_frames = frames[index:]
+                return
             self._handle_frame(client, frame)
 
     def _missed(self, client: Client, within_ms: int, missed: Callable[[Client], None]) -> None:

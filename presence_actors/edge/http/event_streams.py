@@ -150,8 +150,7 @@ class EventStreams:
         if _MEDIA_TYPE not in request.headers.get("Accept", ""):
             raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
         self._driver.refusals.note(code, cause=reason if code is ErrorCode.UNAVAILABLE else "")
-        now_ms = asyncio.get_running_loop().time() * 1_000
-        retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.assign_retry(now_ms)
+        retry_ms = _BUSY_RETRY_MS + self._driver.admission.assign_retry()
         return web.Response(
             body=retry_later_stream(retry_ms, CloseCode.BUSY, reason), headers=_HEADERS
         )

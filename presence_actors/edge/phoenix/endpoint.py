@@ -137,7 +137,7 @@ class PhoenixEndpoint:
                 conn, dialog=dialog, identity=identity, address=address
             ),
             is_orderly_close=is_orderly_close,
-            wait_ms=self._driver.reserve,
+            gate=self._driver.admission,
             frame_bytes_max=STOCK_FRAME_BYTES_MAX,
         )
 

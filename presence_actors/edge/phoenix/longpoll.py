@@ -242,6 +242,7 @@ class LongPoll:
         refusals = self._driver.refusals
         if (full := self._driver.refusal(address)) is not None:
             refusals.note(ErrorCode.UNAVAILABLE, cause=full)
+            self._driver.note_refused(address)
             return _SERVER_ERROR, None
         over = self._driver.abuse.connect(address)
         if over is not None:
@@ -265,13 +266,10 @@ class LongPoll:
             await self._endpoint.delay_refusal()
             return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
-        wait_ms = self._driver.reserve()
-        if wait_ms is None:
-            self._driver.counts["turned_away"] += 1
+        if await self._driver.admission.admit_stock():
             refusals.note(TOO_MANY.code, cause=TOO_MANY.message)
             await self._endpoint.delay_refusal()
             return _SERVER_ERROR, None
-        await asyncio.sleep(wait_ms / 1_000)
         client = _client_of(request, identity)
         session = _Session(client)
         session.predecessors = self._idle_sessions(client)

@@ -5,7 +5,8 @@ hello and welcome cost a few tenths of a millisecond. Accepting all at once woul
 connections for seconds. The built-in servers offer no setting for this: asyncio accepts all at
 once, and uvloop one per iteration, however short the iteration is.
 
-Pending connections stay in the kernel's queue, where they cost this process nothing.
+Pending connections stay in the kernel's queue, where they cost this process nothing. But their
+clients time out there without a retry delay, so the queue moves even if iterations are long.
 """
 
 from __future__ import annotations
@@ -23,6 +24,9 @@ _log = logging.getLogger(__name__)
 
 #: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
+#: Connections to accept for each second since some were left pending, and at most in one iteration.
+_PER_S: Final = 2_000
+_PER_TURN_MAX: Final = 100
 
 
 class Acceptor:
@@ -31,7 +35,7 @@ class Acceptor:
     Args:
         listener: A non-blocking socket that is already listening. Closed by `close`.
         protocol: The protocol factory.
-        per_turn: Connections to accept per iteration of the event loop.
+        per_turn: Connections to accept in even the shortest iteration of the event loop.
         counts: Counts each pause as `accept_failed`.
     """
 
@@ -51,6 +55,8 @@ class Acceptor:
         #: The tasks that set up transports. The event loop keeps only weak references to them.
         self._setup_tasks: set[asyncio.Task[object]] = set()
         self._pause: asyncio.TimerHandle | None = None
+        #: When the last turn began, unless it emptied the kernel's queue.
+        self._pending_since: float | None = None
 
     def start(self) -> None:
         """Start or resume accepting."""
@@ -67,7 +73,9 @@ class Acceptor:
         self._listener.close()
 
     def _accept(self) -> None:
-        for _ in range(self._per_turn):
+        now, since, self._pending_since = self._loop.time(), self._pending_since, None
+        due = 0 if since is None else min(_PER_TURN_MAX, int((now - since) * _PER_S))
+        for _ in range(max(self._per_turn, due)):
             try:
                 accepted, _address = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -83,6 +91,7 @@ class Acceptor:
             task = self._loop.create_task(self._set_up(accepted))
             self._setup_tasks.add(task)
             task.add_done_callback(self._setup_tasks.discard)
+        self._pending_since = now
 
     async def _set_up(self, accepted: socket.socket) -> None:
         try:

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, cast
 
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
+from presence_actors.edge.driver.admission_queue import Lane
 from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
 from presence_actors.edge.sockets.request_head import (
@@ -63,6 +65,8 @@ class PortRouter:
         self.head_ms = head_ms
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
+        #: The retry delays of stock clients that were not admitted, while aiohttp takes over.
+        self.refused: dict[asyncio.BaseTransport | None, int] = {}
 
     def __call__(self) -> asyncio.BufferedProtocol:
         """Return the protocol for a new connection."""
@@ -133,12 +137,11 @@ class _Unrouted(asyncio.BufferedProtocol):
             return
         request = self._request()
         decision = None if request is None else self._router.checks[request.path](request)
-        wait_ms = decision.wait_ms() if isinstance(decision, Admitted) else None
-        if request is None or not isinstance(decision, Admitted) or wait_ms is None:
+        if request is None or not isinstance(decision, Admitted):
             self._hand_to_http()
-        elif wait_ms:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(wait_ms / 1_000, self._hand_over, request.key, decision)
+        elif decision.gate is not None:
+            admit = partial(self._hand_over, request.key, decision)
+            decision.gate.enter(Lane.STOCK, admit, self._refuse)
         else:
             self._hand_over(request.key, decision)
 
@@ -146,10 +149,22 @@ class _Unrouted(asyncio.BufferedProtocol):
         """Return whether the connection is closed, even if `connection_lost` has yet to run."""
         return self._transport is None or self._transport.is_closing()
 
-    def _hand_over(self, key: str, admitted: Admitted) -> None:
-        if not self._is_gone():
-            rest = after_head(self._data)
-            self._router.take_socket(self._detach(), key, rest, admitted)
+    def _hand_over(self, key: str, admitted: Admitted) -> bool:
+        if self._is_gone():
+            return False
+        rest = after_head(self._data)
+        self._router.take_socket(self._detach(), key, rest, admitted)
+        return True
+
+    def _refuse(self, retry_ms: int) -> None:
+        if self._is_gone():
+            return
+        router, transport = self._router, self._transport
+        router.refused[transport] = retry_ms
+        asyncio.get_running_loop().call_later(
+            router.head_ms / 1_000, router.refused.pop, transport, 0
+        )
+        self._hand_to_http()
 
     def connection_lost(self, _error: Exception | None) -> None:
         """Release a connection that closed before it was routed."""

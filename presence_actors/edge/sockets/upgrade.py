@@ -11,6 +11,7 @@ from multidict import CIMultiDictProxy, MultiMapping
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.edge.driver.admission_gate import AdmissionGate
 from presence_actors.edge.driver.connection import Conn
 
 __all__ = ["TOO_MANY", "Admitted", "Refused", "UpgradeCheck", "UpgradeRequest", "offered_protocols"]
@@ -44,8 +45,8 @@ class Admitted(msgspec.Struct, frozen=True):
     opened: Callable[[Conn], ConnectionId]
     #: Returns whether a client that closes with this code and reason has left for good.
     is_orderly_close: Callable[[int, str], bool]
-    #: Returns how many ms the admission rate delays the upgrade, or None to refuse it.
-    wait_ms: Callable[[], int | None] = lambda: 0
+    #: Where the upgrade waits for its turn, if the client accepts no retry delay afterwards.
+    gate: AdmissionGate | None = None
     #: The largest accepted frame, in bytes. Beyond: close 1009.
     frame_bytes_max: int = CLIENT_FRAME_BYTES_MAX
 
@@ -61,6 +62,8 @@ class Refused(msgspec.Struct, frozen=True):
     late: bool = False
     #: The limit of abuse that the client's address has exceeded, if any.
     limit: str = ""
+    #: Whether the gateway takes no connection from this address, whatever its token.
+    is_full: bool = False
 
 
 #: The refusal for a client that would wait too long for admission.

@@ -78,6 +78,8 @@ class ScriptedMachine:
     Effects passed to `script` are returned for the next `DrainRequested`.
     """
 
+    backlog, patience_ms = 0, 2_000
+
     def __init__(self) -> None:
         self.events: list[GatewayEvent] = []
         self.ready = True

@@ -6,7 +6,7 @@ from functools import partial
 import aiohttp
 import pytest
 
-from presence_actors.core.events import ClientConnected, ClientDisconnected
+from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientTurnedAway
 from presence_actors.core.vocabulary import Hello
 from presence_actors.edge.driver import driver
 from presence_actors.edge.driver.fair_queue import FairQueue
@@ -21,7 +21,7 @@ def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: 
     """A retry in its slot is admitted. Refused clients never reach the machine."""
 
     async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=2, admissions_burst=2)
+        limits = EdgeLimits(admissions_per_s=2, admissions_burst=2, hello_wait_ms_max=0)
         async with Gateway(limits=limits) as gateway:
             waits = []
             for number in range(5):
@@ -185,5 +185,45 @@ def test_queued_disconnects_reach_the_machine_before_a_reconnect(
             gone = [one.connection for one in gateway.machine.told(ClientDisconnected)]
             assert len(gone) == 20
             assert last not in gone
+
+    play(story)
+
+
+def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(play: Play) -> None:
+    async def story() -> None:
+        limits = EdgeLimits(admissions_per_s=1, admissions_burst=0, hello_wait_ms_max=0)
+        async with Gateway(limits=limits) as gateway:
+            for hello, code, reports in (
+                (Hello(token="forged", session="s", resume=1), "unauthorized", 0),
+                (Hello(token="dev:new"), "rate_limited", 0),
+                (Hello(token="dev:back", session="s", resume=1), "rate_limited", 1),
+            ):
+                client = await gateway.connect()
+                await client.say(hello)
+                assert (await client.hear())["code"] == code
+                assert len(gateway.machine.told(ClientTurnedAway)) == reports
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("limit", "reports"), [("connections_max", 1), ("unauthenticated_per_address_max", 0)]
+)
+def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
+    limit: str, reports: int, play: Play
+) -> None:
+    async def story() -> None:
+        async with Gateway(limits=EdgeLimits(**{limit: 1})) as gateway:
+            connect = partial(
+                gateway.http.ws_connect,
+                f"{gateway.url}/ws",
+                protocols=["presence.v1.json"],
+                headers={"X-Forwarded-For": "192.0.2.1"},
+            )
+            first = await connect()
+            with pytest.raises(aiohttp.WSServerHandshakeError):
+                await connect()
+            assert len(gateway.machine.told(ClientTurnedAway)) == reports
+            await first.close()
 
     play(story)

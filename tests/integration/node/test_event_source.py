@@ -73,11 +73,11 @@ def test_an_event_source_retries_a_busy_gateway(
         async with Gateway() as gateway:
             gateway.driver.drain("as the test has it")
             put_off = asyncio.Event()
-            give = gateway.driver.admission_rate.assign_retry
+            give = gateway.driver.admission.assign_retry
             monkeypatch.setattr(
-                gateway.driver.admission_rate,
+                gateway.driver.admission,
                 "assign_retry",
-                lambda now_ms: put_off.set() or give(now_ms),
+                lambda: put_off.set() or give(),
             )
             process = await started(gateway, PLAIN.format(url=gateway.url))
             assert process.stdout is not None
@@ -103,11 +103,11 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
         async with Gateway(key=KEY) as gateway:
             gateway.driver.drain("as the test has it")
             put_off = asyncio.Event()
-            give = gateway.driver.admission_rate.assign_retry
+            give = gateway.driver.admission.assign_retry
             monkeypatch.setattr(
-                gateway.driver.admission_rate,
+                gateway.driver.admission,
                 "assign_retry",
-                lambda now_ms: put_off.set() or give(now_ms),
+                lambda: put_off.set() or give(),
             )
             tokens = [expired_token("alice"), mint("alice", key=KEY)]
             script = AROUND.format(tokens=json.dumps(tokens), recipe=recipe(), url=gateway.url)

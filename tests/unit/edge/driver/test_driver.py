@@ -38,6 +38,8 @@ class Ready:
 class Machine:
     """Records its events, and returns preset effects."""
 
+    backlog, patience_ms = 0, 2_000
+
     def __init__(self) -> None:
         self.effects: list[GatewayEffect] = []
         self.events: list[GatewayEvent] = []
@@ -393,5 +395,25 @@ def test_frames_that_wait_for_a_batch_are_read_before_their_connection_ends(ends
         assert machine.events == []
         driver.closed(connection) if ends == "closed" else driver.drain("test")
         assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("count", [20, 40])
+def test_frames_behind_a_waiting_hello_keep_their_order_up_to_a_limit(count: int) -> None:
+    async def run() -> None:
+        machine, log = Machine(), list[str]()
+        machine.backlog = 1
+        driver = driver_of(machine, log, backlog_max=0)
+        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+        for number in range(count):
+            driver.received(connection, f'{{"type":"ping","t":{number}}}')
+        assert (machine.events, driver.unauthenticated) == ([], 0)
+        while driver.admission.waiting:  # noqa: ASYNC110  # until the next step
+            await asyncio.sleep(0)
+        sent = [one.message for one in machine.events if isinstance(one, ClientSent)]
+        assert sent == ([Hello(), *(Ping(t=n) for n in range(20))] if count == 20 else [])
+        assert any("close 4529" in line for line in log) == (count == 40)
+        driver.stop("end of the story")
 
     asyncio.run(run())

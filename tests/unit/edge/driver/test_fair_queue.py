@@ -92,7 +92,7 @@ def test_a_failing_callback_does_not_stop_the_queue() -> None:
     play(story)
 
 
-def test_the_queue_gets_a_quarter_of_long_iterations() -> None:
+def test_the_queue_gets_half_of_long_iterations() -> None:
     """One callback per iteration would be only 250 per second if a busy room takes 4 ms in each."""
 
     async def run() -> None:
@@ -104,15 +104,15 @@ def test_the_queue_gets_a_quarter_of_long_iterations() -> None:
             gone.append(number)
 
         fair_queue = FairQueue(1, clock=lambda: time_us / 1e6)
-        for number in range(20):
+        for number in range(200):
             fair_queue.add(partial(pass_by, number))
         seen = []
-        for others_us in (4_000, 4_000, 100, 100, 0):
+        for others_us in (4_000, 4_000, 100, 100, 900_000):
             time_us += others_us
             before = len(gone)
             await asyncio.sleep(0)
             seen.append(len(gone) - before)
-        assert seen == [4, 5, 2, 1, 1]
-        assert gone == list(range(14))
+        assert seen == [8, 11, 6, 4, 67]
+        assert gone == list(range(97))
 
     asyncio.run(run())

@@ -1,0 +1,158 @@
+"""Admits clients as fast as the process keeps up, and spreads the retries of the rest.
+
+A client's cost is unknown at its `hello`: its rooms and lists come a round trip later. So the pace
+follows the effect. The queue advances in short steps. A step that comes late shows that open
+connections had to wait, and cuts the pace. Every other step raises it.
+
+A client that cannot be admitted within its patience is refused, and gets its own retry slot.
+Otherwise the retries would form the next storm.
+
+This module is pure: the caller passes the time.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+__all__ = ["STEP_MS", "AdmissionQueue", "Lane", "Waiter"]
+
+_MS_PER_S: Final = 1_000
+#: The interval of steps, and the interval from which a step counts as late.
+STEP_MS: Final = 5
+_LATE_MS: Final = 40
+#: Admissions per second of steps: at the start of a storm, and at least.
+_PACE_START: Final = 1_000
+_PACE_MIN: Final = 200
+#: What a punctual step adds to the pace, and what a late one leaves of it.
+_PACE_GAIN: Final = 25
+_PACE_KEPT: Final = 0.7
+#: The time over which the rate of admissions is averaged.
+_AVERAGED_MS: Final = 1_000
+#: Retries come this much faster than admissions, since other gateways take a part of them.
+_RETRY_FACTOR: Final = 2
+
+
+class Lane(enum.Enum):
+    """The kinds of clients. The first two take turns, and go before the third."""
+
+    RESUMING = enum.auto()
+    #: A stock client does not say whether it returns.
+    STOCK = enum.auto()
+    NEW = enum.auto()
+
+
+class Waiter(NamedTuple):
+    """A client in the queue."""
+
+    #: Admits the client. Returns False if it has gone, and so causes no work.
+    admit: Callable[[], bool]
+    #: Called instead at `until_ms`.
+    refuse: Callable[[], None]
+    until_ms: float
+
+
+class AdmissionQueue:
+    """The waiting clients, and the credit from which they are admitted.
+
+    Args:
+        per_s: The highest pace.
+        burst: The most credit that a quiet gateway saves up.
+        retry_ms_max: The longest retry delay, after which the slots wrap around. A client would
+            treat a longer delay as a refusal.
+    """
+
+    def __init__(self, *, per_s: int, burst: int, retry_ms_max: int) -> None:
+        self._per_s = per_s
+        self._burst = burst
+        self._retry_ms_max = retry_ms_max
+        self._credit = float(burst)
+        #: Credit per second of steps, and per second of real time, which includes long pauses.
+        self._pace = self._rate = float(min(per_s, _PACE_START))
+        self._lanes: dict[Lane, deque[Waiter]] = {lane: deque() for lane in Lane}
+        self._turns = [self._lanes[Lane.RESUMING], self._lanes[Lane.STOCK]]
+        self._stepped_ms = 0.0
+        #: The time of the last assigned retry slot.
+        self._last_slot = 0.0
+
+    def __len__(self) -> int:
+        return sum(map(len, self._lanes.values()))
+
+    @property
+    def needs_steps(self) -> bool:
+        """Whether `step` must be called every `STEP_MS`."""
+        return self._credit < self._burst or len(self) > 0
+
+    def take(self, lane: Lane, now_ms: float, *, is_loading: bool) -> bool:
+        """Admit a client without a wait, if possible. `is_loading` is as in `step`."""
+        if not self.needs_steps:
+            self._stepped_ms = now_ms
+        if self._credit < 1 or self._ahead(lane) or (is_loading and lane is Lane.NEW):
+            return False
+        self._credit -= 1
+        return True
+
+    def wait_ms(self, lane: Lane) -> float:
+        """Return how long a further client would wait, at the recent rate."""
+        return max(0, self._ahead(lane) + 1 - self._credit) * _MS_PER_S / self._rate
+
+    def _ahead(self, lane: Lane) -> int:
+        if lane is Lane.NEW:
+            return len(self)
+        return sum(min(len(one), len(self._lanes[lane]) + 1) for one in self._turns)
+
+    def add(self, lane: Lane, waiter: Waiter) -> None:
+        """Queue a client that `take` has not admitted."""
+        self._lanes[lane].append(waiter)
+
+    def step(self, now_ms: float, *, is_loading: bool) -> None:
+        """Adjust the pace, admit the next clients, and refuse those that have waited too long.
+
+        While the gateway `is_loading` many lists, a step admits only one new session.
+        """
+        self._gain(now_ms - self._stepped_ms)
+        self._stepped_ms = now_ms
+        waiters = self._take_in_order(is_loading=is_loading)
+        while self._credit >= 1 and (waiter := next(waiters, None)):
+            self._credit -= waiter.admit()
+        for lane in self._lanes.values():
+            for _ in range(min(len(lane), self._burst)):
+                if lane[0].until_ms > now_ms:
+                    break
+                lane.popleft().refuse()
+
+    def _gain(self, elapsed_ms: float) -> None:
+        if elapsed_ms >= _LATE_MS:
+            pace = max(_PACE_MIN, self._pace * _PACE_KEPT)
+        elif self._credit < 1:
+            pace = self._pace + _PACE_GAIN
+        else:
+            # A pace that is not used up proves nothing, and the next storm may cost more.
+            pace = min(self._pace + _PACE_GAIN, max(_PACE_START, self._pace - _PACE_GAIN))
+        self._pace = min(pace, self._per_s)
+        # A pause earns nothing. Otherwise one long tick would cause the next.
+        gained = self._pace * min(elapsed_ms, 2 * STEP_MS) / _MS_PER_S
+        self._credit = min(self._burst, self._credit + gained)
+        self._rate = (self._rate * _AVERAGED_MS + gained * _MS_PER_S) / (_AVERAGED_MS + elapsed_ms)
+        if not self.needs_steps:
+            self._pace = self._rate = min(self._per_s, _PACE_START)
+
+    def _take_in_order(self, *, is_loading: bool) -> Iterator[Waiter]:
+        while any(self._turns):
+            self._turns.reverse()
+            yield (self._turns[0] or self._turns[1]).popleft()
+        new = self._lanes[Lane.NEW]
+        while new:
+            yield new.popleft()
+            if is_loading:
+                return
+
+    def assign_retry(self, now_ms: float) -> int:
+        """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
+        gap_ms = _MS_PER_S / min(self._per_s, _RETRY_FACTOR * self._rate)
+        self._last_slot = max(self._last_slot, now_ms) + gap_ms
+        if self._last_slot > now_ms + self._retry_ms_max:
+            self._last_slot = now_ms + gap_ms
+        return max(1, round(self._last_slot - now_ms))
