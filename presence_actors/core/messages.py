@@ -370,6 +370,8 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     full_resync: list[Topic] = []
     more: bool = False
     erasures: list[ErasureReport] = []
+    #: `Attach.number` in the first changes of an attachment. Always 0 from an earlier release.
+    opens: _Number = 0
 
 
 Body = Attach | Operations | Changed

@@ -122,7 +122,8 @@ def test_a_gateway_returns_to_its_own_store_unnoticed() -> None:
     assert homes(world, 0) == {W[1]}
     before = len(watcher.told)
     world.heal()
-    assert world.run_until(lambda: homes(world, 0) == {W[0]}, 3 * KNOBS.gateway_beat_ms)
+    assert world.run_until(lambda: W[0] in homes(world, 0), 3 * KNOBS.gateway_beat_ms)
+    assert world.run_until(lambda: homes(world, 0) == {W[0]}, KNOBS.gateway_beat_ms), "four waves"
     world.run(5_000)
     assert homes(world, 0) == {W[0]}
     assert watcher.told[before:] == []

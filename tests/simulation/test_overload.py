@@ -110,3 +110,16 @@ def test_the_entries_of_a_dead_gateway_end_in_slices(monkeypatch: pytest.MonkeyP
     assert times.total() == 10
     assert max(times.values()) <= 4
     assert max(times) - min(times) <= 12 * KNOBS.gossip_interval_ms
+
+
+def test_scaling_moves_one_shard_at_a_time_and_leaves_the_others_attached() -> None:
+    world = World(ClusterConfig(nodes=2, shards=8, knobs=KNOBS), seed=1, check_every=200)
+    world.run(1_000)
+    before, rollout = world.gateway(0).inspect().attachments, world.rollout()
+    rollout.scale(workers=4)
+    assert world.run_until(lambda: rollout.step is None, 30_000)
+    after = world.gateway(0).inspect().attachments
+    moved = [new for old, new in zip(before, after, strict=True) if old != new]
+    assert 1 < len(moved) < len(after)
+    assert all(one.worker != before[0].worker for one in moved)
+    assert len({one.since for one in moved}) == len(moved)

@@ -36,6 +36,7 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
+    Body,
     Operations,
     Reach,
 )
@@ -348,6 +349,10 @@ class Upstream:
         self.began = WallMs(min(map(started_wall, incarnations)))
 
     # The stream.
+
+    def awaits(self, body: Body) -> bool:
+        """Return whether this is the oldest unacknowledged body of the current attachment."""
+        return bool(self._sent) and self._sent[0][0] is body
 
     def take_acknowledged(self) -> list[RequestId]:
         """Record that the oldest unacknowledged body has arrived, and return its requests."""

@@ -4,8 +4,9 @@ Beats go to every worker, attached or not, so that live candidates are known in 
 leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
 a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
 
-Attachments live as long as their stream. To move one shard, the gateway ends the stream and
-attaches all its shards again. No body in a stream can therefore belong to an earlier attachment.
+After a failure, the gateway ends the stream and attaches all its shards again. Shards whose replica
+still serves move in waves instead, and the stream goes on for the others. It may then carry changes
+and acknowledgements of an earlier attachment, which the gateway ignores.
 
 Synced replicas are preferred, then the worker in the same process, then those on the same host.
 Among equals, each gateway starts at a different worker and uses it for as many shards as possible.
@@ -46,6 +47,8 @@ __all__ = ["Upstreams"]
 
 #: A silent worker is checked again after the beat interval divided by this.
 _CHECKS_PER_BEAT: Final = 4
+#: Planned moves come at the same interval. One wave has this fraction of all shards, or one shard.
+_WAVES: Final = 16
 
 
 class _WorkerState:
@@ -55,6 +58,8 @@ class _WorkerState:
         "lag_ms",
         "last_message_at",
         "layout",
+        "left",
+        "marks_openings",
         "node",
         "ready",
         "silent_before",
@@ -69,6 +74,10 @@ class _WorkerState:
         self.since = Instant(0)
         #: None unless a shard is attached to the worker.
         self.stream: Stream | None = None
+        #: Whether the worker has set `Changed.opens` in this stream. Only then can a shard leave.
+        self.marks_openings = False
+        #: The shards that have left this stream, until a new attachment opens in it.
+        self.left: set[ShardId] = set()
         self.last_message_at: Instant | None = None
         #: Whether the worker was silent at the previous check.
         self.silent_before = False
@@ -258,14 +267,27 @@ class Upstreams:
         done = [
             request
             for body in stream.take_acknowledged(segment.ack, now.instant)
+            if self.by_shard[body.shard].awaits(body)
             for request in self.by_shard[body.shard].take_acknowledged()
         ]
         bodies = stream.receive(segment, now.instant)
-        changes = [(self.by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)]
+        changes = [
+            (self.by_shard[one.shard], one)
+            for one in bodies
+            if isinstance(one, Changed) and self._is_current(state, one)
+        ]
         for upstream, changed in changes:
             if upstream.lost_at is not None and changed.reach is not None and changed.reach.origins:
                 self.next_beat = now.instant  # This replica may lack rules, so relay them at once.
         return changes, done
+
+    def _is_current(self, state: _WorkerState, changed: Changed) -> bool:
+        """Return whether changes belong to the shard's current attachment."""
+        if changed.opens:
+            state.marks_openings, upstream = True, self.by_shard[changed.shard]
+            if (upstream.node, upstream.number) == (state.node, changed.opens):
+                state.left.discard(changed.shard)
+        return changed.shard not in state.left
 
     # Ticks.
 
@@ -281,16 +303,13 @@ class Upstreams:
         if now.instant < self.next_beat:
             return {}
         silent, recheck = self._check_silence(now) if may_leave else (set(), False)
+        recheck |= may_leave and self._move_shards(silent, now)
         beat_ms = self._knobs.gateway_beat_ms
         self.next_beat = (
             Instant(now.instant + beat_ms // _CHECKS_PER_BEAT)
             if recheck
             else now.next_multiple(beat_ms, after_ms=JITTER_MS)
         )
-        for upstream in self.by_shard if may_leave else ():
-            name = upstream.worker
-            if name is not None and (name in silent or self._is_worse(upstream, name, now)):
-                self._leave(name, now)
         return {
             name: [
                 Beat(
@@ -303,6 +322,27 @@ class Upstreams:
             ]
             for name, state in self._workers.items()
         }
+
+    def _move_shards(self, silent: set[NodeName], now: Now) -> bool:
+        """Leave failed workers, and the next wave of worse ones. Return whether more follow."""
+        planned: list[Upstream] = []
+        for upstream in self.by_shard:
+            name = upstream.worker
+            if name is not None and (name in silent or self._is_worse(upstream, name, now)):
+                state = self._workers[name]
+                if name not in silent and state.marks_openings and upstream.shard in state.ready:
+                    planned.append(upstream)
+                else:
+                    self._leave(name, now)
+        attaching = sum(bool(one.worker) and one.reach_received_at is None for one in self.by_shard)
+        room = max(0, max(1, len(self.by_shard) // _WAVES) - attaching)
+        for upstream in planned[:room]:
+            if (name := upstream.worker) is not None:
+                self._workers[name].left.add(upstream.shard)
+                self._detach(upstream, self._workers[name], now)
+                if all(one.worker != name for one in self.by_shard):
+                    self._leave(name, now)
+        return len(planned) > room
 
     def _relay_requests(self, worker: NodeId, now: Now) -> dict[ShardId, tuple[VersionVector, int]]:
         oldest = now.instant - self._knobs.unreachable_after_ms - 2 * self._knobs.gossip_idle_ms
@@ -449,10 +489,14 @@ class Upstreams:
         """End the stream to a worker, and with it all attachments there."""
         state = self._workers[name]
         state.stream, self._is_unsettled = None, True
+        state.left, state.marks_openings = set(), False
         for upstream in self.by_shard:
-            if upstream.worker != name:
-                continue
-            if upstream.is_current and state.last_message_at is not None:
-                upstream.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
-                upstream.news_at = Instant(state.last_message_at - state.lag_ms)
-            upstream.detach(now)
+            if upstream.worker == name:
+                self._detach(upstream, state, now)
+
+    def _detach(self, upstream: Upstream, state: _WorkerState, now: Now) -> None:
+        if upstream.is_current and state.last_message_at is not None:
+            upstream.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
+            upstream.news_at = Instant(state.last_message_at - state.lag_ms)
+        upstream.detach(now)
+        self._is_unsettled = True

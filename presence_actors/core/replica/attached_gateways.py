@@ -64,6 +64,7 @@ class AttachedGateway:
         "cursors",
         "gateway",
         "is_dirty",
+        "is_new",
         "keys",
         "last_message_at",
         "number",
@@ -82,6 +83,8 @@ class AttachedGateway:
         #: Shared by the topics that no other gateway watches.
         self.alone = (gateway,)
         self.number = number
+        #: Cleared when the first changes enter the stream.
+        self.is_new = True
         #: The stream that brought the `Attach`, or None if the replica is driven alone.
         self.stream = stream
         self.last_message_at = last_message_at

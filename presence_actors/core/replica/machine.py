@@ -871,6 +871,9 @@ class ReplicaMachine:
             self._look_up_resumed(attachment)
         changed = attachment.take_changed(self._shard, self._store.vectors)
         if attachment.stream is not None:
+            if attachment.is_new:
+                attachment.is_new = False
+                changed = msgspec.structs.replace(changed, opens=attachment.number)
             attachment.stream.queue(changed, is_part=attachment.is_dirty)
             return
         self._send(name_of(attachment.gateway), changed)

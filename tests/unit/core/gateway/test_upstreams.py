@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
@@ -499,3 +500,24 @@ def test_the_zone_lags_of_a_silent_worker_are_ignored() -> None:
     trial.upstreams.note_beat_ack(BeatAck(W1, [], {B: 100}), at(5_000))
     (view,) = trial.upstreams.zones(at(5_000))
     assert view.lag_ms == 100
+
+
+def test_a_shard_that_left_a_stream_takes_nothing_of_its_earlier_attachment() -> None:
+    """Even after it has returned to that stream, which the other shard has kept open."""
+    trial = standing(W0, shards=2, own_worker=W1)
+    trial.receives(replace(changed(), opens=1), sequence=2)
+    for upstream in trial.upstreams:
+        upstream.reach_received_at = 0
+    trial.upstream.confirm(7)
+    (old,) = trial.segments()
+    trial.acks(W0, W1)
+    trial.runs(BEAT)
+    trial.segments()
+    assert [(one.node, one.number) for one in trial.upstreams] == [(W1, 2), (W0, 1)]
+    trial.ends_stream(ready=(W0,))
+    trial.runs(BEAT)
+    assert [one.stream for one in trial.segments()] == [old.stream]
+    assert trial.receives(changed(entry()), sequence=3, ack=old.sequence) == ([], [])
+    assert trial.upstream.awaits(trial.newest[W0].bodies[0])
+    new = [replace(changed(), opens=3), changed(entry())]
+    assert trial.receives(*new, sequence=4, ack=old.sequence + 1) == (new, [7])
