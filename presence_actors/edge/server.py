@@ -73,8 +73,8 @@ _NATIVE: Final[dict[str, Adapter]] = {
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
-#: `Acceptor` takes this many in a second. A longer queue would outlast the patience of its clients.
-_BACKLOG: Final = 2_048
+#: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.
+_BACKLOG: Final = 1_024
 #: Enough for a URL with a thousand names as long as a UUID.
 _URL_BYTES_MAX: Final = 40 * 1_024
 #: Enough for the longest accepted token and its scheme.
@@ -265,6 +265,7 @@ class EdgeServer:
             http=http,
             fair_queue=self._driver.fair_queue,
             proxies=self._proxies,
+            turn_away=self._driver.admission.turn_away,
         )
         return self._router
 

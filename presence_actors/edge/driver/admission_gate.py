@@ -62,11 +62,7 @@ class AdmissionGate:
             return is_there
 
         def turn_away() -> None:
-            self._counts["turned_away"] += 1
-            retry_ms = self.assign_retry()
-            if lane is not Lane.NEW:
-                self.await_return(retry_ms)
-            refuse(retry_ms)
+            refuse(self.turn_away(may_return=lane is not Lane.NEW))
 
         patience_ms = self._limits.upgrade_wait_ms_max
         if lane is not Lane.STOCK:
@@ -94,6 +90,14 @@ class AdmissionGate:
 
         self.enter(Lane.STOCK, admit, settle)
         return await outcome
+
+    def turn_away(self, *, may_return: bool = True) -> int:
+        """Record that the gateway has no time for a client, and return its retry delay in ms."""
+        self._counts["turned_away"] += 1
+        retry_ms = self.assign_retry()
+        if may_return:
+            self.await_return(retry_ms)
+        return retry_ms
 
     def assign_retry(self) -> int:
         """Return the retry delay in ms for a client that is refused for any reason."""

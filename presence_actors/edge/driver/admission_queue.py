@@ -26,6 +26,10 @@ _LATE_MS: Final = 40
 #: Admissions per second of steps: at the start of a storm, and at least.
 _PACE_START: Final = 1_000
 _PACE_MIN: Final = 200
+#: Admissions per second of real time, and at most per step, that are made however late it is.
+#: Otherwise long ticks with another cause would keep every client out.
+_RATE_MIN: Final = 150
+_OWED_MAX: Final = 16
 #: What a punctual step adds to the pace, and what a late one leaves of it.
 _PACE_GAIN: Final = 25
 _PACE_KEPT: Final = 0.7
@@ -132,8 +136,9 @@ class AdmissionQueue:
             # A pace that is not used up proves nothing, and the next storm may cost more.
             pace = min(self._pace + _PACE_GAIN, max(_PACE_START, self._pace - _PACE_GAIN))
         self._pace = min(pace, self._per_s)
-        # A pause earns nothing. Otherwise one long tick would cause the next.
+        # A pause earns little. Otherwise one long tick would cause the next.
         gained = self._pace * min(elapsed_ms, 2 * STEP_MS) / _MS_PER_S
+        gained = max(gained, min(min(_RATE_MIN, self._per_s) * elapsed_ms / _MS_PER_S, _OWED_MAX))
         self._credit = min(self._burst, self._credit + gained)
         self._rate = (self._rate * _AVERAGED_MS + gained * _MS_PER_S) / (_AVERAGED_MS + elapsed_ms)
         if not self.needs_steps:

@@ -6,6 +6,9 @@ connections are still served.
 
 The budget depends on time. Under light load iterations are short, and one callback in each is
 enough. Under heavy load that would be far too few, so the queue gets a share of the time.
+
+Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had given
+up before its turn, and the gateway would do nothing but greet them.
 """
 
 from __future__ import annotations
@@ -21,7 +24,9 @@ __all__ = ["FairQueue"]
 #: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.5
 #: The largest budget. Otherwise the queue would prolong a stall.
-_BUDGET_S_MAX: Final = 0.02
+_BUDGET_S_MAX: Final = 0.05
+#: How long a handshake may wait.
+_HANDSHAKE_S_MAX: Final = 1.0
 
 
 class FairQueue:
@@ -41,22 +46,35 @@ class FairQueue:
         #: How many more callbacks may run in this iteration.
         self._left = per_turn
         self._waiting: deque[Callable[[], None]] = deque()
+        #: Each with its expiry, its callback, and the callback for after the expiry.
+        self._handshakes: deque[tuple[float, Callable[[], None], Callable[[], None]]] = deque()
         self._scheduled = False
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._waiting) + len(self._handshakes)
 
     def add(self, callback: Callable[[], None]) -> None:
-        """Run a callback after all that are already queued."""
+        """Run a callback after all that are already queued, except handshakes."""
+        if self._take_turn():
+            callback()
+        else:
+            self._waiting.append(callback)
+
+    def add_handshake(self, callback: Callable[[], None], expired: Callable[[], None]) -> None:
+        """Run a callback when no other is queued, or `expired` if that takes too long."""
+        if self._take_turn():
+            callback()
+        else:
+            self._handshakes.append((self._clock() + _HANDSHAKE_S_MAX, callback, expired))
+
+    def _take_turn(self) -> bool:
         if not self._scheduled:
             self._scheduled = True
             self._began = self._clock()
             asyncio.get_running_loop().call_soon(self._run_batch)
-        if self._left and not self._waiting:
-            self._left -= 1
-            callback()
-        else:
-            self._waiting.append(callback)
+        is_free = self._left > 0 and not len(self)
+        self._left -= is_free
+        return is_free
 
     def _run_batch(self) -> None:
         if self._left == self._per_turn:
@@ -67,6 +85,8 @@ class FairQueue:
         now = self._clock()
         until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
-        while self._waiting and (self._left or self._clock() < until):
+        while self._handshakes and self._handshakes[0][0] <= now:
+            self._handshakes.popleft()[2]()
+        while len(self) and (self._left or self._clock() < until):
             self._left = max(0, self._left - 1)
-            self._waiting.popleft()()
+            (self._waiting.popleft() if self._waiting else self._handshakes.popleft()[1])()

@@ -33,7 +33,7 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     #: they wait in the kernel's queue while open connections are served.
     accepts_per_turn: int = 4
     #: Handshakes, first frames and disconnects per iteration, or as many as fit in half of the time
-    #: if that is more. Beyond: deferred to later iterations.
+    #: if that is more. Beyond: deferred to later iterations; a handshake gets HTTP 503 after 1 s.
     arrivals_per_turn: int = 1
     #: Clients admitted per second if the process keeps up, and at once. Beyond: they wait.
     admissions_per_s: int = 10_000
@@ -42,7 +42,7 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     backlog_max: int = 20_000
     #: How long a `hello` waits, unless clients give up sooner. Beyond: `rate_limited` with an
     #: individual retry delay of at most `retry_ms_max`, and close 4529.
-    hello_wait_ms_max: int = 2_000
+    hello_wait_ms_max: int = 1_500
     retry_ms_max: int = 60_000
     #: How long the upgrade of a stock client is delayed instead, since it accepts no retry delay.
     #: Some give up after 10 s. Beyond: HTTP 503.

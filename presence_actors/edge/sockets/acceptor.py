@@ -26,7 +26,7 @@ _log = logging.getLogger(__name__)
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
 _PER_S: Final = 2_000
-_PER_TURN_MAX: Final = 100
+_PER_TURN_MAX: Final = 256
 
 
 class Acceptor:

@@ -8,6 +8,7 @@ head, and aborts a connection that stalls within it.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, cast
@@ -30,6 +31,11 @@ __all__ = ["PortRouter"]
 
 #: Time for the head of the first request to arrive. Beyond: the connection is aborted.
 _HEAD_MS: Final = 10_000
+#: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
+_BUSY: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: %d\r\n"
+    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
+)
 
 #: Called with the transport, the WebSocket key, the data after the request, and the admission.
 TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
@@ -44,6 +50,7 @@ class PortRouter:
         http: The protocol factory for all other connections.
         fair_queue: Schedules the upgrade checks.
         proxies: The trusted proxies.
+        turn_away: Records a handshake that has expired, and returns its retry delay in ms.
         head_ms: The timeout for the head of the first request.
     """
 
@@ -55,6 +62,7 @@ class PortRouter:
         http: Callable[[], asyncio.Protocol],
         fair_queue: FairQueue,
         proxies: Proxies,
+        turn_away: Callable[[], int],
         head_ms: int = _HEAD_MS,
     ) -> None:
         self.checks = checks
@@ -62,6 +70,7 @@ class PortRouter:
         self.http = http
         self.fair_queue = fair_queue
         self.proxies = proxies
+        self.turn_away = turn_away
         self.head_ms = head_ms
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
@@ -123,7 +132,7 @@ class _Unrouted(asyncio.BufferedProtocol):
             if may_be_upgrade(data):
                 self._head_complete = True
                 self._stop_timer()
-                self._router.fair_queue.add(self._decide)
+                self._router.fair_queue.add_handshake(self._decide, self._expire)
             else:
                 self._hand_to_http()
         elif not may_be_request(data):
@@ -144,6 +153,13 @@ class _Unrouted(asyncio.BufferedProtocol):
             decision.gate.enter(Lane.STOCK, admit, self._refuse)
         else:
             self._hand_over(request.key, decision)
+
+    def _expire(self) -> None:
+        retry_ms = self._router.turn_away()
+        if not self._is_gone():
+            transport = self._detach()
+            transport.write(_BUSY % math.ceil(retry_ms / 1_000))
+            transport.close()
 
     def _is_gone(self) -> bool:
         """Return whether the connection is closed, even if `connection_lost` has yet to run."""

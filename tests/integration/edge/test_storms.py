@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from itertools import count
 
 import aiohttp
 import pytest
@@ -227,3 +228,22 @@ def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
             await first.close()
 
     play(story)
+
+
+def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each reading of the queue's clock is a second later than the last."""
+    monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=count().__next__))
+
+    async def story() -> None:
+        async with Gateway() as gateway:
+            crowd = [await RawSocket.connect(gateway) for _ in range(8)]
+            for raw in crowd:
+                raw.send(upgrade(gateway))
+            answers = [await raw.response() for raw in crowd]
+            kinds = {(status, headers.get("retry-after")) for status, headers in answers}
+            assert kinds == {(101, None), (503, "1")}
+            assert gateway.machine.told(ClientTurnedAway)
+
+    asyncio.run(story())

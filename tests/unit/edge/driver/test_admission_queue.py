@@ -42,13 +42,24 @@ class Stage:
         return batches
 
 
-@pytest.mark.parametrize("cost_ms", [0.3, 1, 10])
-def test_the_process_stays_busy_and_responsive_whatever_a_client_costs(cost_ms: float) -> None:
+@pytest.mark.parametrize(("cost_ms", "batch_ms_max"), [(0.3, 50), (1, 50), (4, 60), (10, 200)])
+def test_the_process_stays_busy_and_responsive_whatever_a_client_costs(
+    cost_ms: float, batch_ms_max: int
+) -> None:
     stage = Stage()
     stage.add(Lane.RESUMING, 10_000)
     batches = stage.serve(cost_ms)
-    assert max(batches[10:]) <= 70
+    assert max(batches[10:]) <= batch_ms_max
     assert sum(batches) >= 0.6 * stage.now
+
+
+def test_long_ticks_with_another_cause_do_not_keep_clients_out() -> None:
+    stage = Stage()
+    stage.add(Lane.RESUMING, 1_000)
+    for _ in range(50):
+        stage.now += 100
+        stage.step()
+    assert len(stage.admitted) >= 750
 
 
 def test_the_expected_wait_follows_the_cost_of_recent_clients() -> None:

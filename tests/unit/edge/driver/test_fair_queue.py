@@ -112,7 +112,18 @@ def test_the_queue_gets_half_of_long_iterations() -> None:
             before = len(gone)
             await asyncio.sleep(0)
             seen.append(len(gone) - before)
-        assert seen == [8, 11, 6, 4, 67]
-        assert gone == list(range(97))
+        assert seen == [8, 11, 6, 4, 167]
+        assert gone == list(range(197))
 
     asyncio.run(run())
+
+
+def test_handshakes_wait_for_the_frames_of_earlier_handshakes() -> None:
+    async def story(fair_queue: FairQueue, gone: list[int]) -> None:
+        for number in range(3):
+            fair_queue.add_handshake(partial(gone.append, number), gone.clear)
+        come(fair_queue, gone, 3)
+        await asyncio.sleep(0)
+        assert gone == [0, 1, 3, 2]
+
+    play(story)
