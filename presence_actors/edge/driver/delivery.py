@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from presence_actors.core.effects import Deliver, PassOn
 from presence_actors.core.ids import ConnectionId
-from presence_actors.core.vocabulary import CloseCode, Err, ServerMessage, Snap
+from presence_actors.core.vocabulary import CloseCode, Err, Pong, ServerMessage, Snap, Welcome
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.limits import EdgeLimits
@@ -88,8 +88,9 @@ class Delivery:
                 client.conn.write(data, binary=binary)
             else:
                 self.buffer(client, data, binary=binary)
-        if isinstance(message, Snap) and not message.last:
-            # Send this part of a large snapshot while the next parts are encoded.
+        # Clients time out on these two. A part of a large snapshot goes while the next is encoded.
+        is_urgent = isinstance(message, (Pong, Welcome)) and self._write_queue.is_long
+        if is_urgent or (isinstance(message, Snap) and not message.last):
             for connection in effect.connections:
                 if connection in clients:
                     clients[connection].conn.flush()

@@ -7,8 +7,8 @@ connections are still served.
 The budget depends on time. Under light load iterations are short, and one callback in each is
 enough. Under heavy load that would be far too few, so the queue gets a share of the time.
 
-Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had given
-up before its turn, and the gateway would do nothing but greet them.
+Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had
+given up before its turn, and the gateway would do nothing but greet them.
 """
 
 from __future__ import annotations

@@ -21,6 +21,10 @@ _SLICE_SIZE: Final = 250
 #: during a large fan-out. It is a time, not a count: a busy gateway has long iterations, and at a
 #: few hundred connections in each it would fall behind despite spare capacity.
 _BUDGET_S: Final = 0.004
+#: After a long wait, the budget is this share of it, up to a limit. Otherwise a series of long
+#: ticks would delay every frame by seconds.
+_SHARE: Final = 0.5
+_BUDGET_S_MAX: Final = 0.05
 #: For fewer connections, io_uring costs more than it saves.
 _RING_CLIENTS_MIN: Final = 8
 
@@ -43,6 +47,11 @@ class WriteQueue:
     def __len__(self) -> int:
         return len(self._dirty)
 
+    @property
+    def is_long(self) -> bool:
+        """Whether a connection that is added now may have to wait for later iterations."""
+        return len(self._dirty) > _SLICE_SIZE
+
     def add(self, client: Client) -> None:
         """Queue a connection. Call this for the first frame buffered since its last flush."""
         client.dirty = True
@@ -58,15 +67,17 @@ class WriteQueue:
             self._ring.close()
             self._ring = None
 
-    def _flush(self) -> None:
-        until = monotonic() + _BUDGET_S
+    def _flush(self, paused_at: float | None = None) -> None:
+        now = monotonic()
+        waited_s = 0 if paused_at is None else now - paused_at
+        until = now + min(max(_BUDGET_S, _SHARE * waited_s), _BUDGET_S_MAX)
         while self._dirty:
             slice_, self._dirty = self._dirty[:_SLICE_SIZE], self._dirty[_SLICE_SIZE:]
             self._flush_slice(slice_)
             if monotonic() >= until:
                 break
         if self._dirty:
-            asyncio.get_running_loop().call_soon(self._flush)
+            asyncio.get_running_loop().call_soon(self._flush, monotonic())
         else:
             self._flushing = False
 

@@ -18,7 +18,16 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Said
-from presence_actors.core.vocabulary import Hello, Identity, Ok, Ping, ServerMessage, Snap, Sub
+from presence_actors.core.vocabulary import (
+    Hello,
+    Identity,
+    Ok,
+    Ping,
+    Pong,
+    ServerMessage,
+    Snap,
+    Sub,
+)
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver import write_queue
 from presence_actors.edge.driver.connection import FlushOnlyConn
@@ -352,7 +361,7 @@ def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -
 
     async def run() -> None:
         machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, arrivals_per_turn=2_000)
+        driver = driver_of(machine, log, arrivals_per_turn=2_000, admissions_burst=2_000)
         adapter = NativeAdapter()
         connections = [greeted(driver, FakeConn([], "a"), adapter) for _ in range(5)]
         flushed: list[int] = []
@@ -415,5 +424,27 @@ def test_frames_behind_a_waiting_hello_keep_their_order_up_to_a_limit(count: int
         assert sent == ([Hello(), *(Ping(t=n) for n in range(20))] if count == 20 else [])
         assert any("close 4529" in line for line in log) == (count == 40)
         driver.stop("end of the story")
+
+    asyncio.run(run())
+
+
+def test_long_ticks_starve_neither_a_fan_out_nor_a_pong(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        machine, log, ticks_s = Machine(), list[str](), 0.0
+        driver, adapter = driver_of(machine, log), NativeAdapter()
+        monkeypatch.setattr(write_queue, "monotonic", lambda: ticks_s + len(log) * 20e-6)
+        conns = (FakeConn(log, str(number)) for number in range(1_500))
+        connections = [driver.opened(one, adapter=adapter, address="") for one in conns]
+        machine.effects = [
+            Deliver(connections, Ok(id=1)),
+            Deliver(connections[-1:], Pong(t=1, server_ms=1)),
+        ]
+        driver.drain("now")
+        assert log[-1] == "1499 flush"
+        await asyncio.sleep(0)
+        assert driver.queue_lengths()["socket_writes"] == 1_250
+        ticks_s += 0.1
+        await asyncio.sleep(0)
+        assert driver.queue_lengths()["socket_writes"] == 0
 
     asyncio.run(run())
