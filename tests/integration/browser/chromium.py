@@ -43,6 +43,10 @@ def find_chromium() -> str | None:
     return shutil.which("chromium") or shutil.which("chromium-browser")
 
 
+class NavigatedError(AssertionError):
+    """The page was replaced before it answered."""
+
+
 class Chromium:
     """A browser with one page. Records the page's errors.
 
@@ -101,6 +105,8 @@ class Chromium:
         await self._socket.send_json({"id": number, "method": method, "params": params})
         async with asyncio.timeout(_STEP_SECONDS):
             told = await answer
+        if "navigated" in told.get("error", {}).get("message", ""):
+            raise NavigatedError(f"{method}: {told}")
         assert "error" not in told, f"{method}: {told}"
         result: dict[str, Any] = told["result"]
         return result
@@ -115,10 +121,16 @@ class Chromium:
         assert "exceptionDetails" not in told, f"{expression}: {told}"
         return told["result"].get("value")
 
+    async def _glance(self, expression: str) -> Any:
+        try:
+            return await self.look(expression)
+        except NavigatedError:
+            return None  # The next page may show it.
+
     async def until(self, what: str, expression: str, *, within_s: float = 15.0) -> Any:
         """Wait until an expression is truthy, and return its value."""
         deadline = time.monotonic() + within_s
-        while not (found := await self.look(expression)):
+        while not (found := await self._glance(expression)):
             if time.monotonic() > deadline:
                 text = await self.look("document.body.innerText")
                 raise AssertionError(
