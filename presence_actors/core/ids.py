@@ -99,6 +99,7 @@ def started_wall(node: str) -> int:
         return 0
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
 def zone_of(node: str) -> ZoneId:
     """Return the zone of a node id or node name.
 

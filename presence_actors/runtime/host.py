@@ -84,6 +84,8 @@ class MachineHost(Generic[Event, Effect]):
         self._inbox: deque[Event] = deque()
         self._running = False
         self._stopped = False
+        #: Posts the input that the driver has held back, and that a deadline must not overtake.
+        self.before_deadline: Callable[[], None] | None = None
         self._alarm = timer(self._on_due) if timer else Alarm(self._clock, self._on_due)
 
     @property
@@ -146,4 +148,6 @@ class MachineHost(Generic[Event, Effect]):
         self._on_broken(error)
 
     def _on_due(self) -> None:
+        if self.before_deadline is not None:
+            self.before_deadline()
         self.post(self._deadline_reached)

@@ -65,7 +65,7 @@ class Connections:
         self.subscriptions = 0
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
-        self.tokens: LeaseTable[ConnectionId] = LeaseTable()
+        self.tokens: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
 
     def open(self, connection_id: ConnectionId, connection: Connection) -> None:
         """Add a connection."""

@@ -117,7 +117,7 @@ class Doubts:
             return
         since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
         # The mark must outlast the changes that it covers.
-        self._upstreams.note_silences(now, may_end=not self._subscriptions.is_behind)
+        self._upstreams.note_silences(now, may_end=not self._subscriptions.schedule.is_behind)
         for upstream in filter(lambda one: one.cut_off, self._upstreams.by_shard):
             self._stays[upstream.shard] = self._context.after(self._knobs.unreachable_after_ms)
         limit = limits.WORK_PER_TICK // TOPIC_WORK

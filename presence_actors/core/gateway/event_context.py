@@ -5,6 +5,7 @@ from __future__ import annotations
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.shared.lease import Agenda
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
 __all__ = ["EventContext"]
@@ -13,10 +14,12 @@ __all__ = ["EventContext"]
 class EventContext:
     """Collects the effects of all parts of a gateway in one order."""
 
-    __slots__ = ("effects", "now")
+    __slots__ = ("agenda", "effects", "now")
 
     def __init__(self, now: Now) -> None:
         self.now = now
+        #: When the next tick has to run the timers of all parts.
+        self.agenda = Agenda()
         self.effects: list[GatewayEffect] = []
 
     def after(self, span_ms: int) -> Instant:

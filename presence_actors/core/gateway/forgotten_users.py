@@ -18,7 +18,8 @@ from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.revocations import TOKEN_REVOKED, Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.subscriptions import Subscriptions, View
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.topic_table import View
 from presence_actors.core.gateway.topic_view import UserView
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.instants import Instant

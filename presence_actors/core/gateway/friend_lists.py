@@ -44,7 +44,7 @@ class FriendLists:
         #: The lists that wait for users to load, by user, and when they are sent `unknown`.
         self._loading: dict[ConnectionId, Connection] = {}
         self._awaited: dict[Topic, dict[ConnectionId, None]] = {}
-        self._overdue: LeaseTable[ConnectionId] = LeaseTable()
+        self._overdue: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
         #: The work that may be done before the next tick.
         self._left = limits.WORK_PER_TICK
 
@@ -126,8 +126,8 @@ class FriendLists:
             self._turns.move_to_end(connection_id, last=False)
 
     def deadline(self) -> Instant | None:
-        """Return when the next list is due."""
-        return self._context.now.instant if self._turns else self._overdue.deadline()
+        """Return when the next list stops waiting for its users to load."""
+        return self._overdue.deadline()
 
     def run_due(self) -> None:
         """Serve the lists of one tick."""

@@ -27,7 +27,7 @@ class Heartbeats:
     def __init__(self, context: EventContext, *, lease_ms: int) -> None:
         self._context = context
         self._lease_ms = lease_ms
-        self.leases: LeaseTable[ConnectionId] = LeaseTable()
+        self.leases: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
         #: Heartbeats received so far, for metrics.
         self.count = 0
 

@@ -7,7 +7,7 @@ from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import Agenda, LeaseTable
 from presence_actors.core.shared.user_status import intent_expiry
 from presence_actors.core.values import Goodbye
 
@@ -19,8 +19,8 @@ class IntentExpiry:
 
     __slots__ = ("_expiries",)
 
-    def __init__(self) -> None:
-        self._expiries: LeaseTable[Topic] = LeaseTable()
+    def __init__(self, agenda: Agenda) -> None:
+        self._expiries: LeaseTable[Topic] = LeaseTable(agenda)
 
     def note(self, view: TopicView, now: Now, instead: Goodbye | None = None) -> None:
         """Schedule the topic for the expiry of its current intent, if there is one.

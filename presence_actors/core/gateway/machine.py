@@ -17,9 +17,14 @@ Rules:
 * A client sees what its token and permits allow (`permissions`), without the users that are hidden
   from it (`watchers`, `masks`).
 * Nothing blocks on a shard. A topic that does not load is reported as `starting`.
+* No tick is long: work that grows with users or topics goes in slices of `WORK_PER_TICK`.
+* Most ticks only pass changes on. The timers of all parts run when the agenda is due, so a part
+  that gains a deadline must tell it. `check` verifies that.
 """
 
 from __future__ import annotations
+
+from itertools import starmap
 
 from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.effects import GatewayEffect, Send
@@ -75,7 +80,7 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
-from presence_actors.core.ids import NodeId, NodeName, RequestId, Topic
+from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import HELLO_WAIT_MS_MIN, WORK_PER_TICK
 from presence_actors.core.messages import (
@@ -87,12 +92,17 @@ from presence_actors.core.messages import (
     Segment,
 )
 from presence_actors.core.randomness import Rng
+from presence_actors.core.shared.lease import earliest_deadline
 from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.values import FOR_ALL
 from presence_actors.core.views import GatewayView, ZoneView
-from presence_actors.core.vocabulary import CloseCode, Ok, Ping, Sub
+from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]
+
+#: The frequent events. Each of the others has the timers run on the next tick.
+_ROUTINE = (ClientSent, MessagesReceived, ClientConnected, GuestConnected, ClientDisconnected)
 
 
 class GatewayMachine:
@@ -132,7 +142,7 @@ class GatewayMachine:
             ended=ended,
             own_worker=own_worker,
         )
-        self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs)
+        self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs, context.agenda)
         self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
         self._revocations = revocations = Revocations(upstreams, subscriptions.markers)
         self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
@@ -148,6 +158,8 @@ class GatewayMachine:
         self._doubts = Doubts(context, upstreams, subscriptions, self._lists, self._queries, knobs)
         #: Whether the last tick had no room to attach all shards.
         self._is_attaching = False
+        #: Whether requests wait for topics, and so have to be looked at on every tick.
+        self._has_waiters = False
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
         self._build_requests(rng)
@@ -257,6 +269,8 @@ class GatewayMachine:
         elif not self._take_heartbeats(event):
             # Heartbeats are by far the most frequent events. They only extend leases, so they need
             # no tick.
+            if not isinstance(event, _ROUTINE):
+                self._context.agenda.wake()
             self._dispatch(event)
             self._due = min(self._due, now.instant)
         return self._context.take_effects()
@@ -276,9 +290,7 @@ class GatewayMachine:
     def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901, PLR0912  # one arm per event
         match event:
             case ClientSent(connection=connection, message=message):
-                if isinstance(message, Sub):
-                    self._note_reach()  # Statuses may go out before the next tick.
-                self._requests.on_frame(connection, message)
+                self._on_frame(connection, message)
             case MessagesReceived(sender=sender, messages=messages):
                 for peer_message in messages:
                     self._on_message(sender, peer_message)
@@ -318,14 +330,30 @@ class GatewayMachine:
             case DeadlineReached() | HeartbeatsReceived():
                 pass
 
+    def _on_frame(self, connection: ConnectionId, message: ClientMessage | Talk) -> None:
+        if isinstance(message, Sub):
+            if self._doubts.is_outdated or not self._upstreams.is_settled(self._context.now):
+                self._note_reach()  # Statuses may go out before the next tick.
+                self._context.agenda.wake()
+        elif isinstance(message, Talk):
+            self._context.agenda.wake()
+        self._requests.on_frame(connection, message)
+
     def deadline(self) -> Instant | None:
         """Return when the next tick is due: at once after input, or for the next periodic work."""
         return self._due
 
     def _next_due(self) -> Instant:
-        """Return the earliest deadline of all parts."""
+        now, published = self._context.now.instant, self._subscriptions.schedule.at
+        if self._lists.backlog or (self._watchers.held and self._watchers.may_release_more):
+            return now
+        due = min(self._context.agenda.at, self._upstreams.deadline())
+        return max(now, due if published is None else min(due, published))
+
+    def _next_timer(self) -> Instant:
+        """Return the earliest deadline of all parts, or the next beat."""
         now = self._context.now.instant
-        earliest = now if self._is_attaching else self._upstreams.deadline()
+        earliest = now if self._is_attaching else self._upstreams.next_beat
         earliest = min(earliest, self._subscriptions.deadline(now) or earliest)
         parts = (
             self._lists,
@@ -360,6 +388,10 @@ class GatewayMachine:
             session = self._registry.get(connection.session)
             if session is None or session.connection != connection_id:
                 raise InvariantBroken(f"{self._node}: connection {connection_id} without session")
+        now, agenda = self._context.now, self._context.agenda
+        is_resting = self._upstreams.is_settled(now) and not self._has_waiters
+        if is_resting and max(now.instant, self._next_timer()) < agenda.at:
+            raise InvariantBroken(f"{self._node}: a part has a deadline that the agenda lacks")
         self._registry.check()
         for session in self._registry:
             if session.connection is not None and session.connection not in self._heartbeats.leases:
@@ -393,7 +425,7 @@ class GatewayMachine:
     def measure(self) -> GatewayMeasures:
         """Return the figures for metrics that `inspect` lacks."""
         return GatewayMeasures(
-            users=self._registry.users,
+            users=len(self._registry.users),
             changes=self._registry.changes + self._registry.ends,
             slow_readers=self._slow_readers.degraded,
             unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
@@ -439,6 +471,8 @@ class GatewayMachine:
 
     def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
         upstream.progress.take(changed)
+        if changed.reach or changed.erasures or (changed.durable and _concern_all(changed)):
+            self._context.agenda.wake()
         changed = self._doubts.screen(self._forgotten.screen(changed))
         self._forgetting.note_reports(upstream.shard, changed.erasures, self._context.now)
         if changed.reach is not None:
@@ -483,6 +517,7 @@ class GatewayMachine:
                 self._context.send(waiter[0], Ok(id=waiter[1]))
             elif waiter is not None:
                 self._commands.note_acknowledged(waiter)
+                self._context.agenda.wake()
 
     # HTTP.
 
@@ -506,8 +541,29 @@ class GatewayMachine:
     # Ticks.
 
     def _tick(self) -> None:
-        now = self._context.now
-        self._heartbeats.leases.prune(now.instant)
+        context, now = self._context, self._context.now
+        is_due = (
+            now.instant >= context.agenda.at or self._has_waiters or bool(self._quotas.refusals)
+        )
+        is_full = is_due or not self._upstreams.is_settled(now)
+        outgoing = self._run_timers(now) if is_full else {}
+        if self._watchers.held:
+            self._permissions.release_held()
+        if is_full or self._subscriptions.schedule.at is not None:
+            self._publish(now)
+        self._lists.run_due()
+        if is_full:
+            self._answer_waiters(now)
+        for worker, segments in self._upstreams.take_segments(now):
+            outgoing.setdefault(worker, []).extend(segments)
+        if is_full:
+            for worker, broadcasts in self._broadcaster.take():
+                outgoing.setdefault(worker, []).append(broadcasts)
+            context.agenda.at = self._next_timer()
+        context.effects.extend(starmap(Send, outgoing.items()))
+
+    def _run_timers(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
+        """Run what is due in each part, and return the beats."""
         may_expire = not self._stall_guard.is_active(now.instant)
         if may_expire:
             self._connections.close_expired()
@@ -515,6 +571,8 @@ class GatewayMachine:
         self._forgotten.run_due()
         self._registry.history.ring.run_due(now)
         outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
+        # Otherwise each connection would cause a tick once in its lease.
+        self._heartbeats.leases.prune(self._upstreams.next_beat)
         self._attach()
         self._note_reach()
         self._permissions.run_due()
@@ -523,9 +581,11 @@ class GatewayMachine:
         self._subscriptions.run_due(now)
         for view in self._subscriptions.sweep(now):
             self._apply_records(view)
+        return outgoing
+
+    def _publish(self, now: Now) -> None:
         frames = self._subscriptions.publish(now)
         self._doubts.deliver(frames)
-        self._lists.run_due()
         for stream in self._stream_cursors.take_due(frames, now):
             topics = self._connections.by_id[stream].rooms
             cursor = cursor_of(
@@ -534,16 +594,15 @@ class GatewayMachine:
             mark = mark_for(stream, cursor)
             if mark is not None:
                 self._context.effects.append(mark)
+
+    def _answer_waiters(self, now: Now) -> None:
         self._context.effects.extend(self._queries.run_due(now))
         self._context.effects.extend(self._commands.run_due(now))
         self._context.effects.extend(self._forgetting.take_results(now))
         self._context.effects.extend(self._broadcaster.take_answers(now))
         self._context.effects.extend(self._quotas.take_reports())
-        for worker, segments in self._upstreams.take_segments(now):
-            outgoing.setdefault(worker, []).extend(segments)
-        for worker, broadcasts in self._broadcaster.take():
-            outgoing.setdefault(worker, []).append(broadcasts)
-        self._context.effects.extend([Send(*frame) for frame in outgoing.items()])
+        waiters = (self._queries, self._commands, self._broadcaster)
+        self._has_waiters = earliest_deadline(*waiters) is not None
 
     def _note_reach(self) -> None:
         now = self._context.now
@@ -564,3 +623,8 @@ class GatewayMachine:
             if left <= 0:
                 break
         self._is_attaching = left <= 0
+
+
+def _concern_all(changed: Changed) -> bool:
+    """Return whether a record goes to all gateways: an `invisible`, a revocation or a marker."""
+    return any(row.holder == FOR_ALL for row in changed.durable)

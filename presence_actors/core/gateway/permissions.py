@@ -7,7 +7,7 @@ that the user has at this gateway is checked again, before the next frames are p
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from crdt import Row
@@ -21,10 +21,11 @@ from presence_actors.core.gateway.revocations import TOKEN_REVOKED, Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
+from presence_actors.core.gateway.sweeps import Sweeps
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, Topic
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.rules import ALL, REVOKED_ID
 from presence_actors.core.shared.lease import LeaseTable
@@ -70,11 +71,12 @@ class Permissions:
         #: The users to check on the next tick, by topic.
         self._due: dict[Topic, None] = {}
         #: When the first permit of each user expires.
-        self._expiries: LeaseTable[Topic] = LeaseTable()
+        self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
         #: The token ids and the namespaces that were revoked since the last scan.
         self._token_ids: dict[str, None] = {}
         self._namespaces: dict[str, None] = {}
         self._next_scan_at = Instant(0)
+        self._scans = Sweeps()
 
     # Credentials.
 
@@ -121,7 +123,7 @@ class Permissions:
         if session.credentials is not None:
             connection.credentials.inherit(session.credentials)
             if not connection.credentials.opens_all_of(session.credentials):
-                self._due[session.topic] = None
+                self.check_soon(session.topic)
             session.credentials = None
 
     def on_permit(self, event: PermitShown) -> None:
@@ -147,6 +149,7 @@ class Permissions:
     def check_soon(self, user: Topic) -> None:
         """Check all that a user has at this gateway on the next tick."""
         self._due[user] = None
+        self._context.agenda.wake()
 
     def note_records(self, records: Iterable[Row]) -> None:
         """Take the revocations among durable records."""
@@ -163,7 +166,7 @@ class Permissions:
 
     def deadline(self) -> Instant | None:
         """Return when the next check is due."""
-        if self._due or self._watchers.may_release_more:
+        if self._due or self._scans.is_due:
             return self._context.now.instant
         expiry = self._expiries.deadline()
         if not (self._token_ids or self._namespaces):
@@ -171,15 +174,20 @@ class Permissions:
         return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
 
     def run_due(self) -> None:
-        """Check the users that are due, and start the subscriptions of released connections."""
+        """Check the users that are due."""
         now = self._context.now
         self._revocations.drop_ended(now)
         self._due.update(dict.fromkeys(self._expiries.take_expired(now.instant)))
         if (self._token_ids or self._namespaces) and now.instant >= self._next_scan_at:
             self._scan()
+        if self._scans.is_due:
+            self._scans.run(now)
         for user in list(islice(self._due, _USERS_AT_ONCE)):
             del self._due[user]
             self._check_user(user)
+
+    def release_held(self) -> None:
+        """Start the subscriptions of the next connections that stop being held."""
         for connection_id in self._watchers.take_released():
             # The revocations that released the connection may be waiting for a scan.
             self._check_connection(connection_id, self._connections.by_id[connection_id])
@@ -188,14 +196,23 @@ class Permissions:
     def _scan(self) -> None:
         """Make the users due that a revocation without a user may concern."""
         self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
-        for one in self._all_credentials():
-            if one.identity.namespace in self._namespaces or one.names_any(self._token_ids):
-                self._due[one.topic] = None
+        token_ids, namespaces = self._token_ids, self._namespaces
         self._token_ids, self._namespaces = {}, {}
 
-    def _all_credentials(self) -> Iterator[Credentials]:
-        yield from (connection.credentials for connection in self._connections.by_id.values())
-        yield from filter(None, (session.credentials for session in self._registry))
+        def visit(user: Topic, _now: Now) -> int:
+            shown = self._credentials_of(user)
+            if any(
+                one.identity.namespace in namespaces or one.names_any(token_ids) for one in shown
+            ):
+                self._due[user] = None
+            return 2
+
+        # By user, since credentials pass between a connection and its session during the scan.
+        self._scans.add(visit, chain(self._watchers.users, self._registry.users), visit)
+
+    def _credentials_of(self, user: Topic) -> Iterator[Credentials]:
+        yield from (connection.credentials for _, connection in self._watchers.of_user(user))
+        yield from filter(None, (session.credentials for session in self._registry.of_user(user)))
 
     def _check_by(self, user: Topic, expiry: WallMs | None) -> None:
         if expiry is not None:

@@ -12,7 +12,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.cursors import is_stale, replaced_origins, with_forgotten
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
 
 __all__ = ["ResumedTopics"]
 
@@ -23,15 +23,16 @@ _REST_MS: Final = 5
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    __slots__ = ("_knobs", "_looks", "_poll_at", "_rests", "_rooms", "_upstreams")
+    __slots__ = ("_knobs", "_looks", "_polls", "_rests", "_rooms", "_upstreams")
 
-    def __init__(self, upstreams: Upstreams, knobs: Knobs) -> None:
+    def __init__(self, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
         self._upstreams = upstreams
         self._knobs = knobs
         self._rooms: dict[ShardId, dict[Topic, RoomView]] = {}
-        self._poll_at: Instant | None = None
+        #: When each shard's replica is asked for its vectors.
+        self._polls: LeaseTable[ShardId] = LeaseTable(agenda)
         #: When the topics of each shard are compared with its vector, and the earliest next time.
-        self._looks: LeaseTable[ShardId] = LeaseTable()
+        self._looks: LeaseTable[ShardId] = LeaseTable(agenda)
         self._rests: dict[ShardId, Instant] = {}
 
     def waits_ms(self) -> tuple[int, int]:
@@ -57,7 +58,8 @@ class ResumedTopics:
     def note(self, view: RoomView, now: Now) -> None:
         """Record that a subscriber of the room has resumed."""
         self._rooms.setdefault(view.shard, {})[view.topic] = view
-        self._poll_at = self._poll_at or self._next(now)
+        if view.shard not in self._polls:
+            self._polls.renew(view.shard, self._next(now))
 
     def note_vectors(self, shard: ShardId, now: Now) -> None:
         """Record that the vectors of a shard may have advanced."""
@@ -73,8 +75,7 @@ class ResumedTopics:
 
     def deadline(self) -> Instant | None:
         """Return when the next poll or look is due."""
-        look = self._looks.deadline()
-        return self._poll_at if look is None else min(look, self._poll_at or look)
+        return earliest_deadline(self._looks, self._polls)
 
     def take_due(self, now: Now) -> Iterator[tuple[ShardId, Collection[RoomView]]]:
         """Yield the rooms to look at, and request the replicas' vectors if a poll is due."""
@@ -82,15 +83,12 @@ class ResumedTopics:
             if rooms := self._rooms.get(shard):
                 self._rests[shard] = Instant(now.instant + _REST_MS * len(rooms))
                 yield shard, rooms.values()
-        if self._poll_at is not None and now.instant >= self._poll_at:
-            self._rooms = {
-                shard: rooms
-                for shard, rooms in self._rooms.items()
-                if any(view.resumed.is_ahead for view in rooms.values())
-            }
-            for shard in self._rooms:
+        for shard in self._polls.take_expired(now.instant):
+            if any(view.resumed.is_ahead for view in self._rooms[shard].values()):
                 self._upstreams.by_shard[shard].request_vectors()
-            self._poll_at = self._next(now) if self._rooms else None
+                self._polls.renew(shard, self._next(now))
+            else:
+                del self._rooms[shard]
 
     def _next(self, now: Now) -> Instant:
         # Idle replicas have promised by then that they write no older stamps.

@@ -7,7 +7,7 @@ greater resume number means that the session has moved, and the gateway drops th
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
@@ -79,7 +79,7 @@ class SessionRegistry:
         self._subscriptions = subscriptions
         self._knobs = knobs
         self._intents = Intents(upstreams, subscriptions, knobs)
-        self._table = SessionTable(node)
+        self._table = SessionTable(node, subscriptions.agenda)
         #: Per shard, the entries of all sessions.
         self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
         self.history = SessionHistory(node, subscriptions.markers)
@@ -101,8 +101,8 @@ class SessionRegistry:
         return self._table.in_grace
 
     @property
-    def users(self) -> int:
-        """The number of users with a session."""
+    def users(self) -> Collection[Topic]:
+        """The topics of the users with a session."""
         return self._table.users
 
     def get(self, key: SessionKey) -> Session | None:

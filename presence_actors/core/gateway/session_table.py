@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from presence_actors.core.gateway.session_states import (
     EXPIRES_BY,
@@ -15,7 +15,7 @@ from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.ids import NodeId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["SessionTable"]
@@ -24,14 +24,14 @@ __all__ = ["SessionTable"]
 class SessionTable:
     """All and only the sessions of one gateway that have not ended."""
 
-    def __init__(self, node: NodeId) -> None:
+    def __init__(self, node: NodeId, agenda: Agenda | None = None) -> None:
         self._node = node
         self._sessions: dict[SessionKey, Session] = {}
         #: The same sessions, by the topic of their user.
         self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
         #: The table of deadlines: a column for each kind, a row for each session.
         self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {
-            kind: LeaseTable() for kind in Deadline
+            kind: LeaseTable(agenda) for kind in Deadline
         }
 
     def __len__(self) -> int:
@@ -46,9 +46,9 @@ class SessionTable:
         return len(self._deadlines[Deadline.GRACE])
 
     @property
-    def users(self) -> int:
-        """The number of users with a session."""
-        return len(self._by_user)
+    def users(self) -> Collection[Topic]:
+        """The topics of the users with a session."""
+        return self._by_user.keys()
 
     def get(self, key: SessionKey) -> Session | None:
         """Return the session, if this gateway holds it."""

@@ -60,7 +60,7 @@ class SubscriptionRequests:
         self._lists = connections.lists
         self._wait_ms = wait_ms
         #: When each held connection is sent `starting` for the topics that have not had it.
-        self._warn_at: LeaseTable[ConnectionId] = LeaseTable()
+        self._warn_at: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
 
     def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""

@@ -1,20 +1,18 @@
 """Merges the changes from replicas into topic views, and publishes them to subscribers.
 
 Changes accumulate until a tick on which their topic is due (`publish_schedule`). That tick produces
-at most one frame of each kind, encoded once for all subscribers. An unused topic is kept for
-`interest_linger_ms`. A change that concerns many topics, such as a silence, is a sweep (`sweeps`).
+at most one frame of each kind, encoded once for all subscribers. A change that concerns many
+topics, such as a silence, reaches them in slices (`sweeps`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from functools import partial
-from typing import cast
 
 import msgspec
 
-from crdt import Row, Stamp, VersionVector
-from crdt.hlc import stamp_wall
+from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.effects import Deliver
@@ -22,8 +20,6 @@ from presence_actors.core.gateway.audiences import Audiences, remove_watcher, se
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.change_delays import ChangeDelays
 from presence_actors.core.gateway.connection_state import Connection
-from presence_actors.core.gateway.intent_expiry import IntentExpiry
-from presence_actors.core.gateway.invisible_users import InvisibleUsers
 from presence_actors.core.gateway.masks import MaskedTick, mask_subscriber, new_mask
 from presence_actors.core.gateway.publish_schedule import TOPIC_WORK, PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
@@ -39,13 +35,13 @@ from presence_actors.core.gateway.subscriber_frames import (
     view_frames_for_counts,
 )
 from presence_actors.core.gateway.sweeps import Sweeps
-from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import (
     PendingSubscriber,
     keep_pending,
     take_pending,
 )
-from presence_actors.core.gateway.topic_view import TopicView, UserView, is_of_user
+from presence_actors.core.gateway.topic_table import ROWS_PER_WORK, TopicTable, View
+from presence_actors.core.gateway.topic_view import TopicView, UserView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import (
@@ -64,69 +60,38 @@ from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
-from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
 
-__all__ = ["Subscriptions", "View"]
+__all__ = ["Subscriptions"]
 
 _COUNT_INTERVAL_MS = 1_000
-#: Old tombstones are dropped this often in each horizon.
-_CLEANUPS_PER_HORIZON = 16
 #: Changes are the most urgent work, so they get this many shares of a tick.
 _PUBLISH_SHARES = 4
-#: Looking at this many rows is one unit of work.
-_ROWS_PER_WORK = 8
-
-View = RoomView | UserView
 
 
-class _ShardViews:
-    """The views of one shard, grouped by the changes that concern them."""
+class Subscriptions(TopicTable):
+    """Keeps the views of the table up to date, and their subscribers."""
 
-    __slots__ = ("rooms", "users", "with_entries")
-
-    def __init__(self) -> None:
-        self.rooms: dict[Topic, RoomView] = {}
-        self.users: dict[Topic, UserView] = {}
-        #: The rooms, and the users that have had an entry or a tombstone since the last cleanup.
-        self.with_entries: dict[Topic, View] = {}
-
-    def all(self) -> list[View]:
-        return [*self.rooms.values(), *self.users.values()]
-
-
-class Subscriptions:
-    """Tracks the topics that this gateway watches, and their subscribers."""
-
-    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs) -> None:
-        self._node = node
-        self._upstreams = upstreams
-        self._knobs = knobs
-        self._views: dict[Topic, View] = {}
-        self._shards = [_ShardViews() for _ in upstreams]
-        #: Sweeps over the topics with entries, then over all users, and those for housekeeping.
-        self._sweeps, self._later_sweeps, self._chores = Sweeps(), Sweeps(), Sweeps()
-        self._next_cleanup = Instant(0)
+    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
+        super().__init__(node, upstreams, knobs, agenda)
+        #: Sweeps over the topics with entries, and after those, over all users.
+        self._sweeps, self._later_sweeps = Sweeps(), Sweeps()
         self._clock = WallClock()
         #: The users with sessions here whose records may apply differently since the last tick.
         self._reviewed: list[UserView] = []
-        self._schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
+        self.schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
         #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
         self._withheld: dict[ShardId, dict[Topic, bool]] = {}
         #: Topics that have ticked since the last `take_ticked`.
         self._ticked: dict[Topic, None] = {}
-        #: When each topic is dropped, unless it is in use again by then.
-        self._unwanted: LeaseTable[Topic] = LeaseTable()
-        self._intent_expiry = IntentExpiry()
-        self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
-        self._invisible = InvisibleUsers()
         #: The forgotten users. `ForgottenUsers` keeps their rows out of the views.
         self.markers = Markers()
-        self._resumed = ResumedTopics(upstreams, knobs)
+        self._resumed = ResumedTopics(upstreams, knobs, agenda)
         #: Topics that published a count less than a second ago.
-        self._counting: LeaseTable[Topic] = LeaseTable()
+        self._counting: LeaseTable[Topic] = LeaseTable(agenda)
         #: Topics with subscribers that wait for them to load.
-        self._loading: LeaseTable[Topic] = LeaseTable()
+        self._loading: LeaseTable[Topic] = LeaseTable(agenda)
         #: The blocks of all and only the connections of users that ever had one.
         self.blocks: dict[ConnectionId, Blocks] = {}
         self.audiences = Audiences(self.reporter, self.blocks)
@@ -134,62 +99,14 @@ class Subscriptions:
         self.frames = 0
         self.delays = ChangeDelays(zone_of(node))
 
-    def __len__(self) -> int:
-        return len(self._views)
-
     @property
     def is_sweeping(self) -> bool:
         """Whether a change has yet to reach some of the topics that it concerns."""
         return self._sweeps.is_due or self._later_sweeps.is_due
 
-    @property
-    def is_behind(self) -> bool:
-        """Whether changes wait because the last tick had no room for them."""
-        return self._schedule.is_behind
-
-    def get(self, topic: Topic) -> View | None:
-        """Return the view of a topic, if it is in use or was recently."""
-        return self._views.get(topic)
-
-    def room(self, topic: Topic) -> RoomView | None:
-        """Return `get`, if the topic is a room."""
-        view = self._views.get(topic)
-        return view if isinstance(view, RoomView) else None
-
-    def views(self) -> list[View]:
-        """Return the views of all topics."""
-        return list(self._views.values())
-
-    def _existing(self, topics: Iterable[Topic]) -> list[View]:
-        return [view for topic in topics if (view := self._views.get(topic)) is not None]
-
-    def topics_of(self, shard: ShardId) -> tuple[list[Topic], list[Topic]]:
-        """Prepare a shard's views for a new attachment. Return the loaded and unloaded topics."""
-        upstream = self._upstreams.by_shard[shard]
-        topics: tuple[list[Topic], list[Topic]] = ([], [])
-        for view in self._shards[shard].all():
-            # A replica that was unsynced or behind may not have sent all rows.
-            if not upstream.reach.ready or upstream.progress.is_partial(view.topic):
-                view.loaded = False
-            topics[not view.loaded].append(view.topic)
-        for room in self._shards[shard].rooms.values():
-            room.reach_changed = True
-        return topics
-
-    def load_soon(self, views: Iterable[TopicView]) -> bool:
-        """Return whether each of these topics has a synced replica to load from."""
-        return all(self._upstreams.by_shard[one].is_current for one in {v.shard for v in views})
-
     def is_settled(self, view: TopicView) -> bool:
         """Return whether the view is loaded and has no unpublished changes."""
         return view.loaded and not self._awaits_tick(view)
-
-    def is_authoritative(self, view: TopicView) -> bool:
-        """Return whether the view is loaded and its replica synced.
-
-        Unlike `Upstream.is_synced`, this ignores the restart grace period.
-        """
-        return view.loaded and self._upstream(view).reach.ready
 
     def published_vector(self, view: RoomView) -> VersionVector:
         """Return the shard's vector without the view's unpublished changes."""
@@ -200,52 +117,9 @@ class Subscriptions:
         )
 
     def _awaits_tick(self, view: TopicView) -> bool:
-        return view.topic in self._schedule or view.topic in self._withheld.get(view.shard, ())
+        return view.topic in self.schedule or view.topic in self._withheld.get(view.shard, ())
 
-    # Interest.
-
-    def want(self, topic: Topic) -> View:
-        """Return the view of a topic, and request it if it is new. Call `settle` when done."""
-        return self._views.get(topic) or self._open(topic)
-
-    def want_room(self, topic: Topic) -> RoomView:
-        """Return `want` for a room."""
-        return cast("RoomView", self.want(topic))
-
-    def want_user(self, topic: Topic) -> UserView:
-        """Return `want` for a user."""
-        return cast("UserView", self.want(topic))
-
-    def want_users(self, topics: Iterable[Topic]) -> list[UserView]:
-        """Return `want` for each user of a list."""
-        get = self._views.get
-        return cast("list[UserView]", [get(topic) or self._open(topic) for topic in topics])
-
-    def _open(self, topic: Topic) -> View:
-        upstream = self._upstreams.of(topic)
-        upstream.watch(topic)
-        views = self._shards[upstream.shard]
-        if is_of_user(topic):
-            user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
-            return user
-        room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
-            topic,
-            upstream.shard,
-            outlasts_ms=self._knobs.outlasts_ms,
-            invisible=self._invisible.of(topic.partition("/")[0]),
-        )
-        room.withholds = partial(self.reporter.withholds, upstream)
-        return room
-
-    def _close(self, view: View) -> None:
-        topic, views = view.topic, self._shards[view.shard]
-        for table in (self._views, views.rooms, views.users, views.with_entries):
-            table.pop(topic, None)
-        self.delays.drop(topic)
-        self._schedule.drop(topic)
-        self._intent_expiry.release(topic)
-        self._loading.release(topic)
-        self._upstream(view).unwatch(topic)
+    # Subscribers.
 
     def subscribe(
         self,
@@ -332,11 +206,6 @@ class Subscriptions:
             view.drop(connection)
             self.settle(view, now)
 
-    def settle(self, view: TopicView, now: Now) -> None:
-        """Schedule the topic to be dropped, if it is unused."""
-        if not view.is_wanted:
-            self._unwanted.renew(view.topic, Instant(now.instant + self._knobs.interest_linger_ms))
-
     # Changes from replicas.
 
     def merge(self, upstream: Upstream, changed: Changed, now: Now) -> list[UserView]:
@@ -399,7 +268,7 @@ class Subscriptions:
             self._withheld[shard] = dirty
         for topic, all_live in dirty.items() if is_complete else ():
             if topic in self._views:
-                self._schedule.add(self._views[topic], now.instant, soon=all_live)
+                self.schedule.add(self._views[topic], now.instant, soon=all_live)
         self._resumed.note_vectors(shard, now)
 
     def _take_reach(self, upstream: Upstream, reach: Reach) -> None:
@@ -426,7 +295,7 @@ class Subscriptions:
     def _mark_users(self, prefix: str, users: Collection[str], view: RoomView, now: Now) -> int:
         if view.topic.startswith(prefix) and view.mark_users(users):
             self._touch(view, now)
-        return 1 + len(view.rows[PRESENCE]) // _ROWS_PER_WORK
+        return 1 + len(view.rows[PRESENCE]) // ROWS_PER_WORK
 
     def _hold_back(
         self, upstream: Upstream, view: View, dirty: dict[Topic, bool], *, is_live: bool
@@ -436,7 +305,7 @@ class Subscriptions:
             if not (view.watchers or view.apart or view.pins):
                 return
             view.is_outdated = True
-        elif view.topic not in dirty and view.topic not in self._schedule:
+        elif view.topic not in dirty and view.topic not in self.schedule:
             view.published.vector = upstream.progress.before
         dirty[view.topic] = is_live and dirty.get(view.topic, True)
 
@@ -476,26 +345,6 @@ class Subscriptions:
         for row in [*filter(self.markers.erases, self._invisible.intents)]:
             self._invisible.drop(row, now)
 
-    def rows_beyond(
-        self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
-    ) -> Iterator[Row]:
-        """Yield the stored rows of a shard that the vector `theirs` does not cover.
-
-        Skips this gateway's own live entries, which are announced anyway.
-        """
-        mine, views = self._node, self._shards[shard]
-        for view in views.with_entries.values() if which == PRESENCE else views.all():
-            for row in view.rows[which].values():
-                if not theirs.covers(row.origin, row.stamp) and not (
-                    row.live and row.holder == mine
-                ):
-                    yield row
-        # These go last, because a view that was opened later may have an older intent, or none.
-        for row in (*self._invisible.intents, *revocations) if which == DURABLE else ():
-            is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
-            if is_here and not theirs.covers(row.origin, row.stamp):
-                yield row
-
     # Changes of reach.
 
     def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
@@ -519,7 +368,7 @@ class Subscriptions:
         self._touch(view, now)
         if isinstance(view, RoomView):
             view.reach_changed = True
-        return TOPIC_WORK + len(view.rows[PRESENCE]) // _ROWS_PER_WORK
+        return TOPIC_WORK + len(view.rows[PRESENCE]) // ROWS_PER_WORK
 
     def _review_user(self, view: UserView, now: Now) -> int:
         self._touch(view, now)
@@ -536,17 +385,16 @@ class Subscriptions:
             view.is_outdated = True
         elif not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector
-        self._schedule.add(view, now.instant)
+        self.schedule.add(view, now.instant)
 
     # Ticks.
 
     def deadline(self, now: Instant) -> Instant | None:
-        """Return the time of the next tick or other deadline."""
+        """Return the time of the next sweep or timer. `schedule` has that of the next changes."""
         if self.is_sweeping or self._chores.is_due:
             return now
         tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
-        ends, at = earliest_deadline(*tables, self._resumed, self._invisible), self._schedule.at
-        return ends if at is None or (ends is not None and ends < at) else at
+        return earliest_deadline(*tables, self._resumed, self._invisible)
 
     def run_due(self, now: Now) -> None:
         """Handle the deadlines that are due."""
@@ -557,40 +405,22 @@ class Subscriptions:
             )  # Intents may expire, or apply again.
         for topic in self._intent_expiry.take(now):
             self._review_user(self.want_user(topic), now)
-        limit = limits.WORK_PER_TICK // TOPIC_WORK
-        for topic in self._unwanted.take_expired(now.instant, at_most=limit):
-            if not self._views[topic].is_wanted:
-                self._close(self._views[topic])
+        for topic in self._tidy(now):
+            self.delays.drop(topic)
+            self.schedule.drop(topic)
+            self._loading.release(topic)
         for shard, rooms in self._resumed.take_due(now):
             self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
         for topic in self._counting.take_expired(now.instant):
             if topic in self._views:
                 self._touch(self._views[topic], now)
         for topic in self._loading.take_expired(now.instant):
-            self._schedule.hurry(topic, now.instant)
-        if now.instant >= self._next_cleanup:
-            self._begin_cleanup(now)
+            self.schedule.hurry(topic, now.instant)
 
     def _look_at_resumed(self, view: RoomView, now: Now) -> int:
         if self._resumed.is_still_ahead(view):
             self._touch(view, now)
         return 4 * TOPIC_WORK
-
-    def _begin_cleanup(self, now: Now) -> None:
-        """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""
-        self._next_cleanup = Instant(now.instant + self._knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
-        for upstream, views in zip(self._upstreams, self._shards, strict=True):
-            newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
-            before = self._knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
-            visit = partial(self._clean, before)
-            self._chores.add(("cleanup", upstream.shard), views.with_entries.values(), visit)
-
-    def _clean(self, before: Stamp, view: View, _now: Now) -> int:
-        work, table = 2 + len(view.rows[PRESENCE]) // _ROWS_PER_WORK, self._shards[view.shard]
-        view.drop_tombstones(before)
-        if table.users.get(view.topic) is view and not view.rows[PRESENCE]:
-            table.with_entries.pop(view.topic, None)
-        return work
 
     def sweep(self, now: Now) -> list[UserView]:
         """Advance the sweeps. Return the pinned users whose records may now apply differently."""
@@ -607,7 +437,7 @@ class Subscriptions:
         """Run the ticks of the topics that are due, and return the frames for subscribers."""
         frames: list[Deliver] = []
         left = _PUBLISH_SHARES * limits.WORK_PER_TICK
-        for topic in self._schedule.take(now.instant):
+        for topic in self.schedule.take(now.instant):
             view, self._ticked[topic] = self._views[topic], None
             for frame in self._tick(view, now):
                 frames.append(frame)
@@ -641,7 +471,7 @@ class Subscriptions:
         live, upstream = list(view.subscribers.live), self._upstream(view)
         diff = view.take_diff()
         if live and diff is not None:
-            self._schedule.note_published(view, diff, now.instant)
+            self.schedule.note_published(view, diff, now.instant)
         # Every diff carries a cursor. With an older cursor, a client that resumes would receive
         # entries again, and from a lagging replica in an older state.
         ours = upstream.progress.vectors[PRESENCE]
@@ -751,6 +581,3 @@ class Subscriptions:
         else:
             self._loading.release(view.topic)
         return taken
-
-    def _upstream(self, view: TopicView) -> Upstream:
-        return self._upstreams.by_shard[view.shard]

@@ -298,6 +298,11 @@ class Upstreams:
             earliest = min(earliest, (state.stream and state.stream.deadline()) or earliest)
         return earliest
 
+    def is_settled(self, now: Now) -> bool:
+        """Return whether no beat is due, and no shard's reach can change without a message."""
+        is_moving = self._is_unsettled or self.silence.since or self.restart_grace.is_possible(now)
+        return now.instant < self.next_beat and not is_moving
+
     def take_beats(self, now: Now, *, may_leave: bool) -> dict[NodeName, list[PeerMessage]]:
         """Return the beats that are due. If `may_leave`, first leave silent or worse workers."""
         if now.instant < self.next_beat:
@@ -421,16 +426,22 @@ class Upstreams:
         state = self._workers[upstream.worker]
         if state.stream is None:
             self._streams += 1
-            state.stream = Stream(upstream.node, self._streams, resend_ms=self._knobs.resend_ms)
+            state.stream = Stream(
+                upstream.node,
+                self._streams,
+                resend_ms=self._knobs.resend_ms,
+                is_local=upstream.worker == self._own_worker,
+            )
         state.stream.queue(attach, is_part=attach.more)
 
     def take_segments(self, now: Now) -> Iterator[tuple[NodeName, list[Segment]]]:
         """Yield the segments of this tick for each worker."""
-        waiting = [upstream for upstream in self._queued.values() if self._send(upstream, now)]
-        self._queued.clear()
-        # The upstreams take turns at going first, so that a large update starves no other shard.
-        for upstream in (*waiting[1:], *waiting[:1]):
-            self._queued[upstream.shard] = upstream
+        if self._queued:
+            waiting = [one for one in self._queued.values() if self._send(one, now)]
+            self._queued.clear()
+            # The upstreams take turns at going first, so that a large update starves no other.
+            for upstream in (*waiting[1:], *waiting[:1]):
+                self._queued[upstream.shard] = upstream
         for name, state in self._workers.items():
             if state.stream is not None and (segments := state.stream.take_segments(now.instant)):
                 yield name, segments

@@ -60,7 +60,7 @@ class UserQuotas:
         self._broadcasts = MinuteQuota(limits.user_broadcasts)
         self._watched = None if limits.user_watched is None else WatchedUsers(limits.user_watched)
         #: The refusals since the last tick, by limit and user.
-        self._refusals: Counter[tuple[str, str]] = Counter()
+        self.refusals: Counter[tuple[str, str]] = Counter()
 
     def __len__(self) -> int:
         return len(self._open)
@@ -133,12 +133,12 @@ class UserQuotas:
 
     def note_refusal(self, limit: str, identity: Identity) -> None:
         """Report that a connection has exceeded one of its own limits."""
-        self._refusals[limit, f"{identity.namespace}/{identity.user}"] += 1
+        self.refusals[limit, f"{identity.namespace}/{identity.user}"] += 1
 
     def take_reports(self) -> list[LimitReached]:
         """Return the refusals since the last call."""
-        reports = [LimitReached(*key, count) for key, count in self._refusals.items()]
-        self._refusals.clear()
+        reports = [LimitReached(*key, count) for key, count in self.refusals.items()]
+        self.refusals.clear()
         return reports
 
     def _check_open(self, account: str) -> Err | None:
@@ -149,5 +149,5 @@ class UserQuotas:
     def _refusal(self, limit: str, account: str, wait_ms: int) -> Err | None:
         if not wait_ms:
             return None
-        self._refusals[limit, account.partition(_AT)[0]] += 1
+        self.refusals[limit, account.partition(_AT)[0]] += 1
         return OverLimit.of(self._limits, limit, wait_ms).err

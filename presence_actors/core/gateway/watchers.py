@@ -6,7 +6,7 @@ revocations have loaded from synced replicas. A held connection is shown no user
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice
 
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks, blocks_in
@@ -39,9 +39,14 @@ class Watchers:
         #: All and only the held connections, by the shard of their user's topic.
         self._held: dict[ShardId, _Connections] = {}
         #: The same connections, with that shard.
-        self._shard_of_held: dict[ConnectionId, ShardId] = {}
+        self.held: dict[ConnectionId, ShardId] = {}
         #: Whether `take_released` stopped at its limit.
         self.may_release_more = False
+
+    @property
+    def users(self) -> Collection[Topic]:
+        """The topics of the connected users."""
+        return self._by_user.keys()
 
     def of_user(self, topic: Topic) -> list[tuple[ConnectionId, Connection]]:
         """Return the connections with a token of the user with this topic."""
@@ -57,7 +62,7 @@ class Watchers:
         self._subscriptions.set_blocks(connection_id, connection, view.blocks, now)
         if self.blocks_of(connection.identity) is None:
             self._held.setdefault(view.shard, {})[connection_id] = connection
-            self._shard_of_held[connection_id] = view.shard
+            self.held[connection_id] = view.shard
 
     def remove(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
         """Remove a connection."""
@@ -74,16 +79,16 @@ class Watchers:
 
     def is_held(self, connection: ConnectionId) -> bool:
         """Return whether a connection waits for its user's blocks."""
-        return connection in self._shard_of_held
+        return connection in self.held
 
     def may_hear(self, connection: ConnectionId, sender: str | None) -> bool:
         """Return whether a connection may receive a broadcast of this user."""
         hidden = self._subscriptions.blocks.get(connection, NO_BLOCKS).hidden
-        return connection not in self._shard_of_held and sender not in hidden
+        return connection not in self.held and sender not in hidden
 
     def is_held_for_long(self, connection: ConnectionId) -> bool:
         """Return whether a held connection waits for more than a round trip."""
-        upstream = self._upstreams.by_shard[self._shard_of_held[connection]]
+        upstream = self._upstreams.by_shard[self.held[connection]]
         return upstream.cut_off or not upstream.was_synced
 
     def blocks_of(self, identity: Identity) -> Blocks | None:
@@ -120,7 +125,7 @@ class Watchers:
                     yield connection_id
 
     def _release(self, connection: ConnectionId) -> None:
-        shard = self._shard_of_held.pop(connection, None)
+        shard = self.held.pop(connection, None)
         if shard is not None:
             del self._held[shard][connection]
             if not self._held[shard]:

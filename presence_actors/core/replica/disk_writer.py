@@ -53,6 +53,9 @@ class SavedUpTo(NamedTuple):
     vector: VersionVector = _NOTHING_SEEN
 
 
+_NOTHING_SAVED: Final = SavedUpTo()
+
+
 def changes_since(
     replica: ReplicaMachine, key: ShardKey, saved: SavedUpTo, *, limit: int, with_sessions: bool
 ) -> tuple[ShardChanges, SavedUpTo]:
@@ -239,5 +242,5 @@ class DiskWriter:
         return [
             shard
             for shard, replica in self._replicas.items()
-            if not self.has_saved(shard, replica.urgent_position)
+            if replica.urgent_position > self._saved.get(shard, _NOTHING_SAVED).records
         ]

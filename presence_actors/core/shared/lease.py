@@ -15,13 +15,27 @@ from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
 
-__all__ = ["LeaseTable", "earliest_deadline"]
+__all__ = ["Agenda", "LeaseTable", "earliest_deadline"]
 
 K = TypeVar("K", bound=int | str | tuple[object, ...])
+_AT_ONCE = Instant(-sys.maxsize)
+
+
+class Agenda:
+    """An instant at or before the next deadline of many parts, so that none has to be polled."""
+
+    __slots__ = ("at",)
+
+    def __init__(self) -> None:
+        self.at = _AT_ONCE
+
+    def wake(self) -> None:
+        """Have the parts run on the next tick."""
+        self.at = _AT_ONCE
 
 
 class LeaseTable(Generic[K]):
-    """All live leases, by key.
+    """All live leases, by key. An `agenda` is told of each expiry that may come first.
 
     >>> table: LeaseTable[str] = LeaseTable()
     >>> table.renew("alice", Instant(100))
@@ -30,9 +44,10 @@ class LeaseTable(Generic[K]):
     ([], ['alice'])
     """
 
-    __slots__ = ("_ends", "_heap")
+    __slots__ = ("_agenda", "_ends", "_heap")
 
-    def __init__(self) -> None:
+    def __init__(self, agenda: Agenda | None = None) -> None:
+        self._agenda = agenda
         #: {key: expiry}. All and only live leases.
         self._ends: dict[K, Instant] = {}
         #: At least one item per live key, at or before its expiry. Other items are stale.
@@ -58,6 +73,8 @@ class LeaseTable(Generic[K]):
         self._ends[key] = until
         if previous is None or until < previous:
             heapq.heappush(self._heap, (until, key))
+            if self._agenda is not None and until < self._agenda.at:
+                self._agenda.at = until
 
     def prolong(self, keys: Iterable[K], until: Instant) -> None:
         """Extend these keys' existing leases to `until`, which must not shorten any of them."""
@@ -92,10 +109,10 @@ class LeaseTable(Generic[K]):
                 expired.append(key)
         return expired
 
-    def prune(self, now: Instant) -> None:
-        """Correct stale heap items up to `now`, so that they cause no early wake-up."""
+    def prune(self, until: Instant) -> None:
+        """Correct stale heap items up to `until`, so that they cause no early wake-up."""
         heap = self._heap
-        while heap and heap[0][0] <= now:
+        while heap and heap[0][0] <= until:
             scheduled, key = heap[0]
             end = self._ends.get(key)
             if end is None:

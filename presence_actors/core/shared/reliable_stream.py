@@ -38,12 +38,16 @@ class Stream:
         peer: The incarnation at the other end.
         number: Chosen by the gateway. A greater number replaces the stream.
         resend_ms: How long to wait for an acknowledgement.
+        is_local: Whether the peer is in this process, so that an acknowledgement can wait longer.
     """
 
-    def __init__(self, peer: NodeId, number: int, *, resend_ms: int) -> None:
+    def __init__(
+        self, peer: NodeId, number: int, *, resend_ms: int, is_local: bool = False
+    ) -> None:
         self.peer = peer
         self.number = number
         self._resend_ms = resend_ms
+        self._ack_ms = resend_ms // _ACK_DELAYS_PER_RESEND * (4 if is_local else 1)
         #: Cleared when the stream ends. It then neither sends nor acknowledges.
         self.is_open = True
         #: The sequence numbers of the newest segment sent, and of the newest received in order.
@@ -88,7 +92,7 @@ class Stream:
         if segment.urgent:
             self._ack_at = now
         elif self._ack_at is None:
-            self._ack_at = Instant(now + self._resend_ms // _ACK_DELAYS_PER_RESEND)
+            self._ack_at = Instant(now + self._ack_ms)
         if segment.sequence <= self.received:
             return []
         self.received = segment.sequence

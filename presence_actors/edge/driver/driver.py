@@ -149,6 +149,7 @@ class GatewayDriver:
         #: Paces admissions during a storm, and assigns retry slots.
         self.admission = AdmissionGate(machine, self.host.post, self.limits, self.counts)
         self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
+        self.host.before_deadline = self._heartbeats.flush
         self._write_queue = WriteQueue(self.counts, rings=rings)
         self._delivery = Delivery(
             self._clients,

@@ -18,6 +18,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
+from presence_actors.core.shared.lease import Agenda
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import (
     UNSURE,
@@ -549,7 +550,7 @@ def test_a_session_without_connection_and_without_grace_is_a_contradiction() -> 
 def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
     """The user's topic and the room are in different shards."""
     upstreams = Upstreams(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
-    registry = SessionRegistry(G0, upstreams, Subscriptions(G0, upstreams, KNOBS), KNOBS)
+    registry = SessionRegistry(G0, upstreams, Subscriptions(G0, upstreams, KNOBS, Agenda()), KNOBS)
     identity = Identity(Namespace("default"), UserId("alice"))
     session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
     registry.set_entry(session, LOBBY, WallMs(WALL), {})

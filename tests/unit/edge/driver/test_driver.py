@@ -11,6 +11,7 @@ from presence_actors.core.events import (
     ClientCaughtUp,
     ClientLagging,
     ClientSent,
+    DeadlineReached,
     DrainRequested,
     GatewayEvent,
     HeartbeatsReceived,
@@ -210,7 +211,7 @@ def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
     play(story)
 
 
-def test_heartbeats_of_one_iteration_are_one_event() -> None:
+def test_heartbeats_are_one_event_that_no_tick_overtakes() -> None:
     """Every spelling counts as a frame. Before hello, a heartbeat is refused like other frames."""
 
     async def story() -> None:
@@ -224,9 +225,11 @@ def test_heartbeats_of_one_iteration_are_one_event() -> None:
         driver.received(alice, '{"type": "ping", "quiet": true}')
         for _ in range(3):
             await asyncio.sleep(0)
+        driver.host._on_due()
         assert machine.events == [
             ClientSent(alice, Ping(quiet=True)),
             HeartbeatsReceived([bob, alice]),
+            DeadlineReached(),
         ]
         assert driver.counts["frames_in"] == 6
         assert "c close 4401 send hello first" in log
