@@ -62,13 +62,13 @@ def measure_cpu(plan: Plan, folder: Path) -> list[Figure]:
     """Give two clusters the same users and the same load, in turns. One has no storage."""
     program = build_c("change_load", folder)
     write_files(folder / "users", default_config(), plan.users)
-    records = read_backup(min((folder / "users").iterdir()))
+    backup = read_backup(min((folder / "users").iterdir()))
     with contextlib.ExitStack() as stack:
         sides: list[tuple[Service, list[str]]] = []
         for data in ("", NO_DATA):
             local = stack.enter_context(running_cluster(data=data))
-            restore(local.cluster, records, replace=False)
-            _wait_for_records(local, len(records))
+            restore(local.cluster, backup, replace=False)
+            _wait_for_records(local, sum(len(shard.records) for shard in backup))
             service = Service(stack.enter_context(running_c_load(program)), local.groups())
             sides.append((service, local.cluster.gateway_urls))
             service.section(Connect(local.ports(), CLIENTS, ROOM_SIZE))

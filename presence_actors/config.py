@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 __all__ = [
+    "FOREVER_MS",
     "NO_DATA",
     "AbuseLimits",
     "ClusterConfig",
@@ -39,6 +40,8 @@ __all__ = [
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 NO_DATA: Final = "none"
+#: A hundred years, which stands for no limit of age.
+FOREVER_MS: Final = 36_500 * 86_400_000
 
 _PORT_LAST: Final = 65_535
 #: A default that depends on other fields. `__post_init__` replaces it at once.
@@ -112,6 +115,10 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     horizon_ms: int = _HORIZON_MS
     #: How long the marker of a forgotten user is kept: 400 days. Keep no backup for longer.
     forgotten_ms: int = 400 * 86_400_000
+    #: How long a last-seen time is kept and shown, and with it the user's webhook record.
+    last_seen_ms: int = FOREVER_MS
+    #: How long an intent is kept after it was cleared or has run out (`core.replica.retention`).
+    ended_intent_ms: int = FOREVER_MS
     #: Upper bound on the difference between any two clocks.
     drift_ms_max: int = 2_000
     #: A client's reconnect delay: full jitter up to the first value, then exponential backoff up to
@@ -151,6 +158,8 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         self._require("unreachable_ms_max", self.grace_gateway_ms, "grace_gateway_ms")
         self._require("gossip_idle_ms", self.gossip_interval_ms, "gossip_interval_ms")
         self._require("forgotten_ms", 31 * _UNITS["d"], "31 days, to outlive permits")
+        self._require("last_seen_ms", self.horizon_ms, "horizon_ms")
+        self._require("ended_intent_ms", self.horizon_ms, "horizon_ms")
         self._require("reconnect_ms_max", self.reconnect_jitter_ms, "reconnect_jitter_ms")
         self._require(
             "horizon_ms",

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from itertools import filterfalse
@@ -13,14 +14,16 @@ from crdt import Row
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import cluster_changed, find_seat
 from presence_actors.actors.state_folder import command_for
+from presence_actors.config import FOREVER_MS
 from presence_actors.core.ids import ShardId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.markers import is_marker
 from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.replica.handover import batches_by_shard
 from presence_actors.core.replica.receipts import is_receipt
-from presence_actors.core.replica.session_notes import last_seen_records
+from presence_actors.core.replica.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
-from presence_actors.core.stored import Restored, ShardChanges
+from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
@@ -73,8 +76,8 @@ def _counts(record: Row, shard: ShardId) -> bool:
     return not (is_receipt(record) or (shard and is_marker(record)))
 
 
-def read_backup(path: Path) -> list[Row]:
-    """Return the greatest version of each record in a backup or in a stopped worker's file.
+def read_backup(path: Path) -> list[StoredShard]:
+    """Return the content of a backup or of a stopped worker's file.
 
     Raises:
         UsageError: The file cannot be read, is damaged, or is from a later release.
@@ -91,23 +94,27 @@ def read_backup(path: Path) -> list[Row]:
             f"{path} is not an intact backup ({damage})",
             remedy="give a file that `presence backup` wrote",
         )
-    rows = [row for stored in shards for row in (*stored.records, *last_seen_records(stored))]
-    return list({row.key: row for row in sorted(rows, key=lambda row: row.epoch)}.values())
+    return shards
 
 
-def restore(cluster: Cluster, records: list[Row], *, replace: bool) -> Counter[Restored]:
+def restore(cluster: Cluster, backup: list[StoredShard], *, replace: bool) -> Counter[Restored]:
     """Add records to a cluster, and return how many had each outcome. Safe to repeat.
 
     Args:
         cluster: The running cluster.
-        records: The result of `read_backup`.
+        backup: The result of `read_backup`.
         replace: Whether these records supersede newer ones.
 
     Raises:
         Unavailable: A shard has no synced replica. Other shards may have been restored.
     """
     shards = _Shards(cluster)
-    counts: Counter[Restored] = Counter()
+    records, outdated = records_to_restore(
+        backup,
+        WallMs(time.time_ns() // 1_000_000),
+        ended_intent_ms=FOREVER_MS if replace else cluster.config.knobs.ended_intent_ms,
+    )
+    counts = Counter({Restored.VOID: outdated})
     # All markers go first. Otherwise an interrupted restore could bring a forgotten user back.
     for some in (filter(is_marker, records), filterfalse(is_marker, records)):
         for shard, rows in batches_by_shard(some, shards=cluster.config.shards):

@@ -68,8 +68,8 @@ def restore(
     from presence_actors.core.stored import Restored
 
     with stages("Restoring"):
-        records = read_backup(file.expanduser())
-        counts = restore(attach(zone, address), records, replace=replace)
+        content = read_backup(file.expanduser())
+        counts = restore(attach(zone, address), content, replace=replace)
     by_outcome = {outcome.value: counts[outcome] for outcome in Restored}
     if as_json:
         print_json(by_outcome)

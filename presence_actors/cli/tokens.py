@@ -42,6 +42,9 @@ def token(  # noqa: PLR0913  # each is an option
     say: Say = None,
     watch_user: WatchUser = None,
     token_id: TokenId = None,
+    ephemeral: Annotated[
+        bool, typer.Option("--ephemeral", help="For a guest: store no last seen and no intent.")
+    ] = False,
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
@@ -63,6 +66,7 @@ def token(  # noqa: PLR0913  # each is an option
         say=say,
         users=watch_user,
         token_id=token_id,
+        ephemeral=ephemeral,
     )
     if key is None:
         console(stderr=True).print(

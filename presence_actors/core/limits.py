@@ -123,7 +123,7 @@ ROOMS_PER_SESSION_MAX: Final = 100
 #: Topics and users that one connection watches. Beyond: `too_many`.
 SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
 #: Memory of a gateway for the users that each user has watched today. Beyond: the oldest watcher's
-#: day ends early. The limits per user and address themselves are in `config.AbuseLimits`.
+#: day ends early. Ephemeral users have as much again. The limits are in `config.AbuseLimits`.
 WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
 #: Memory of one gateway or worker for the transitions of users, so 64 MB for a node. Beyond: the
 #: oldest are overwritten.

@@ -75,5 +75,5 @@ class Restored(enum.StrEnum):
     #: The cluster's record was newer, and was overwritten on request.
     REPLACED = "replaced"
     EQUAL = "equal"
-    #: The record's user has been forgotten since, or it is a rule that has ended.
+    #: The record's user has been forgotten since, or the record has ended or expired.
     VOID = "void"

@@ -23,6 +23,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from crdt import Row
 from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.instants import WallMs
 
@@ -53,6 +54,7 @@ __all__ = [
     "encode_value",
     "entry_intent",
     "entry_status",
+    "is_ephemeral",
     "is_unsure",
     "overdue_since",
     "pack_status",
@@ -135,6 +137,8 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since: WallMs
     device: Device
     meta: Meta
+    #: Whether the session leaves no record of its user. Encoded only if set.
+    ephemeral: bool = False
 
 
 class OverdueValue(EntryValue, frozen=True, array_like=True, gc=False):
@@ -152,6 +156,8 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     unsure: bool = False
     #: When the entry began, if known. A leave may name it only if its user was visible then.
     since: WallMs | None = None
+    #: As in `EntryValue`. Read it with `is_ephemeral`, since an end request has its `ref` here.
+    ephemeral: bool | str | None = False
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -197,6 +203,8 @@ class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at: WallMs
     #: With several zones: whether the receiver of each has accepted it. Otherwise not encoded.
     zones: dict[str, bool] = {}
+    #: Whether the user had only ephemeral sessions. Encoded only if set.
+    ephemeral: bool = False
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
@@ -214,9 +222,10 @@ def encode_value(
     value: EntryValue | EndValue | IntentValue | LastSeenValue | NotifiedValue,
 ) -> bytes:
     """Encode a value. Equal values give equal bytes."""
-    if isinstance(value, NotifiedValue) and not value.zones:
-        return _ENCODER.encode(msgspec.structs.astuple(value)[:-1])
-    return _ENCODER.encode(value)
+    if isinstance(value, (IntentValue, LastSeenValue, OverdueValue)) or value.ephemeral:
+        return _ENCODER.encode(value)
+    unset = 2 if isinstance(value, NotifiedValue) and not value.zones else 1
+    return _ENCODER.encode(msgspec.structs.astuple(value)[:-unset])
 
 
 def decode_entry(value: bytes) -> EntryValue:
@@ -257,6 +266,11 @@ def decode_last_seen(value: bytes) -> LastSeenValue:
 def decode_notified(value: bytes) -> NotifiedValue:
     """Decode the value of a notification record."""
     return _NOTIFIED.decode(value)
+
+
+def is_ephemeral(row: Row) -> bool:
+    """Return whether an entry or its tombstone is of a session that leaves no record."""
+    return (decode_entry(row.value) if row.live else decode_end(row.value)).ephemeral is True
 
 
 def pack_status(

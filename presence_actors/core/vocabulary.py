@@ -83,6 +83,8 @@ class Identity(msgspec.Struct, frozen=True):
     issued: WallMs | None = None
     #: The claim `jti`, by which the token can be revoked.
     token_id: str = ""
+    #: Whether the user leaves no record: no last-seen time and no intent.
+    ephemeral: bool = False
 
 
 class ErrorCode(enum.StrEnum):

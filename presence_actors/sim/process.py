@@ -147,6 +147,7 @@ def new_machine(
         rng=Random(random.getrandbits(64)),
         now=now,
         own_worker=seats_of(name_of(node), config)[-1] if config.nodes else None,
+        limits=config.limits,
     )
 
 

@@ -140,3 +140,9 @@ def test_a_copy_of_the_default_settings_may_have_a_short_horizon():
     assert (
         msgspec.structs.replace(Knobs(), horizon_ms=600_000).check().unreachable_ms_max == 300_000
     )
+
+
+@pytest.mark.parametrize("name", ["last_seen_ms", "ended_intent_ms"])
+def test_records_are_kept_for_at_least_the_horizon(name: str) -> None:
+    with pytest.raises(ConfigError, match=f"{name}.*at least horizon_ms"):
+        Knobs(**{name: 60_000}).check()

@@ -253,6 +253,10 @@ class ClientRequests:
         if error is not None:
             self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, error)
             return
+        if session.ephemeral:
+            error = "an ephemeral user has no intent, since it is stored; set the device's status"
+            self._context.refuse(connection_id, message.id, ErrorCode.FORBIDDEN, error)
+            return
         now = self._context.now
         made = connection.date_intent(message, now, self._stall_guard.unread_since(now.instant))
         request = self._pending_acks.add_request(connection_id, message.id)

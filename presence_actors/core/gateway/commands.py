@@ -309,6 +309,7 @@ class Commands:
         session.credentials = None
         if event.identity is not None and Scope.PUBLISH not in event.identity.scopes:
             session.credentials = Credentials(event.identity, now.wall, event.permits)
+            self._registry.note_token(session, event.identity)
             if event.permits:
                 self._check_soon(topic)
         if any(written.session == session.key for written in self._written.values()):

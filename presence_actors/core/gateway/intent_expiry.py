@@ -1,7 +1,10 @@
-"""Schedules the moments at which intents with an `until` expire."""
+"""Schedules the moments at which intents with an `until`, and last-seen times, expire."""
 
 from __future__ import annotations
 
+import msgspec
+
+from presence_actors.config import FOREVER_MS
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant, Now
@@ -10,6 +13,7 @@ from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.lease import Agenda, LeaseTable
 from presence_actors.core.shared.user_status import intent_expiry
 from presence_actors.core.values import Goodbye
+from presence_actors.core.vocabulary import StatusFrame
 
 __all__ = ["IntentExpiry"]
 
@@ -17,9 +21,10 @@ __all__ = ["IntentExpiry"]
 class IntentExpiry:
     """Schedules a tick for each watched user's topic when the user's intent expires."""
 
-    __slots__ = ("_expiries",)
+    __slots__ = ("_expiries", "_last_seen_ms")
 
-    def __init__(self, agenda: Agenda) -> None:
+    def __init__(self, agenda: Agenda, last_seen_ms: int) -> None:
+        self._last_seen_ms = last_seen_ms
         self._expiries: LeaseTable[Topic] = LeaseTable(agenda)
 
     def note(self, view: TopicView, now: Now, instead: Goodbye | None = None) -> None:
@@ -33,10 +38,24 @@ class IntentExpiry:
         own = intent_expiry(records.values(), now.wall) if records else None
         for until in (own, None if instead is None else instead.until):
             if until is not None and until > now.wall:
-                due = Instant(now.instant + until - now.wall)
-                self._expiries.renew(
-                    view.topic, min(due, self._expiries.expiry_of(view.topic) or due)
-                )
+                self._schedule(view.topic, until, now)
+
+    def aged(self, topic: Topic, status: StatusFrame, now: Now) -> StatusFrame:
+        """Return a status without an expired last seen, or schedule the topic for that expiry.
+
+        Only the frame counts, so the time that is shown for a hidden user expires like any other.
+        """
+        if status.last_seen is None or self._last_seen_ms >= FOREVER_MS:
+            return status
+        if now.wall - status.last_seen >= self._last_seen_ms:
+            return msgspec.structs.replace(status, last_seen=None, reason=None)
+        self._schedule(topic, status.last_seen + self._last_seen_ms, now)
+        return status
+
+    def _schedule(self, topic: Topic, wall: int, now: Now) -> None:
+        """Keep the earliest moment. Its tick schedules the next."""
+        due = Instant(now.instant + wall - now.wall)
+        self._expiries.renew(topic, min(due, self._expiries.expiry_of(topic) or due))
 
     def release(self, topic: Topic) -> None:
         """Stop tracking a topic."""

@@ -82,6 +82,9 @@ class Intents:
         elif current is not None and made >= now.instant:
             # A new intent follows all that arrived before it, regardless of clock skew.
             wall = max(wall, made_at(current) + 1)
+        age_ms = now.wall - (min(wall, intent.made or wall) if restated else wall)
+        if age_ms >= self._knobs.ended_intent_ms and intent.status != IntentStatus.INVISIBLE:
+            return  # It may have lost to an intent that has been dropped since.
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
         if forgotten_at is not None and made >= now.instant:
             wall = max(wall, forgotten_at + 1)

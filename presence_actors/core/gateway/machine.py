@@ -146,7 +146,7 @@ class GatewayMachine:
         self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
         self._revocations = revocations = Revocations(upstreams, subscriptions.markers)
         self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
-        self._quotas = quotas = UserQuotas(limits or AbuseLimits())
+        self._quotas = quotas = UserQuotas(limits or AbuseLimits(), ephemeral_ms=knobs.horizon_ms)
         self._queries = Queries(subscriptions, upstreams, revocations, watchers, quotas, knobs)
         self._pending_acks = PendingAcks()
         self._slow_readers = SlowReaderPolicy()

@@ -107,6 +107,8 @@ class Permissions:
         now, old = self._context.now, connection.credentials
         new = Credentials(token, now.wall)
         new.inherit(old)
+        if (session := self._connections.session_of(connection)) is not None:
+            self._registry.note_token(session, token)
         if new.topic == old.topic:
             connection.credentials = new
         else:
@@ -120,6 +122,7 @@ class Permissions:
 
     def resume(self, connection: Connection, session: Session) -> None:
         """Pass the permits of a session to its new connection, which may have a narrower token."""
+        self._registry.note_token(session, connection.identity)
         if session.credentials is not None:
             connection.credentials.inherit(session.credentials)
             if not connection.credentials.opens_all_of(session.credentials):

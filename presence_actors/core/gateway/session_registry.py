@@ -230,6 +230,12 @@ class SessionRegistry:
         session.connection, session.posted = connection, None
         self._table.enter(session, State.CONNECTED)
 
+    def note_token(self, session: Session, token: Identity) -> None:
+        """Let the newest token of a session's user decide whether the session is ephemeral."""
+        if session.ephemeral != token.ephemeral and session.user == token.user:
+            session.ephemeral = token.ephemeral
+            self.rewrite(session)
+
     def count_http(self, topic: Topic) -> int:
         """Return the number of a user's HTTP sessions at this gateway."""
         return sum(session.is_http for session in self._table.of_user(topic))
@@ -265,7 +271,7 @@ class SessionRegistry:
     def _move(self, session: Session, connection: ConnectionId, now: Now) -> Session:
         """Move a guest to a free slot, after another gateway has taken its slot."""
         rooms = {topic: session.entries[topic] for topic in session.rooms()}
-        identity = Identity(session.namespace, session.user)
+        identity = Identity(session.namespace, session.user, ephemeral=session.ephemeral)
         name, previous = slot_to_move_to(
             session,
             rooms,
@@ -327,7 +333,7 @@ class SessionRegistry:
         self._timers.note_use(session, now, age_ms=age_ms)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
-        intent = hello.intent
+        intent = None if session.ephemeral else hello.intent
         session.restated = (
             None if intent is None else (intent, Instant(now.instant - intent.age_ms))
         )

@@ -109,6 +109,7 @@ class Session:
         "device",
         "ended",
         "entries",
+        "ephemeral",
         "family",
         "forgotten_at",
         "idle",
@@ -144,6 +145,7 @@ class Session:
     ) -> None:
         self.namespace: Namespace = identity.namespace
         self.user: UserId = identity.user
+        self.ephemeral = identity.ephemeral
         self.session = session
         #: The unique key and the user's topic. Built once, since many tables refer to them.
         self.key: SessionKey = (identity.namespace, identity.user, session)
@@ -253,7 +255,7 @@ class Session:
         """Return the entry as an unstamped row."""
         entry = self.entries[topic]
         since = WallMs(max(entry.since, self.forgotten_at + 1))
-        value = EntryValue(since, self.device, entry.meta)
+        value = EntryValue(since, self.device, entry.meta, self.ephemeral)
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
         return Row(
@@ -281,7 +283,7 @@ class Session:
             epoch=entry.epoch,
             status=0,
             holder=holder,
-            value=encode_value(EndValue(reason, unsure, entry.since)),
+            value=encode_value(EndValue(reason, unsure, entry.since, self.ephemeral)),
         )
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:

@@ -43,7 +43,7 @@ class TopicReporter:
         self._intent_expiry.note(view, now, hidden.get(user))
         entries, durable = view.rows
         upstream = self._upstream(view)
-        return fold_user(
+        status = fold_user(
             user,
             entries.values(),
             durable.values(),
@@ -53,6 +53,7 @@ class TopicReporter:
             instead=hidden.get(user),
             on_rule=on_rule,
         )
+        return self._intent_expiry.aged(view.topic, status, now)
 
     def brief_status(self, view: UserView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> Status:
         """Return `status`, or only its word if it has no details, whatever the reason for that."""

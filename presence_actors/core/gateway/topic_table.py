@@ -68,7 +68,7 @@ class TopicTable:
         self.agenda = agenda
         #: When each topic is dropped, unless it is in use again by then.
         self._unwanted: LeaseTable[Topic] = LeaseTable(agenda)
-        self._intent_expiry = IntentExpiry(agenda)
+        self._intent_expiry = IntentExpiry(agenda, knobs.last_seen_ms)
         self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
         self._invisible = InvisibleUsers()
         self._next_cleanup = Instant(0)

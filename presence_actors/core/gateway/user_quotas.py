@@ -14,7 +14,7 @@ import msgspec
 
 from presence_actors.config import AbuseLimits
 from presence_actors.core.effects import LimitReached
-from presence_actors.core.gateway.watched_users import WatchedUsers
+from presence_actors.core.gateway.watched_users import DAY_MS, WatchedUsers
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS
 from presence_actors.core.shared.minute_quota import MinuteQuota
@@ -27,6 +27,8 @@ __all__ = ["UserQuotas", "account_of"]
 _BROADCAST_BYTES: Final = 10_000
 #: Separates a user from an address. No user id contains a control character.
 _AT: Final = "\n"
+#: Ends the account of an ephemeral user.
+_EPHEMERAL: Final = f"{_AT}ephemeral"
 
 
 def account_of(identity: Identity | None, shared_at: str | None = None) -> str | None:
@@ -39,16 +41,19 @@ def account_of(identity: Identity | None, shared_at: str | None = None) -> str |
     if identity is None or identity.scopes or not identity.user or shared_at == "":
         return None
     account = f"{identity.namespace}/{identity.user}"
-    return account if shared_at is None else f"{account}{_AT}{shared_at}"
+    if shared_at is not None:
+        return f"{account}{_AT}{shared_at}"
+    return account + _EPHEMERAL if identity.ephemeral else account
 
 
 class UserQuotas:
     """Decides whether an account is within its limits, and collects the refusals for the log.
 
-    Each check counts the use and returns None, or returns the error for the client.
+    Each check counts the use and returns None, or returns the error for the client. The users
+    that an ephemeral user has watched count for `ephemeral_ms` at most, in place of a day.
     """
 
-    def __init__(self, limits: AbuseLimits) -> None:
+    def __init__(self, limits: AbuseLimits, *, ephemeral_ms: int) -> None:
         self._limits = limits
         #: The open connections and waiting queries of all and only the accounts that have any.
         self._open: Counter[str] = Counter()
@@ -58,7 +63,10 @@ class UserQuotas:
         self._rests_until: dict[str, Instant] = {}
         self._reads = MinuteQuota(limits.user_reads)
         self._broadcasts = MinuteQuota(limits.user_broadcasts)
-        self._watched = None if limits.user_watched is None else WatchedUsers(limits.user_watched)
+        self._watched = WatchedUsers(limits.user_watched or 0)
+        self._watched_by_ephemeral = WatchedUsers(
+            limits.user_watched or 0, day_ms=min(ephemeral_ms, DAY_MS)
+        )
         #: The refusals since the last tick, by limit and user.
         self.refusals: Counter[tuple[str, str]] = Counter()
 
@@ -119,9 +127,10 @@ class UserQuotas:
 
     def watch(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
         """Check a query of these users."""
-        if account is None or not users or self._watched is None:
+        if account is None or not users or self._limits.user_watched is None:
             return None
-        return self._refusal("user_watched", account, self._watched.wait_ms(account, users, now))
+        watched = self._watched_by_ephemeral if account.endswith(_EPHEMERAL) else self._watched
+        return self._refusal("user_watched", account, watched.wait_ms(account, users, now))
 
     def subscribe(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
         """Check a subscription to these users.

@@ -35,11 +35,15 @@ class WatchedUsers:
 
     Args:
         per_day: The limit.
+        day_ms: The length of a day.
         bytes_max: The memory for all watchers. Beyond: the oldest day ends early.
     """
 
-    def __init__(self, per_day: int, *, bytes_max: int = WATCH_HISTORY_BYTES_MAX) -> None:
+    def __init__(
+        self, per_day: int, *, day_ms: int = DAY_MS, bytes_max: int = WATCH_HISTORY_BYTES_MAX
+    ) -> None:
         self._per_day = per_day
+        self._day_ms = day_ms
         self._bytes_max = bytes_max
         #: The running day of each watcher, oldest first.
         self._days: OrderedDict[str, _Day] = OrderedDict()
@@ -52,7 +56,7 @@ class WatchedUsers:
         """Count all these users and return 0, or count none and return the rest of the day."""
         while self._days and next(iter(self._days.values())).ends <= now:
             self._drop_oldest()
-        day = self._days.get(watcher) or _Day(Instant(now + DAY_MS), array("Q"))
+        day = self._days.get(watcher) or _Day(Instant(now + self._day_ms), array("Q"))
         hashes = day.hashes
         fresh = dict.fromkeys(one for one in map(_hash_of, users) if not _contains(hashes, one))
         if len(hashes) + len(fresh) > self._per_day:

@@ -1,4 +1,4 @@
-"""Drops the durable records that are *void*: erased by a marker, or rules that have ended.
+"""Drops the durable records that are *void*: erased, ended rules, and expired last-seen times.
 
 The durable map has no tombstones. Every replica applies the same test, and its vector still covers
 what it has dropped, so peers do not send that again. A void record that arrives anyway, from a
@@ -16,7 +16,7 @@ from typing import Final
 import numpy as np
 
 from crdt import Key, Row, VersionVector
-from presence_actors.config import Knobs
+from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.markers import Markers, generation_of, is_marker
@@ -80,6 +80,7 @@ class Erasure:
         self._store = store
         self._durable = store.durable
         self._horizon_ms = knobs.horizon_ms
+        self._last_seen_ms = knobs.last_seen_ms
         self._has_disk = has_disk
         self._on_dropped = on_dropped
         #: All and only the markers in the map that have not ended.
@@ -119,7 +120,8 @@ class Erasure:
         `changed` must include the changes that are for all gateways.
         """
         after, self._tested = self._tested, self._durable.log_position
-        if after == self._tested or not (self.markers or any(map(_end_of, changed))):
+        tests_all = self.markers or self._last_seen_ms < FOREVER_MS
+        if after == self._tested or not (tests_all or any(map(_end_of, changed))):
             return set()
         # The log also shows a marker that the vector has come to cover.
         rows = self._durable.missing_list(_NOTHING_SEEN, after=after)
@@ -130,7 +132,10 @@ class Erasure:
         return {row.key for row in self._drop_void(rows, now)}
 
     def is_void(self, record: Row, now: Now) -> bool:
-        """Return whether a durable record is erased, or is a rule that has ended."""
+        """Return whether a durable record is erased, has ended, or is too old a last seen."""
+        may_expire = self._last_seen_ms < FOREVER_MS and record.key[2] == LAST_SEEN_KEY
+        if may_expire and now.wall - decode_last_seen(record.value).at >= self._last_seen_ms:
+            return True
         return has_ended(record, now.wall) or self.markers.erases(record)
 
     def admit(self, records: Iterable[Row], now: Now) -> list[Row]:
@@ -139,16 +144,14 @@ class Erasure:
         self.make_room(admitted, now)
         return admitted
 
-    def admit_from_file(self, records: Sequence[Row], now: Now) -> list[Row]:
-        """Return the result of `admit`, and delete the rest from our file, which may be theirs."""
-        admitted = self.admit(records, now)
+    def delete_refused(self, records: Sequence[Row], admitted: Sequence[Row], now: Now) -> None:
+        """Delete the records that were not admitted from our file, which may be their source."""
         if len(admitted) < len(records):
             kept = {row.key for row in admitted}
             void = [row for row in records if row.key not in kept and row.key not in self._durable]
             self.dropped += [row.key for row in void]
             if any(map(self.markers.erases, void)):
                 self._want_sweep(now)
-        return admitted
 
     def leaves_last_seen(self, tombstone: Row, entry: Row | None) -> bool:
         """Return whether the end of a stored entry counts as seeing its user."""
@@ -230,12 +233,16 @@ class Erasure:
                 void.append(row)
             else:
                 self._note_end(row)
-        if void:
-            entries = self._durable.columns.entries
-            entries.drop(np.array([entries.find_key(row.key) for row in void], dtype=np.int64))
-            self.dropped += [row.key for row in void if self._has_disk]
-            self._on_dropped(void)
+        self.drop(void)
         return void
+
+    def drop(self, records: list[Row]) -> None:
+        """Remove stored records from the map, and with the next save from the file."""
+        if records:
+            entries = self._durable.columns.entries
+            entries.drop(np.array([entries.find_key(row.key) for row in records], dtype=np.int64))
+            self.dropped += [row.key for row in records if self._has_disk]
+            self._on_dropped(records)
 
     def _note_end(self, row: Row) -> None:
         if (end := _end_of(row)) is not None:

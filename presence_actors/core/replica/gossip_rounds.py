@@ -132,6 +132,15 @@ class Gossip:
         """Return a placeholder incarnation, older than any real one, for each peer never seen."""
         return [NodeId(f"{name}/0") for name, peer in self._peers.items() if peer.node is None]
 
+    def all_have_records(self, now: Now) -> bool:
+        """Return whether the peers that gossip with us keep up with our durable map."""
+        return all(
+            self._store.is_current(peer.transfers[DURABLE].acked or VersionVector())
+            for peer in self._peers.values()
+            if peer.last_message_at is not None
+            and now.instant - peer.last_message_at < self._knobs.unreachable_after_ms
+        )
+
     def note_peers(self, names: Iterable[NodeName], now: Now) -> None:
         """Set the other replicas of the shard, and schedule a round immediately."""
         self._former |= self._peers

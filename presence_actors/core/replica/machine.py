@@ -83,6 +83,7 @@ from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.repair import Transfer
+from presence_actors.core.replica.retention import Retention
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.session_notes import sessions_since
 from presence_actors.core.replica.store import ShardStore
@@ -131,8 +132,7 @@ class ReplicaMachine:
         history: RowHistory | None = None,
         awaited: AwaitedClients | None = None,
     ) -> None:
-        self._node = node
-        self._shard = shard
+        self._node, self._shard = node, shard
         self._replicas = replicas
         self._knobs = knobs
         self._hasher = hasher
@@ -146,6 +146,7 @@ class ReplicaMachine:
         self._notifications = (
             Notifications(zone_of(node), shard, self._store, knobs, markers) if speaks else None
         )
+        self._retention = Retention(self._store.durable, knobs, zone_of(node) if speaks else None)
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         if has_disk:
@@ -341,14 +342,16 @@ class ReplicaMachine:
         self._now = now
         if self._notifications is not None:
             self._notifications.note_file(records)
-        if newer := newer_records(self._store.durable, self.erasure.admit_from_file(records, now)):
+        admitted = self._retention.admit(self.erasure.admit(records, now), now)
+        self.erasure.delete_refused(records, admitted, now)
+        if newer := newer_records(self._store.durable, admitted):
             self._publish(DURABLE, self._store.write_records(newer, now, self._interest()))
         self.urgent_position = self._store.durable.log_position
 
     def restore(self, records: Sequence[Row], now: Now, *, replace: bool) -> Counter[Restored]:
         """Write the records of a backup, and return how many had each outcome."""
         self._now = now
-        admitted = self.erasure.admit(records, now)
+        admitted = self._retention.admit(self.erasure.admit(records, now), now)
         written, counts = restored_records(self._store.durable, admitted, replace=replace)
         self._write_urgent(written)
         return counts + Counter({Restored.VOID: len(records) - len(admitted)})
@@ -650,6 +653,8 @@ class ReplicaMachine:
         """Merge rows without a vector, since the gateway may lack other rows of their origin."""
         if which == PRESENCE:
             rows = [row for row in rows if not self._store.is_too_old_to_forward(row, self._now)]
+        else:
+            rows = self._retention.admit(rows, self._now)
         self._publish(which, self._store.merge_forwarded(which, rows, self._now))
 
     def _on_broadcasts(self, sender: NodeId, message: Broadcasts) -> None:
@@ -741,11 +746,12 @@ class ReplicaMachine:
 
     def _end_value(self, row: Row, reason: LeaveReason) -> bytes:
         """Return a tombstone's value. A kick that the holder could not carry out is its reason."""
-        since = decode_entry(row.value).since
-        kick = end_request_of(self._store.presence.get, row, since=since)
+        entry = decode_entry(row.value)
+        kick = end_request_of(self._store.presence.get, row, since=entry.since)
         if kick is not None and kick.reason == LeaveReason.KICKED:
             reason = LeaveReason.KICKED
-        return encode_value(EndValue(reason, since=None if reason == LeaveReason.ERASED else since))
+        since = None if reason == LeaveReason.ERASED else entry.since
+        return encode_value(EndValue(reason, since=since, ephemeral=entry.ephemeral))
 
     def _end_deferred(self) -> None:
         """Write the deferred tombstones, except for entries that have been announced since."""
@@ -797,7 +803,7 @@ class ReplicaMachine:
     def _on_dropped(self, records: list[Row]) -> None:
         self._invisible.drop(records)
         if self._notifications is not None and self.is_ready:
-            self._notifications.note(DURABLE, records, self._now)
+            self._notifications.note_dropped(records, self._now)
 
     def _check_holders(self, changed: Sequence[tuple[Row, str]]) -> None:
         """Tell gateways of rows that superseded theirs, and end rows that they do not hold."""
@@ -905,8 +911,22 @@ class ReplicaMachine:
         self.lag_ms = self._gateways.lag_ms(now, self._store.has_entries)
         if not self._stall_guard.is_active(now.instant) and not self._is_calm:
             self._sweep()
+        # Without limits only webhook records of ephemeral users expire. Any zone may have some.
+        if self._retention.has_limits or self._notifications is not None or self._zones:
+            self._drop_expired()
         for name, message in gossip.promises(self._gateways.reports(), now, ready=self.is_ready):
             self._send(name, message)
+
+    def _drop_expired(self) -> None:
+        retention, now = self._retention, self._now
+        is_whole = self.is_synced and not self._reach.silences()
+        is_whole = is_whole and not self._stall_guard.is_active(now.instant)
+        retention.note_contact(now, is_whole=is_whole and self._gossip.all_have_records(now))
+        if records := retention.take_step(now):
+            is_void = self.erasure.is_void
+            self.erasure.drop([r for r in records if is_void(r, now) or retention.may_drop(r)])
+            if self._gossip.is_zone_leader(now):
+                self._write(DURABLE, retention.emptied(records))
 
     @property
     def _is_calm(self) -> bool:

@@ -64,6 +64,7 @@ from presence_actors.core.markers import STATE_BITS, Markers, generation_of
 from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
+from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.silence import Silence
 from presence_actors.core.shared.user_status import fold_user
@@ -73,15 +74,17 @@ from presence_actors.core.values import (
     NOTIFIED_KEY,
     LeaveReason,
     NotifiedValue,
+    decode_end,
     decode_intent,
     decode_last_seen,
     decode_notified,
     encode_value,
+    is_ephemeral,
 )
 from presence_actors.core.views import DeadNotice, NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["ACCEPTED", "DISPUTED", "Notifications"]
+__all__ = ["ACCEPTED", "DISPUTED", "Notifications", "is_known_offline"]
 
 #: A user's topic and name.
 _UserKey = tuple[str, str]
@@ -200,12 +203,15 @@ class Notifications:
                 self._schedule_check((topic, user), now)
             elif kind == INTENT_KEY:
                 self._note_intent((topic, user), value, now)
-            elif kind == NOTIFIED_KEY:
-                notified = decode_notified(value)
-                is_accepted = notified.zones.get(self._zone, notified.state == ACCEPTED)
-                is_settled = is_accepted and notified.state != DISPUTED
-                if notified.status != UserStatus.OFFLINE or not is_settled:
-                    self._schedule_check((topic, user), now)
+            elif kind == NOTIFIED_KEY and not is_known_offline(decode_notified(value), self._zone):
+                self._schedule_check((topic, user), now)
+
+    def note_dropped(self, records: list[Row], now: Now) -> None:
+        """Take the records that the durable map has dropped."""
+        for row in records:
+            if row.key[2] == NOTIFIED_KEY and not self._markers.erases(row):
+                self._last_sent.pop(row.key[:2], None)
+        self.note(DURABLE, records, now)
 
     def note_file(self, records: Iterable[Row]) -> None:
         """Take a file's records. Their senders are gone, and cannot dispute a number themselves."""
@@ -322,7 +328,7 @@ class Notifications:
             else:
                 del self._differs_since[key]
                 delivery = self._deliveries[key] = _Delivery(
-                    self._announce(key, status), now.instant
+                    self._announce(key, status, now), now.instant
                 )
                 out.append(self._send(key, delivery, now))
         return out
@@ -350,7 +356,8 @@ class Notifications:
             del self._deliveries[key]
         else:
             # Another replica may have used greater numbers since the last attempt.
-            delivery.notify = delivery.notify if status is None else self._announce(key, status)
+            if status is not None:
+                delivery.notify = self._announce(key, status, now)
             return [self._send(key, delivery, now)]
         return []
 
@@ -429,8 +436,24 @@ class Notifications:
             is_synced=is_synced,
             wall=now.wall,
         )
-        has_moved = frame.reason == LeaveReason.REPLACED and now.instant < self._returns_until
+        may_return = frame.status == UserStatus.OFFLINE and now.instant < self._returns_until
+        has_moved = may_return and LeaveReason.REPLACED in (frame.reason, self._ephemeral_end(key))
         return frame.status if is_synced and not has_moved and frame.status in _CERTAIN else None
+
+    def _session_rows(self, key: _UserKey) -> list[Row]:
+        rows = self._store.presence.topic_rows(key[0], beyond=_NOTHING)
+        return [*filterfalse(is_end_request, rows)]
+
+    def _ephemeral_end(self, key: _UserKey) -> str | None:
+        """Return why the user's last session ended, if no last-seen record says so."""
+        last = max(self._session_rows(key), key=lambda row: row.stamp, default=None)
+        if last is None or last.live or not is_ephemeral(last):
+            return None
+        return decode_end(last.value).reason
+
+    def _is_ephemeral(self, key: _UserKey) -> bool:
+        rows = self._session_rows(key)
+        return all(map(is_ephemeral, rows)) if rows else self._last_notified(key)[0].ephemeral
 
     def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, NOTIFIED_KEY))
@@ -458,14 +481,14 @@ class Notifications:
         ]
         return WallMs(max(newest, default=0))
 
-    def _announce(self, key: _UserKey, status: UserStatus) -> Notify:
+    def _announce(self, key: _UserKey, status: UserStatus, now: Now) -> Notify:
         """Record and return the notification for `status`: the announced one, or a new one."""
         topic, user = key
         notified, number = self._last_notified(key)
         sent, _, _ = self._last_sent.get(key, _NOTHING_SENT)
         is_outdated = notified.status != status or number < max(sent, self._least, 1)
         if is_outdated or notified.state == DISPUTED:
-            at = self._changed_at(key)
+            at = self._changed_at(key) or now.wall
             number = max(number + 1, sent + 1, self._least, at // _MS_PER_SECOND)
             zones = dict.fromkeys([self._zone, *self._others] if self._others else (), False)
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
@@ -547,11 +570,19 @@ class Notifications:
             epoch=pack_epoch(number, generation << STATE_BITS | notified.state),
             status=1,
             holder="",
-            value=encode_value(notified),
+            value=encode_value(
+                msgspec.structs.replace(notified, ephemeral=self._is_ephemeral(key))
+            ),
         )
         waiting = self._unwritten.get(key)
         if waiting is None or waiting.epoch <= row.epoch:
             self._unwritten[key] = row
+
+
+def is_known_offline(notified: NotifiedValue, zone: str | None) -> bool:
+    """Return whether a zone's receiver has accepted `offline`. None is a zone without receiver."""
+    is_accepted = zone is None or notified.zones.get(zone, notified.state == ACCEPTED)
+    return notified.status == UserStatus.OFFLINE and is_accepted and notified.state != DISPUTED
 
 
 def _user_of(row: Row) -> _UserKey | None:

@@ -1,8 +1,9 @@
 """Connects a worker's replicas to its disk: loads them, saves them, and hands strays over.
 
 A *stray* is a stored shard that this worker cannot load: it is of another layout, another worker or
-a damaged file, or it was read after the replicas had started. `handover` passes its records on.
-A replica that is removed from the layout before it was released becomes a stray too.
+a damaged file, has outdated intents, or was read after the replicas had started. `handover` passes
+its records on. A replica that is removed from the layout before it was released becomes a stray
+too.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping, Sequence
 
-from crdt import VersionVector
+from crdt import Key, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Discard, Save, Send
 from presence_actors.core.events import ClusterChanged, DiskRead
@@ -20,6 +21,7 @@ from presence_actors.core.messages import DURABLE, Handover, HandoverAck, PeerMe
 from presence_actors.core.replica.disk_writer import DiskWriter
 from presence_actors.core.replica.handover import HandoverReceiver, HandoverSender
 from presence_actors.core.replica.machine import ReplicaMachine
+from presence_actors.core.replica.retention import outdated_intents
 from presence_actors.core.replica.session_notes import last_seen_records
 from presence_actors.core.stored import Sessions, ShardKey, StoredShard
 
@@ -49,6 +51,7 @@ class Persistence:
         self._node = node
         self._hosted = hosted
         self._shards = shards
+        self._ended_intent_ms = knobs.ended_intent_ms
         self.writer = DiskWriter(hosted, shards=shards)
         self._sender = HandoverSender(node, shards=shards, replicas=replicas, knobs=knobs)
         self._receiver = HandoverReceiver(hosted, self.writer, knobs)
@@ -107,6 +110,9 @@ class Persistence:
             self._unloaded = {stored.key: stored for stored in event.own}
         elif event.is_own_read:
             self._strays.extend(event.own)
+            for stored in event.own:
+                if stored.key.shards == self._shards and stored.key.shard in self._hosted:
+                    self._hosted[stored.key.shard].erasure.dropped += self._outdated(stored, now)
             self._discard.shards.extend(stored.key for stored in event.own)
             self.writer.start_over(now)
         self._has_read = True
@@ -120,12 +126,18 @@ class Persistence:
         stored = self._unloaded.pop(ShardKey(self._shards, replica.shard), None)
         if stored is None:
             return False
-        if replica.load(stored.records, stored.vector, now):
+        # The file's vector would keep peers from sending those of these intents that still hold.
+        outdated = self._outdated(stored, now)
+        replica.erasure.dropped += outdated
+        if not outdated and replica.load(stored.records, stored.vector, now):
             self.writer.note_loaded(replica.shard)
             self._sender.add(last_seen_records(stored), now)
         else:
             self._strays.append(stored)
         return len(stored.records) > 0
+
+    def _outdated(self, stored: StoredShard, now: Now) -> list[Key]:
+        return outdated_intents(stored, now.wall, ended_intent_ms=self._ended_intent_ms)
 
     def note_started(self) -> None:
         """Record that all replicas have started, so that the remaining shards are strays."""
@@ -159,7 +171,9 @@ class Persistence:
             return []
         if self._strays:
             stored = self._strays.popleft()
-            self._sender.add([*stored.records, *last_seen_records(stored)], now)
+            outdated = set(self._outdated(stored, now))
+            records = (row for row in stored.records if row.key not in outdated)
+            self._sender.add([*records, *last_seen_records(stored)], now)
             if stored.vector and stored.key.shards == self._shards:
                 self._sender.complete(stored.key.shard, now)
         sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]

@@ -2,7 +2,8 @@
 
 A note says that a user was present at the last contact with the session's nodes. That stays true
 whether or not the user is still connected, so the next incarnation writes it as the user's
-last-seen time at once. The time shows only if the user does not return.
+last-seen time at once. The time shows only if the user does not return. Ephemeral sessions get no
+note.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from presence_actors.core.values import (
     IntentStatus,
     LeaveReason,
     entry_intent,
+    is_ephemeral,
 )
 
 __all__ = ["last_seen_records", "sessions_since"]
@@ -52,7 +54,7 @@ def sessions_since(
         is_own = [topic.endswith(f"/user:{user}") for topic, user, _ in ids.take(numbers).tolist()]
         for row in presence.rows_at(numbers[np.array(is_own)]):
             is_visible = row.live and entry_intent(row.status) != IntentStatus.INVISIBLE
-            if is_visible and not markers.ends(row):
+            if is_visible and not (markers.ends(row) or is_ephemeral(row)):
                 generation = generation_of(markers.forgotten_at(*row.key[:2]))
                 notes.append(SessionNote(row.key, row.origin, row.holder, generation))
             elif after:

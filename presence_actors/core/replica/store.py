@@ -3,7 +3,7 @@
 Local writes and deltas from peers go through the same merge, and only the changes that it returns
 have an effect. A few rows are merged as a list, and large or unusual deltas in columns. Rows are
 dropped by the rules of `crdt.horizon`, and only from the presence map. Intents and last-seen
-records have no tombstones and are kept.
+records have no tombstones; `erasure` drops them.
 
 A *bare* origin has live rows here but no component in the version vector. Its rows came from an
 unfinished transfer or were forwarded by a gateway.
@@ -311,7 +311,7 @@ class ShardStore:
         if which == PRESENCE:
             rows = rows.take(np.flatnonzero(~theirs))
         else:
-            # Durable records are kept forever. Only a component without records is removed.
+            # Durable records outlive origins. Only a component without records is removed.
             with_records = {
                 rows.origins[number] for number in np.unique(rows.origin_of[theirs]).tolist()
             }
@@ -521,6 +521,10 @@ class ShardStore:
         if is_due or both_maps:
             self._apply_rows(DURABLE, (), _EMPTY_VECTOR, own, now)
         return stamp
+
+    def is_current(self, seen: VersionVector) -> bool:
+        """Return whether a peer's durable vector has one of our latest promises."""
+        return seen[self._origin] + 2 * _DURABLE_PERIOD >= self.durable.vector[self._origin]
 
     def _apply_rows(
         self, which: int, rows: Sequence[Row], base: VersionVector, new: VersionVector, now: Now

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from crdt import Row
 from presence_actors.core.values import (
-    EndValue,
     IntentStatus,
     decode_end,
     encode_value,
@@ -35,4 +36,4 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         return row
     if stored is None or not stored.live:
         return None
-    return row._replace(value=encode_value(EndValue(end.reason, since=end.since)))
+    return row._replace(value=encode_value(msgspec.structs.replace(end, unsure=False)))

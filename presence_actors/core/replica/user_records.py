@@ -23,6 +23,7 @@ from presence_actors.core.values import (
     decode_intent,
     decode_last_seen,
     encode_value,
+    is_ephemeral,
 )
 
 __all__ = [
@@ -97,7 +98,7 @@ def records_of_last_seen(
 
     Every device counts, because another replica may be ending the user's other devices
     concurrently. Invisible users are skipped. Otherwise the record would reveal their presence once
-    the intent ends.
+    the intent ends. Ephemeral sessions are skipped too.
 
     Args:
         durable: The durable map.
@@ -107,7 +108,7 @@ def records_of_last_seen(
     times: dict[tuple[str, str], tuple[WallMs, str]] = {}
     for row, at in ended:
         topic, user, _ = row.key
-        if topic.endswith(f"/user:{user}"):
+        if topic.endswith(f"/user:{user}") and not is_ephemeral(row):
             last = (at, decode_end(row.value).reason)
             times[topic, user] = max(last, times.get((topic, user), last))
     records: list[Row] = []

@@ -18,6 +18,8 @@ from presence_actors.core.instants import Instant
 __all__ = ["Agenda", "LeaseTable", "earliest_deadline"]
 
 K = TypeVar("K", bound=int | str | tuple[object, ...])
+#: Fewer stale items are not worth rebuilding the heap.
+_STALE_ITEMS = 64
 _AT_ONCE = Instant(-sys.maxsize)
 
 
@@ -83,7 +85,7 @@ class LeaseTable(Generic[K]):
     def release(self, key: K) -> None:
         """Remove a lease without reporting it as expired."""
         self._ends.pop(key, None)
-        if len(self._heap) > 2 * len(self._ends) + 64:
+        if len(self._heap) > 2 * len(self._ends) + _STALE_ITEMS:
             self._heap = [(end, key) for key, end in self._ends.items()]
             heapq.heapify(self._heap)
 

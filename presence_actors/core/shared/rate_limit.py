@@ -9,6 +9,8 @@ __all__ = ["RateLimiter"]
 
 #: Shorter waits are rounding errors, which would refuse the last request of a burst.
 _ROUNDING_S = 1e-6
+#: Fewer buckets are not worth a search for the full ones.
+_SWEEP_FROM = 1_024
 
 
 class RateLimiter:
@@ -27,7 +29,7 @@ class RateLimiter:
         self._interval = 1 / per_second
         self._tolerance = (burst - 1) / per_second
         self._full_at: dict[str, float] = {}
-        self._sweep_at = 1_024
+        self._sweep_at = _SWEEP_FROM
 
     def wait_s(self, name: str, now: float, *, count: int = 1) -> float:
         """Take `count` tokens and return 0, or take none and return the seconds to wait."""
@@ -38,5 +40,5 @@ class RateLimiter:
         self._full_at[name] = full_at + self._interval
         if len(self._full_at) >= self._sweep_at:
             self._full_at = {one: at for one, at in self._full_at.items() if at > now}
-            self._sweep_at = max(1_024, 2 * len(self._full_at))
+            self._sweep_at = max(_SWEEP_FROM, 2 * len(self._full_at))
         return 0.0

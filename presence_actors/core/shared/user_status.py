@@ -38,6 +38,7 @@ from presence_actors.core.values import (
     decode_last_seen,
     entry_intent,
     entry_status,
+    is_ephemeral,
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
@@ -145,7 +146,8 @@ def goodbye_of(entries: Iterable[Row], durable: Iterable[Row], wall: WallMs) -> 
     records = list(durable)
     intent = intent_of(records, wall)
     goodbye = _gone(records, intent)
-    if intent.status == IntentStatus.INVISIBLE or not any(row.live for row in entries):
+    is_seen = any(row.live and not is_ephemeral(row) for row in entries)
+    if intent.status == IntentStatus.INVISIBLE or not is_seen:
         return goodbye
     return msgspec.structs.replace(goodbye, last_seen=wall, reason=LeaveReason.LEFT)
 

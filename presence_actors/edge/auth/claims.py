@@ -73,6 +73,7 @@ class Claims(PermissionClaims, frozen=True):
     scope: str = ""
     iss: object = None
     jti: object = None
+    ephemeral: bool = False
 
     def check(self, kind: str, *, audience: str, issuer: str | None) -> None:
         """Check that the claims hold here and now. An `issuer` of None accepts any."""
@@ -108,6 +109,7 @@ class Claims(PermissionClaims, frozen=True):
             grants,
             _wall(self.iat),
             self._token_id(),
+            self.ephemeral,
         )
 
     def permit(self) -> Permit:

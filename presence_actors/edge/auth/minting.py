@@ -55,12 +55,14 @@ def mint(  # noqa: PLR0913  # one for each claim
     say: Iterable[str] | None = None,
     users: Iterable[str] | None = None,
     token_id: str | None = None,
+    ephemeral: bool = False,
 ) -> str:
     """Return a token for a user. Without a key, return one for an open gateway.
 
     Scopes make it an app server's token. An open gateway grants such a token every scope.
     With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
-    they name. A `*` at the end of a name stands for anything.
+    they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
+    leaves no record.
 
     Raises:
         ConfigError: The key is unusable.
@@ -82,7 +84,11 @@ def mint(  # noqa: PLR0913  # one for each claim
             raise UsageError(
                 "a token for an open gateway has no permissions and no id", remedy="give a key"
             )
+        if ephemeral:
+            raise UsageError("a token for an open gateway cannot be ephemeral", remedy="give a key")
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
+    if ephemeral:
+        claims["ephemeral"] = True
     if granted:
         claims["scope"] = " ".join(granted)
     return _signed({**claims, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)

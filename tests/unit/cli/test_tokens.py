@@ -46,6 +46,14 @@ def test_permissions_need_a_key(command):
         run(f"{command} alice --join lobby")
 
 
+def test_a_token_is_ephemeral_only_on_request_and_with_a_key():
+    verify = TokenVerifier(KEY).verify
+    assert verify(run("token alice --key-file key --ephemeral")).ephemeral
+    assert not verify(run("token alice --key-file key")).ephemeral
+    with pytest.raises(UsageError, match="cannot be ephemeral"):
+        run("token alice --ephemeral")
+
+
 def test_the_client_commands_work_at_a_closed_gateway():
     grants = TokenVerifier(KEY, closed=True).verify(mint_token("viewer", KEY, "default")).grants
     assert grants.allows(Action.JOIN, "room:lobby")

@@ -13,6 +13,7 @@ from presence_actors.core.values import (
     IntentValue,
     LastSeenValue,
     LeaveReason,
+    NotifiedValue,
     decode_end,
     decode_entry,
     decode_intent,
@@ -40,6 +41,20 @@ def test_equal_values_have_equal_bytes() -> None:
     first = EntryValue(WallMs(1), "web", {"a": 1, "b": {"c": 1, "d": 2}})
     second = EntryValue(WallMs(1), "web", {"b": {"d": 2, "c": 1}, "a": 1})
     assert encode_value(first) == encode_value(second)
+
+
+def test_only_ephemeral_values_differ_from_those_of_earlier_releases() -> None:
+    """A decoder skips the elements that follow its last field."""
+    for value, fields in (
+        (EntryValue(1, "web", {}), [1, "web", {}]),
+        (EndValue("left"), ["left", False, None]),
+        (NotifiedValue("online", 1, "offline", 5), ["online", 1, "offline", 5]),
+    ):
+        assert msgspec.msgpack.decode(encode_value(value)) == fields
+        ephemeral = msgspec.structs.replace(value, ephemeral=True)
+        encoded = encode_value(ephemeral)
+        assert msgspec.msgpack.decode(encoded)[: len(fields)] == fields
+        assert msgspec.msgpack.decode(encoded, type=type(value)) == ephemeral
 
 
 def test_bytes_of_another_kind_are_refused() -> None:

@@ -19,7 +19,13 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.values import NOTIFIED_KEY, EntryStatus, decode_notified, encode_value
+from presence_actors.core.values import (
+    NOTIFIED_KEY,
+    EndValue,
+    EntryStatus,
+    decode_notified,
+    encode_value,
+)
 from tests.unit.core.builders import G0, SHARD, WALL, at, end, entry, intent, unstamped
 from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, attach
 
@@ -86,6 +92,17 @@ def test_a_change_undone_within_the_debounce_is_not_notified() -> None:
     stage.writes(ALICE)
     stage.writes(unstamped(end(ALICE, written=2)))
     assert stage.waits(3 * DEBOUNCE) == []
+
+
+@pytest.mark.parametrize(("reason", "statuses"), [("left", ["offline"]), ("replaced", [])])
+def test_an_ephemeral_user_that_has_moved_gets_time_to_reappear(reason, statuses) -> None:
+    """No last-seen record has the reason."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    stage.answers(*stage.waits(DEBOUNCE + 100))
+    stage.machine._notifications._returns_until = at(stage.at + 3 * DEBOUNCE).instant
+    stage.writes(ALICE._replace(status=0, value=encode_value(EndValue(reason, ephemeral=True))))
+    assert [one.status for one in stage.waits(DEBOUNCE + 100)] == statuses
 
 
 def test_each_change_that_lasts_has_a_number_of_its_own() -> None:

@@ -68,6 +68,10 @@ def test_a_token_without_a_namespace_is_of_the_default_one() -> None:
     assert TokenVerifier(KEY).verify(forge(CLAIMS)).namespace == "default"
 
 
+def test_the_claim_ephemeral_must_be_a_boolean() -> None:
+    assert "ephemeral" in refusal(forge({**CLAIMS, "ephemeral": "yes"})).message
+
+
 def test_a_user_has_one_spelling() -> None:
     """Names are normalised, so two Unicode forms of a name are one user."""
     token = forge({**CLAIMS, "sub": "Zoe\u0308"})
