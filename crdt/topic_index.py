@@ -96,7 +96,8 @@ class TopicIndex:
         """Add a row to a topic, and return the topic's number."""
         number = self._index.find_one(word, word)
         if not number:
-            number = int(self._take(np.array([word], dtype=np.uint64))[0])
+            number = self._free.pop() if self._free else self._grow(1)
+            self._words[number, 0] = word
             self._index.insert_one(word, number)
         self._groups.add_one(row, number)
         return number
@@ -109,6 +110,12 @@ class TopicIndex:
         numbers = np.empty(count, dtype=np.int64)
         numbers[: len(reused)] = reused
         numbers[len(reused) :] = np.arange(self._used, self._used + fresh)
+        self._grow(fresh)
+        self._words[numbers, 0] = words
+        return numbers
+
+    def _grow(self, fresh: int) -> int:
+        """Allocate numbers that were never used, and return the first."""
         self._used += fresh
         if self._used > len(self._words):
             longer = np.zeros((max(self._used, len(self._words) * 3 // 2), 1), dtype=np.uint64)
@@ -116,5 +123,4 @@ class TopicIndex:
             self._words = longer
             self._index.use(longer)
             self._groups.reserve(groups=len(longer))
-        self._words[numbers, 0] = words
-        return numbers
+        return self._used - fresh

@@ -205,7 +205,7 @@ SEGMENTS_UNACKNOWLEDGED_MAX: Final = 16
 #: Unacknowledged parts of large updates in a stream. Beyond: only small updates are sent.
 PARTS_UNACKNOWLEDGED_MAX: Final = 4
 #: Tombstones that a gateway keeps per watched topic, for clients that resume from a cursor. Beyond:
-#: the oldest are dropped, and an older cursor gets a snapshot instead.
+#: the oldest are dropped, and an older cursor gets a snapshot instead. They also expire by age.
 TOMBSTONES_PER_TOPIC_VIEW_MAX: Final = 1_000
 #: How long a client may take to read its backlog. Beyond: close 4513, and the client resumes.
 LAG_MS_MAX: Final = 30_000

@@ -37,18 +37,37 @@ class Alarm:
         #: The instant that the timer is set for, if there is a timer.
         self._armed_for = Instant(0)
         self._handle: asyncio.Handle | None = None
+        #: Whether the next iteration of the event loop looks at the deadline, beside the timer.
+        self._is_imminent = False
         self._closed = False
 
     def set(self, deadline: Instant | None) -> None:
         """Replace the deadline. None clears it."""
         self._deadline = deadline
-        if deadline is None or self._closed:
+        if deadline is None or self._closed or self._is_imminent:
             return
         if self._handle is None:
             self._arm(deadline)
         elif deadline < self._armed_for:
+            if not self._delay_ms_min and deadline <= self._clock.now().instant < self._armed_for:
+                # The timer stays, since the next deadline is usually the one that it is set for.
+                self._is_imminent = True
+                asyncio.get_running_loop().call_soon(self._fire_early)
+            else:
+                self._handle.cancel()
+                self._arm(deadline)
+
+    def _fire_early(self) -> None:
+        self._is_imminent, deadline = False, self._deadline
+        if deadline is None:
+            return
+        if 0 <= self._clock.now().instant - deadline <= LATE_MS:
+            self._deadline = None
+            self._on_due()
+            return
+        if self._handle is not None:
             self._handle.cancel()
-            self._arm(deadline)
+        self._arm(deadline)
 
     def close(self) -> None:
         """Stop the alarm permanently."""
@@ -66,7 +85,7 @@ class Alarm:
     def _fire(self, hops_left: int) -> None:
         self._handle = None
         deadline = self._deadline
-        if deadline is None:
+        if deadline is None or self._is_imminent:
             return
         now = self._clock.now().instant
         if now < deadline:

@@ -8,7 +8,9 @@ Start with `machine`, which dispatches each event to these parts:
 * Sessions: `sessions` (the data of one), `session_states` (its states), `session_table` (storage
   and deadlines), `session_registry` (operations), `derived_sessions` (ids for guests).
 * Intents: `intents`, `intent_expiry`, `invisible_users`, `cluster_clock`.
-* Publishing: `subscriptions`, `topic_view`, `topic_subscribers`, `publish_schedule`,
+* Topics: `topic_table`, `topic_view`, `sweeps`.
+* Watching users: `friend_lists`, `audiences`, `doubts`.
+* Publishing: `subscriptions`, `room_view`, `topic_subscribers`, `publish_schedule`,
   `subscriber_frames`, `snapshots`, `slow_reader_policy`.
 * Resuming from a cursor: `resumed_subscribers`, `resumed_topics`, `stream_cursors`.
 * Replicas: `upstreams`, `upstream`, `shard_progress`, `pending_acks`, `restart_grace`.

@@ -6,8 +6,8 @@ from array import array
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable
-from hashlib import blake2b
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import WATCH_HISTORY_BYTES_MAX
@@ -15,14 +15,15 @@ from presence_actors.core.limits import WATCH_HISTORY_BYTES_MAX
 __all__ = ["DAY_MS", "WatchedUsers"]
 
 DAY_MS: Final = 24 * 3_600_000
-_HASH_BYTES: Final = 8
+_HASH_BYTES: Final = 4
 #: The approximate memory of a watcher beside its hashes.
 _WATCHER_BYTES: Final = 400
 
 
 class _Day(NamedTuple):
     ends: Instant
-    #: The sorted hashes of the watched users. A set of names would take ten times the memory.
+    #: The sorted hashes of the watched users. A set of names would take twenty times the memory.
+    #: A scraper cannot choose the names of its targets, so a checksum is hash enough.
     hashes: array[int]
 
 
@@ -56,16 +57,20 @@ class WatchedUsers:
         """Count all these users and return 0, or count none and return the rest of the day."""
         while self._days and next(iter(self._days.values())).ends <= now:
             self._drop_oldest()
-        day = self._days.get(watcher) or _Day(Instant(now + self._day_ms), array("Q"))
+        day = self._days.get(watcher) or _Day(Instant(now + self._day_ms), array("I"))
         hashes = day.hashes
-        fresh = dict.fromkeys(one for one in map(_hash_of, users) if not _contains(hashes, one))
+        fresh = sorted(set(map(crc32, map(str.encode, users))))
+        if hashes:
+            fresh = [one for one in fresh if not _contains(hashes, one)]
         if len(hashes) + len(fresh) > self._per_day:
             return day.ends - now
         if fresh and watcher not in self._days:
             self._days[watcher] = day
             self._bytes += _WATCHER_BYTES
-        for one in fresh:
-            hashes.insert(bisect_left(hashes, one), one)
+            hashes.extend(fresh)
+        else:
+            for one in fresh:
+                hashes.insert(bisect_left(hashes, one), one)
         self._bytes += _HASH_BYTES * len(fresh)
         while self._bytes > self._bytes_max:
             self._drop_oldest()
@@ -74,10 +79,6 @@ class WatchedUsers:
     def _drop_oldest(self) -> None:
         _, day = self._days.popitem(last=False)
         self._bytes -= _WATCHER_BYTES + _HASH_BYTES * len(day.hashes)
-
-
-def _hash_of(user: str) -> int:
-    return int.from_bytes(blake2b(user.encode(), digest_size=_HASH_BYTES).digest())
 
 
 def _contains(hashes: array[int], one: int) -> bool:

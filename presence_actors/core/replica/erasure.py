@@ -181,6 +181,13 @@ class Erasure:
 
     # Sweeps.
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether `sweep` and `take_receipts` have nothing to do, at any time."""
+        has_plans = self._sweep or self._markers_due is not None or self._first_end is not None
+        has_work = has_plans or self._unconfirmed is not None or self.markers
+        return not has_work and self._tested == self._durable.log_position
+
     def deadline(self) -> Instant | None:
         """Return when the next step of a sweep is due. Idle rounds drive the rest."""
         return self._markers_due if self._sweep is None else self._next_step

@@ -69,7 +69,8 @@ class GatewayLiveness:
         An unsynced replica takes no new sessions, so it vouches only for a gateway that has none.
         """
         at = attachment.last_message_at
-        contact = self._contacts.setdefault(attachment.gateway, _Contact(at - 1))
+        if (contact := self._contacts.get(attachment.gateway)) is None:
+            contact = self._contacts[attachment.gateway] = _Contact(at - 1)
         if at > contact.at and (attachment.whole or contact.silent_since is None):
             contact.at, contact.silent_since = at, None
             if is_synced or not attachment.topics:
@@ -107,9 +108,12 @@ class GatewayLiveness:
 
     def lag_ms(self, now: Now, has_entries: Callable[[NodeId], bool]) -> int:
         """Return the age of the oldest contact that matters, and is not yet in `silent`."""
-        heard = (g for g in self._contacts if g not in self.silent)
-        times = (self._contacts[g].at for g in heard if not self.is_dead(g) or has_entries(g))
-        return now.instant - min(times, default=now.instant)
+        oldest: int = now.instant
+        for gateway, contact in self._contacts.items():
+            is_older = contact.at < oldest and gateway not in self.silent
+            if is_older and (not self.is_dead(gateway) or has_entries(gateway)):
+                oldest = contact.at
+        return now.instant - oldest
 
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""

@@ -322,9 +322,7 @@ class Gossip:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
-        ours = [one for one in reports if zone_of(one.gateway) == self._zone]
-        alive = (one for one in reports if one.silent_since is None)
-        relayed = [one for one in alive if zone_of(one.gateway) != self._zone]
+        ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
         seen = (self._store.trusted(PRESENCE, now), self._store.trusted(DURABLE, now))
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
@@ -363,6 +361,14 @@ class Gossip:
             )
             messages.append((name, promise))
         return messages
+
+    def _for_other_zones(
+        self, reports: list[GatewayReport]
+    ) -> tuple[list[GatewayReport], list[GatewayReport]]:
+        """Return the reports on our zone's gateways, and those on the others' live ones."""
+        ours = [one for one in reports if zone_of(one.gateway) == self._zone]
+        alive = (one for one in reports if one.silent_since is None)
+        return ours, [one for one in alive if zone_of(one.gateway) != self._zone]
 
     def _kept_of(self, peer: Peer) -> Stamp:
         """Return the peer's stamp that both our presence map and our saved records cover."""

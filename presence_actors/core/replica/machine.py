@@ -845,8 +845,9 @@ class ReplicaMachine:
         # only at the peers that receive them before the next cleanup.
         if self._wall_clock.was_set(now) or now.instant >= self._next_cleanup:
             self._forget()
-        self._end(self.erasure.sweep(now), LeaveReason.ERASED)
-        self._write_urgent(self.erasure.take_receipts(now))
+        if not self.erasure.is_idle:
+            self._end(self.erasure.sweep(now), LeaveReason.ERASED)
+            self._write_urgent(self.erasure.take_receipts(now))
         if now.instant >= self._gossip.next_round:
             self._round()
         notify_at: Instant | None = None

@@ -61,7 +61,7 @@ from presence_actors.core.limits import (
     NOTIFICATIONS_IN_FLIGHT_MAX,
 )
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
-from presence_actors.core.messages import DURABLE, Reach
+from presence_actors.core.messages import DURABLE, PRESENCE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.end_requests import is_end_request
@@ -89,6 +89,8 @@ __all__ = ["ACCEPTED", "DISPUTED", "Notifications", "is_known_offline"]
 #: A user's topic and name.
 _UserKey = tuple[str, str]
 
+#: The rows, and the users, that one tick looks at.
+_STEP = 100
 _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
@@ -158,6 +160,9 @@ class Notifications:
         self._unwritten: dict[_UserKey, Row] = {}
         #: Records from files, which wait to be compared with those of the synced replica.
         self._filed: list[Row] = []
+        #: Per map, the range of its log that `note_all` has yet to read, and when it last read.
+        self._unread: dict[int, tuple[int, int]] = {}
+        self._read_at = Instant(0)
         self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTIFICATIONS_MAX)
         self._sent = self._failed = self._dead_total = 0
 
@@ -195,16 +200,31 @@ class Notifications:
         began = min(map(started_wall, presence.vector.origins()), default=now.wall)
         left_ms = self._returns_ms - max(0, now.wall - began)
         self._returns_until = Instant(now.instant + left_ms)
-        for key in filter(None, map(_user_of, presence.live_rows())):
+        self._unread = {PRESENCE: (0, presence.log_position), DURABLE: (0, durable.log_position)}
+        self._read_on(now)
+
+    def _read_on(self, now: Now) -> None:
+        """Take the next rows for `note_all`. Those that change meanwhile come through `note`."""
+        self._read_at = now.instant
+        for which, (after, last) in list(self._unread.items()):
+            rows, reached, _ = self._store.maps[which].missing(_NOTHING, after=after, limit=_STEP)
+            self._unread[which] = reached, last
+            if reached >= last:
+                del self._unread[which]
+            for row in rows:
+                if which == DURABLE:
+                    self._note_stored(row, now)
+                elif row.live and (key := _user_of(row)) is not None:
+                    self._schedule_check(key, now)
+
+    def _note_stored(self, record: Row, now: Now) -> None:
+        key, kind, value = record.key[:2], record.key[2], record.value
+        if kind in (LAST_SEEN_KEY, NOTIFIED_KEY) and self._may_be_passed(key):
             self._schedule_check(key, now)
-        records, _, _ = durable.missing(_NOTHING)
-        for (topic, user, kind), value in zip(records.keys, records.values, strict=True):
-            if kind in (LAST_SEEN_KEY, NOTIFIED_KEY) and self._may_be_passed((topic, user)):
-                self._schedule_check((topic, user), now)
-            elif kind == INTENT_KEY:
-                self._note_intent((topic, user), value, now)
-            elif kind == NOTIFIED_KEY and not is_known_offline(decode_notified(value), self._zone):
-                self._schedule_check((topic, user), now)
+        elif kind == INTENT_KEY:
+            self._note_intent(key, value, now)
+        elif kind == NOTIFIED_KEY and not is_known_offline(decode_notified(value), self._zone):
+            self._schedule_check(key, now)
 
     def note_dropped(self, records: list[Row], now: Now) -> None:
         """Take the records that the durable map has dropped."""
@@ -257,7 +277,8 @@ class Notifications:
     def _dispute_filed(self, *, is_synced: bool) -> None:
         if not (is_synced and self._filed):
             return
-        filed, self._filed = self._filed, []
+        filed = self._filed[-_STEP:]
+        del self._filed[-_STEP:]
         for row in filterfalse(self._markers.erases, filed):
             notified, number = self._last_notified(key := row.key[:2])
             is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
@@ -280,6 +301,8 @@ class Notifications:
 
     def deadline(self) -> Instant | None:
         """Return when the next status check, intent expiry or retry is due."""
+        if self._unread:
+            return self._read_at
         ends = (self._checks.deadline(), self._intent_expiries.deadline(), self._retries.deadline())
         return min((end for end in ends if end is not None), default=None)
 
@@ -293,6 +316,7 @@ class Notifications:
             is_sender: Whether this replica is responsible for sending.
         """
         self._dispute_filed(is_synced=is_synced)
+        self._read_on(now)
         self._silence.note(reach.silences(), now.instant)
         since, knobs = self._silence.since, self._knobs
         if since is not None and now.wall - since < knobs.unreachable_ms_max:
@@ -308,7 +332,9 @@ class Notifications:
         room = NOTIFICATIONS_IN_FLIGHT_MAX - len(self._deliveries)
         may_send = is_sender and now.instant >= self._paused_until
         waiting = list(islice(self._backlog, room)) if may_send else []
-        for key in dict.fromkeys([*self._checks.take_expired(now.instant), *waiting]):
+        for key in dict.fromkeys(
+            [*self._checks.take_expired(now.instant, at_most=_STEP), *waiting]
+        ):
             self._backlog.pop(key, None)
             if self._drop_if_forgotten(key):
                 continue

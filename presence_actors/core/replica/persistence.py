@@ -66,6 +66,8 @@ class Persistence:
         self._discard = Discard([], [])
         #: The dropped replicas among the strays. They are cleared once the handover is done.
         self._unreleased: list[ShardKey] = []
+        #: The replicas that may still await a handover.
+        self._unfilled: list[ReplicaMachine] = []
         #: Set once all replicas have started. Until then nothing is saved or handed over.
         self.has_started = False
 
@@ -121,6 +123,7 @@ class Persistence:
 
     def load(self, replica: ReplicaMachine, now: Now) -> bool:
         """Fill a new replica from the file. Return whether there were records for it."""
+        self._unfilled.append(replica)
         if self.has_started:
             self._receiver.note_moved()
         stored = self._unloaded.pop(ShardKey(self._shards, replica.shard), None)
@@ -176,19 +179,27 @@ class Persistence:
             self._sender.add([*records, *last_seen_records(stored)], now)
             if stored.vector and stored.key.shards == self._shards:
                 self._sender.complete(stored.key.shard, now)
-        sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]
-        waiting = [one for one in self._hosted.values() if one.awaits_handover]
-        if waiting:
-            sends += self._receiver.take_questions(self._workers, now)
-        effects: list[Send | Save | Discard] = [*self._deliver_own(sends, now)]
-        for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
-            replica.awaits_handover = False
+        effects: list[Send | Save | Discard] = [*self._hand_over(now)]
         has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
         if (save := self.writer.take_save(now, has_strays=has_strays)) is not None:
             effects.append(save)
         if has_strays:
             effects += self._take_discard(now)
         return effects
+
+    def _hand_over(self, now: Now) -> list[Send]:
+        """Return the batches, acknowledgements and questions that are due."""
+        waiting = self._unfilled
+        if not (waiting or self._receiver.has_acks(now) or self._sender.deadline() is not None):
+            return []
+        sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]
+        waiting[:] = [one for one in self._hosted.values() if one.awaits_handover]
+        if waiting:
+            sends += self._receiver.take_questions(self._workers, now)
+        sends = self._deliver_own(sends, now)
+        for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
+            replica.awaits_handover = False
+        return sends
 
     def _deliver_own(self, sends: list[Send], now: Now) -> list[Send]:
         """Handle the messages to this worker itself, and return the others."""

@@ -99,12 +99,12 @@ class Transfer:
         `sender` shows that a newer report has overtaken it.
         """
         acked = self.acked
-        if acked is not None and seen[sender] < acked[sender]:
+        if acked is None or seen.dominates(acked):
+            self.acked, self.is_outdated = seen, False
+            return False
+        if seen[sender] < acked[sender]:
             return False
         self.is_outdated = False
-        if acked is None or seen.dominates(acked):
-            self.acked = seen
-            return False
         lapsed = acked.origins() - seen.origins()
         if lapsed:
             self._rescan(lapsed)

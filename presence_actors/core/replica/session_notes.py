@@ -8,7 +8,7 @@ note.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import numpy as np
 
@@ -16,6 +16,7 @@ from crdt import Key, LWWMap, Row, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import GOSSIP_LISTED_MAX
 from presence_actors.core.markers import Markers, generation_of
 from presence_actors.core.replica.user_records import last_seen_record
 from presence_actors.core.shared.intent_order import intent_epoch, turn_of
@@ -47,21 +48,30 @@ def sessions_since(
     """
     notes: list[SessionNote] = []
     ended: list[Key] = []
-    numbers, _, _ = presence.columns.missing_rows(VersionVector(), after=after)
-    ids = presence.columns.entries.table.ids
-    if ids is not None and len(numbers):
-        # Most changes are in rooms, so filter before building rows.
-        is_own = [topic.endswith(f"/user:{user}") for topic, user, _ in ids.take(numbers).tolist()]
-        for row in presence.rows_at(numbers[np.array(is_own)]):
-            is_visible = row.live and entry_intent(row.status) != IntentStatus.INVISIBLE
-            if is_visible and not (markers.ends(row) or is_ephemeral(row)):
-                generation = generation_of(markers.forgotten_at(*row.key[:2]))
-                notes.append(SessionNote(row.key, row.origin, row.holder, generation))
-            elif after:
-                ended.append(row.key)
+    for row in _user_rows(presence, after):
+        is_visible = row.live and entry_intent(row.status) != IntentStatus.INVISIBLE
+        if is_visible and not (markers.ends(row) or is_ephemeral(row)):
+            generation = generation_of(markers.forgotten_at(*row.key[:2]))
+            notes.append(SessionNote(row.key, row.origin, row.holder, generation))
+        elif after:
+            ended.append(row.key)
     contacts: dict[str, WallMs] = {o: WallMs(stamp_wall(at)) for o, at in presence.vector.items()}
     contacts.update(silent.items())
     return Sessions(notes, contacts, ended, is_whole=not after)
+
+
+def _user_rows(presence: LWWMap, after: int) -> Iterable[Row]:
+    """Return the rows of users' own topics that have changed since a log position."""
+    if presence.log_position - after <= GOSSIP_LISTED_MAX:
+        rows = presence.missing_list(VersionVector(), after=after)
+        return [row for row in rows if row.key[0].endswith(f"/user:{row.key[1]}")]
+    numbers, _, _ = presence.columns.missing_rows(VersionVector(), after=after)
+    ids = presence.columns.entries.table.ids
+    if ids is None or not len(numbers):
+        return ()
+    # Most changes are in rooms, so filter before building rows.
+    is_own = [topic.endswith(f"/user:{user}") for topic, user, _ in ids.take(numbers).tolist()]
+    return presence.rows_at(numbers[np.array(is_own)])
 
 
 def last_seen_records(stored: StoredShard) -> list[Row]:

@@ -170,7 +170,7 @@ class WorkerMachine:
                 batch.take([self._restore(event)])
         effects = batch.effects(self._has_room)
         targets = self._zones.targets
-        if targets == self._dialled:
+        if targets is self._dialled or targets == self._dialled:
             return effects
         self._dialled = targets
         return [*effects, Dial(targets)]
@@ -546,7 +546,9 @@ def _signed(effects: Iterable[WorkerEffect], replica: NodeId) -> Iterator[Worker
 def _add_promise(promises: list[GossipPromise], promise: GossipPromise) -> None:
     """Add a shard's promise to a recent one that differs only in its shards, or append it."""
     for earlier in promises[-_PROMISES_COMPARED:]:
-        if msgspec.structs.replace(promise, shards=earlier.shards) == earlier:
+        # The records' vector differs most often.
+        is_alike = promise.seen[DURABLE] == earlier.seen[DURABLE]
+        if is_alike and msgspec.structs.replace(promise, shards=earlier.shards) == earlier:
             earlier.shards.update(promise.shards)
             return
     promises.append(promise)

@@ -115,9 +115,13 @@ def write_shard_cursor(shard: ShardId, vector: VersionVector) -> str:
     >>> write_shard_cursor(ShardId(3), vector) == write_cursor({ShardId(3): vector})
     True
     """
-    origins, stamps = zip(*vector.items(), strict=True) if vector else ((), ())
-    ages = [(index, 0) for index in range(len(origins))]
-    return _text_of(([*map(_packed, origins)], [*stamps], [([shard], ages)]))
+    names, ages = _table_of(tuple(origins := sorted(vector.origins())))
+    return _text_of((names, [*map(vector.get, origins)], [([shard], ages)]))
+
+
+@lru_cache(maxsize=256)
+def _table_of(origins: tuple[Origin, ...]) -> tuple[list[bytes], list[tuple[int, int]]]:
+    return [*map(_packed, origins)], [(index, 0) for index in range(len(origins))]
 
 
 def _text_of(plain: _Plain) -> str:
