@@ -56,6 +56,13 @@ for (const [form, marked] of [["doubt", doubt], ["status", (as_of) => status("ca
   })
 }
 
+test("one statuses frame stands for a status frame of each user", async () => {
+  const { tell } = await watching()
+  await tell(doubt(CUT))
+  const list = { type: "statuses", offline: ["bob", "stranger"], statuses: [status("carol", "away")] }
+  assert.deepEqual(await tell(list, { type: "statuses" }), ["bob offline 700", "carol away certain"])
+})
+
 test("doubt applies to later statuses and watches, and leaves their own marks", async () => {
   const { peer, tell, marks } = await watching()
   await tell(doubt(CUT))

@@ -171,7 +171,6 @@ class Subscriptions(TopicTable):
         self.blocks.pop(connection_id, None)
         if blocks is not NO_BLOCKS:
             self.blocks[connection_id] = blocks
-        # Users go first, as they do when a user disconnects.
         for user in connection.friends.views.values():
             is_affected = user.user in blocks.hidden or connection_id in (user.apart or ())
             if is_affected and (sent := remove_watcher(user, connection_id)) is not None:
@@ -283,7 +282,7 @@ class Subscriptions(TopicTable):
     def _update_visibility(self, now: Now) -> None:
         """Schedule the topics of users that became visible or invisible.
 
-        As after a real leave, the users' own topics come first, and all wait as long for a tick.
+        All these topics wait as long for their tick as they would after a real leave.
         """
         for namespace, users in self._invisible.take_changed(now).items():
             own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
@@ -434,20 +433,24 @@ class Subscriptions(TopicTable):
         return reviewed
 
     def publish(self, now: Now) -> list[Deliver]:
-        """Run the ticks of the topics that are due, and return the frames for subscribers."""
-        frames: list[Deliver] = []
+        """Run the ticks of the topics that are due, and return the frames for subscribers.
+
+        Statuses go first. Otherwise the order would tell a user who hides from one who leaves.
+        """
+        statuses: list[Deliver] = []
+        others: list[Deliver] = []
         left = _PUBLISH_SHARES * limits.WORK_PER_TICK
         for topic in self.schedule.take(now.instant):
             view, self._ticked[topic] = self._views[topic], None
             for frame in self._tick(view, now):
-                frames.append(frame)
+                (statuses if isinstance(view, UserView) else others).append(frame)
                 self.deliveries += len(frame.connections)
                 left -= TOPIC_WORK + len(frame.connections)
             self.delays.note_ticked(view, now.wall)
             if left <= 0:
                 break
-        self.frames += len(frames)
-        return frames
+        self.frames += len(statuses) + len(others)
+        return statuses + others
 
     def take_ticked(self) -> list[Topic]:
         """Return the topics that have ticked since the last call."""
