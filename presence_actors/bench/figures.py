@@ -10,7 +10,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-__all__ = ["Figure", "number", "print_figures", "write_figures"]
+__all__ = ["Figure", "Grid", "number", "print_figures", "write_figures"]
 
 _INTEGER_MIN: Final = 100
 
@@ -30,6 +30,14 @@ class Figure(msgspec.Struct, frozen=True):
     def ratio(self) -> float | None:
         """The value divided by the baseline."""
         return self.value / self.baseline if self.baseline else None
+
+
+class Grid(msgspec.Struct, frozen=True):
+    """A table whose rows start with a label."""
+
+    title: str
+    head: list[str]
+    rows: list[list[str]]
 
 
 class _Row(msgspec.Struct):

@@ -65,12 +65,18 @@ def default_config() -> ClusterConfig:
 
 
 @contextlib.contextmanager
-def running_cluster(*, gateways: int | None = None, **options: Any) -> Iterator[LocalCluster]:  # noqa: ANN401
+def running_cluster(
+    *,
+    gateways: int | None = None,
+    token_key: bytes | None = None,
+    **options: Any,  # noqa: ANN401
+) -> Iterator[LocalCluster]:
     """Run a cluster, and stop it on exit.
 
     Args:
         gateways: The number of gateways beside two workers, each in its own process. None leaves
             both at the defaults of `presence up`.
+        token_key: The key of the clients' tokens. None for development mode.
         options: Further fields of `ClusterConfig`.
     """
     if gateways is not None:
@@ -78,7 +84,9 @@ def running_cluster(*, gateways: int | None = None, **options: Any) -> Iterator[
     config = ClusterConfig(zone=_ZONE, port=free_ports(_PORTS), **options)
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         state_dir = Path(folder) / _ZONE
-        cluster = Cluster.start(config, state_dir=state_dir, tied=True, timeout_s=_START_S)
+        cluster = Cluster.start(
+            config, state_dir=state_dir, token_key=token_key, tied=True, timeout_s=_START_S
+        )
         try:
             state = StateFolder(state_dir).read()
             assert state is not None

@@ -8,12 +8,16 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Final
 
 import psutil
 
 from presence_actors.bench.results import Machine
 
-__all__ = ["busy_cpu_s", "commit_of", "cores", "this_machine"]
+__all__ = ["OTHER_SHARE_MAX", "busy_cpu_s", "commit_of", "cores", "this_machine"]
+
+#: Other programs that use a larger share of a core get a warning.
+OTHER_SHARE_MAX: Final = 0.1
 
 
 def cores() -> int:

@@ -1,4 +1,4 @@
-"""Runs the baseline presence service: two Node.js servers (`raw/node_redis.cjs`) and one Redis."""
+"""Runs the baseline service: two Node.js servers (`raw/node_redis*.cjs`) and one Redis."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from presence_actors.bench.raw_build import (
     program_version,
     require_program,
 )
-from presence_actors.bench.system import Heartbeat, Running, Setup, System
+from presence_actors.bench.system import DaySystem, Heartbeat, Running, Setup, System
 
-__all__ = ["NAME", "SYSTEM", "running_redis"]
+__all__ = ["DAY", "NAME", "SYSTEM", "running_redis"]
 
 NAME: Final = "Node + Redis"
 _SERVERS: Final = 2
@@ -35,19 +35,30 @@ def running_redis(build_dir: Path) -> Iterator[tuple[int, int]]:
 
 
 @contextlib.contextmanager
-def _running(setup: Setup) -> Iterator[Running]:
+def _running(program: str, build_dir: Path, argument: str) -> Iterator[Running]:
     require_program("redis-server")
-    node_server = build_node("node_redis", setup.build_dir)
+    node_server = build_node(program, build_dir)
     with contextlib.ExitStack() as stack:
-        redis_port, redis_id = stack.enter_context(running_redis(setup.build_dir))
-        command = [*node_server, str(redis_port), str(round(setup.heartbeat_s * 1_000))]
+        redis_port, redis_id = stack.enter_context(running_redis(build_dir))
+        command = [*node_server, str(redis_port), argument]
         servers = [stack.enter_context(child_process(command)) for _ in range(_SERVERS)]
         yield Running(
             ports=[int(wait_for_line(server, "node")) for server in servers],
             process_ids=[*(server.pid for server in servers), redis_id],
-            versions=node_versions(setup.build_dir, "ws", "ioredis")
-            | {"Redis": program_version("redis-server", setup.build_dir)},
+            server_ids=[server.pid for server in servers],
+            versions=node_versions(build_dir, "ws", "ioredis")
+            | {"Redis": program_version("redis-server", build_dir)},
         )
+
+
+def _running_rooms(setup: Setup) -> contextlib.AbstractContextManager[Running]:
+    return _running("node_redis", setup.build_dir, str(round(setup.heartbeat_s * 1_000)))
+
+
+def _running_day(build_dir: Path, token_key: bytes) -> contextlib.AbstractContextManager[Running]:
+    key_file = build_dir / "token.key"
+    key_file.write_bytes(token_key)
+    return _running("node_redis_day", build_dir, str(key_file))
 
 
 SYSTEM: Final = System(
@@ -64,5 +75,15 @@ SYSTEM: Final = System(
         interval_s=30.0,
         from_server=True,
     ),
-    run=_running,
+    run=_running_rooms,
+)
+
+DAY: Final = DaySystem(
+    name=SYSTEM.name,
+    title=NAME,
+    setup=(
+        "Two Node.js servers, and Redis with an expiring key and a channel per user. No replica, "
+        "grace period, devices, blocks or storage. The killed server stays down."
+    ),
+    run=_running_day,
 )

@@ -9,10 +9,10 @@ from importlib import metadata
 from typing import Any, Final
 
 from presence_actors.bench.errors import Skipped
-from presence_actors.bench.system import Heartbeat, Running, System
+from presence_actors.bench.system import DaySystem, Heartbeat, Running, System
 from presence_actors.config import NO_DATA, Knobs
 
-__all__ = ["DEFAULT", "SMALLEST"]
+__all__ = ["DAY", "DEFAULT", "SMALLEST"]
 
 _HEARTBEAT: Final = Heartbeat(
     description="a JSON ping from the client, and its pong",
@@ -22,7 +22,7 @@ _HEARTBEAT: Final = Heartbeat(
 
 
 @contextlib.contextmanager
-def _running(**options: Any) -> Iterator[Running]:  # noqa: ANN401  # fields of `ClusterConfig`
+def _running(**options: Any) -> Iterator[Running]:  # noqa: ANN401  # for `running_cluster`
     try:
         # Not at the top, so that the other systems can be measured without loading Ray.
         from presence_actors.bench.local_cluster import running_cluster  # noqa: PLC0415
@@ -36,6 +36,7 @@ def _running(**options: Any) -> Iterator[Running]:  # noqa: ANN401  # fields of 
             ports=cluster.ports(),
             process_ids=sorted(groups["all"].ids),
             ray_process_ids=sorted(groups["ray"].ids),
+            server_ids=[one for port in cluster.ports() for one in cluster.gateways_at([port]).ids],
             versions={"Python": platform.python_version(), "Ray": metadata.version("ray")},
         )
 
@@ -58,4 +59,11 @@ SMALLEST: Final = System(
     dialect="native",
     heartbeat=_HEARTBEAT,
     run=lambda _setup: _running(nodes=1, data=NO_DATA),
+)
+
+DAY: Final = DaySystem(
+    name=DEFAULT.name,
+    title=DEFAULT.title,
+    setup=f"{DEFAULT.setup} The cluster restarts the killed node.",
+    run=lambda _build_dir, token_key: _running(token_key=token_key),
 )

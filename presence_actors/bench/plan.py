@@ -6,7 +6,16 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["CHANGES_PER_CLIENT_MAX", "FULL", "P99_MS_MAX", "QUICK", "Plan"]
+__all__ = [
+    "CHANGES_PER_CLIENT_MAX",
+    "FULL",
+    "FULL_DAY",
+    "P99_MS_MAX",
+    "QUICK",
+    "QUICK_DAY",
+    "DayPlan",
+    "Plan",
+]
 
 P99_MS_MAX: Final = 250.0
 #: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
@@ -15,7 +24,7 @@ _HEARTBEATS_PER_SECOND_MAX: Final = 5_000
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The size and the duration of each section."""
+    """The size and the duration of each section of the busy rooms."""
 
     seed: int = 0
     clients: int = 5_000
@@ -60,3 +69,37 @@ QUICK: Final = Plan(
     search_steps=3,
     run_s_max=270.0,
 )
+
+
+class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The users of the day, and the duration of each section."""
+
+    #: The users that are online at any time. Friends are drawn from all accounts.
+    users: int = 5_000
+    accounts_per_user: int = 10
+    friends: int = 100
+    room_size: int = 20
+    #: The mean length of a session, and the mean time between a user's changes of status.
+    session_s: float = 1_200.0
+    change_interval_s: float = 600.0
+    #: The share of sessions that end without `bye`.
+    dropped_share: float = 0.3
+    #: What clients announce in `hello`.
+    caps: tuple[str, ...] = ("doubt", "statuses")
+    repeats: int = 1
+    #: The pause after the start, and the part of the day that is not measured.
+    warm_up_s: float = 2.0
+    #: The measured part: one heartbeat interval.
+    seconds: float = 25.0
+    #: How long changes go on after the kill, and how long clients have to come back.
+    storm_s: float = 10.0
+    back_s_max: float = 120.0
+    #: The shortest watch after the kill, and after the last client is back.
+    watch_s: float = 0.0
+    calm_s: float = 5.0
+    #: How long a wrong state may last. It exceeds the grace period of a dead gateway's sessions.
+    patience_s: float = 90.0
+
+
+FULL_DAY: Final = DayPlan()
+QUICK_DAY: Final = DayPlan(users=1_000, seconds=8.0, dropped_share=0.0, storm_s=3.0, calm_s=2.0)

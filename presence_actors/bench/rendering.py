@@ -6,8 +6,9 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from presence_actors.bench.figures import Grid
 from presence_actors.bench.results import Comparison
-from presence_actors.bench.tables import Bullets, Grid, parts_of
+from presence_actors.bench.tables import Bullets, parts_of
 
 __all__ = ["as_markdown", "print_comparison"]
 

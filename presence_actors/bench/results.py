@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from presence_actors.bench.day_results import Day, Status
 from presence_actors.bench.plan import P99_MS_MAX, Plan
 
 __all__ = ["Changes", "Comparison", "Figures", "HighestRate", "Limit", "Machine", "Outcome"]
@@ -80,7 +81,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     setup: str
     lacks: str
     heartbeat: str
-    status: Literal["measured", "wrong state", "failed", "left out"]
+    status: Status
     reason: str = ""
     versions: dict[str, str] = {}
     #: The digests of the state that the subscribers had, and of the state in the schedule.
@@ -111,6 +112,9 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
     #: The name of the system to which ratios refer.
     baseline: str
+    #: None if the day was left out.
+    day: Day | None = None
+    #: The results in busy rooms, whose work is `plan`.
     systems: list[Outcome]
     #: Each figure or system that is missing, with the reason.
     left_out: list[str]

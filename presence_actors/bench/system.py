@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-__all__ = ["Heartbeat", "Running", "Setup", "System"]
+__all__ = ["DaySystem", "Heartbeat", "Running", "Setup", "System"]
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
@@ -27,6 +27,8 @@ class Running(msgspec.Struct, frozen=True, kw_only=True):
     #: All its processes, apart from Ray's own.
     process_ids: list[int]
     ray_process_ids: list[int] = []
+    #: The process behind each port. Only the day needs them.
+    server_ids: list[int] = []
     #: By the name of a program or library.
     versions: dict[str, str] = {}
 
@@ -63,3 +65,14 @@ class System(msgspec.Struct, frozen=True, kw_only=True):
         """Run the system, by default with its usual heartbeat interval."""
         interval_s = heartbeat_s or self.heartbeat.interval_s
         return self.run(Setup(build_dir=build_dir, heartbeat_s=interval_s))
+
+
+class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
+    """A service with friend lists on two servers, which speaks the native protocol."""
+
+    #: As in `System`.
+    name: str
+    title: str
+    setup: str
+    #: Like `System.run`. It takes a temporary folder and the key that signs the clients' tokens.
+    run: Callable[[Path, bytes], AbstractContextManager[Running]]

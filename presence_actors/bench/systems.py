@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.bench import node_redis, ours, phoenix, socket_io
-from presence_actors.bench.system import System
+from presence_actors.bench.system import DaySystem, System
 
-__all__ = ["BASELINE", "SYSTEMS"]
+__all__ = ["BASELINE", "DAY_SYSTEMS", "SYSTEMS"]
 
 #: The system to which ratios refer.
 BASELINE: Final = node_redis.SYSTEM
@@ -20,3 +20,5 @@ SYSTEMS: Final[tuple[System, ...]] = (
     phoenix.DEFAULT,
     phoenix.TUNED,
 )
+
+DAY_SYSTEMS: Final[tuple[DaySystem, ...]] = (ours.DAY, node_redis.DAY)

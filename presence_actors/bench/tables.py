@@ -8,16 +8,17 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.bench.figures import number
+from presence_actors.bench.day_results import DayOutcome
+from presence_actors.bench.day_tables import day_grids, day_warnings
+from presence_actors.bench.figures import Grid, number
+from presence_actors.bench.machine import OTHER_SHARE_MAX
 from presence_actors.bench.plan import P99_MS_MAX
 from presence_actors.bench.results import Changes, Comparison, Figures, HighestRate, Limit, Outcome
 
-__all__ = ["Bullets", "Grid", "parts_of"]
+__all__ = ["Bullets", "parts_of"]
 
 #: Merging skips work, so a larger share of merged deliveries gets a warning.
 _MERGED_SHARE_MAX: Final = 0.01
-#: Other programs that use a larger share of a core get a warning.
-_OTHER_SHARE_MAX: Final = 0.1
 _DECIMALS_BELOW: Final = 10
 _LIMITS: Final[dict[Limit, str]] = {
     "system": "too slow at {failed}",
@@ -27,14 +28,6 @@ _LIMITS: Final[dict[Limit, str]] = {
     "steps": "the search had no more steps",
     "time": "the search had no more time",
 }
-
-
-class Grid(msgspec.Struct, frozen=True):
-    """A table whose rows start with a system."""
-
-    title: str
-    head: list[str]
-    rows: list[list[str]]
 
 
 class Bullets(msgspec.Struct, frozen=True):
@@ -56,6 +49,7 @@ def parts_of(found: Comparison) -> list[Grid | Bullets]:
     plan = found.plan
     rooms = f"{plan.clients:,} clients in rooms of {plan.room_size}"
     grids = [
+        *(day_grids(found.day) if found.day else []),
         _numbers(found, f"CPU per change, in µs; {rooms}", _change_columns(found)),
         _latencies(found),
         _highest_rates(found),
@@ -64,16 +58,23 @@ def parts_of(found: Comparison) -> list[Grid | Bullets]:
         _checksums(found),
     ]
     started = [one for one in found.systems if one.status != "left out"]
+    days = [one for one in _days(found) if one.status != "left out"]
+    warnings = [line for one in days for line in day_warnings(one)]
+    warnings += [line for one in started for line in _warnings(one)]
+    setups = [f"{one.title}, the day: {one.setup}" for one in days]
+    setups += [f"{one.title}: {one.setup} Heartbeat: {one.heartbeat}." for one in started]
     lists = [
-        Bullets("Warnings", [line for one in found.systems for line in _warnings(one)]),
-        Bullets(
-            "Systems", [f"{one.title}: {one.setup} Heartbeat: {one.heartbeat}." for one in started]
-        ),
+        Bullets("Warnings", warnings),
+        Bullets("Systems", setups),
         Bullets("Not provided", [f"{one.title}: {one.lacks}" for one in started]),
         Bullets("Left out", found.left_out),
         Bullets("This run", list(_circumstances(found))),
     ]
     return [*(grid for grid in grids if grid.rows), *(one for one in lists if one.items)]
+
+
+def _days(found: Comparison) -> list[DayOutcome]:
+    return found.day.systems if found.day else []
 
 
 def _measured(found: Comparison) -> list[tuple[Outcome, Figures]]:
@@ -210,7 +211,7 @@ def _warnings(one: Outcome) -> Iterator[str]:
     if failure := one.figures.highest_rate.failure:
         yield f"{one.title}: in the search {failure}"
     other = sum(each.other_cpu_s for each in sections) / sum(each.seconds for each in sections)
-    if other > _OTHER_SHARE_MAX:
+    if other > OTHER_SHARE_MAX:
         yield f"{one.title}: the machine was not idle; others took {other * 100:.0f} % of a core"
 
 
@@ -221,11 +222,13 @@ def _circumstances(found: Comparison) -> Iterator[str]:
         f"{machine.kernel}. It also ran the load."
     )
     versions = {"presence-actors": found.release}
+    for day in _days(found):
+        versions |= day.versions
     for one in found.systems:
         versions |= one.versions
     yield f"Versions: {', '.join(f'{name} {version}' for name, version in versions.items())}"
     yield f"Commit: {found.commit or 'none, because the package is not a checkout'}"
     for one, _ in _measured(found):
         if one.name == found.baseline:
-            yield f"Ratios in brackets are relative to {one.title}; for latency, of the p99."
+            yield f"Ratios in brackets are to {one.title}; for latency in rooms, of the p99."
     yield f"It took {found.seconds:.0f} s. Repeat it with: {found.command}"

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -13,7 +14,7 @@ from presence_actors.cli.terminal import console
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.bench.plan import Plan
+    from presence_actors.bench.plan import DayPlan, Plan
     from presence_actors.bench.system import System
 
 _QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; at most 5 minutes.")
@@ -21,10 +22,25 @@ _ONLY: Final = typer.Option(
     metavar="SYSTEM",
     help="Measure only this system, such as ours or node-redis. Can be repeated.",
 )
+_WORKLOAD: Final = typer.Option(help="Measure only the day, or only busy rooms. Default: both.")
+_USERS: Final = typer.Option(help="Online users of the day. Default: 5000, or 1000 with --quick.")
+_REPEAT: Final = typer.Option(min=1, help="Run the day this many times, and report medians.")
+_NO_CAPS: Final = typer.Option("--no-caps", help="The day's clients announce no capabilities.")
+# A longer run would reach the time after which idle users become away.
+_WATCH: Final = typer.Option(
+    min=0, max=180, metavar="SECONDS", help="Watch for at least this long after the day's kill."
+)
 _CLIENTS: Final = typer.Option(help="Clients in rooms of 20. Default: 5000, or 2000 with --quick.")
 _RATE: Final = typer.Option(min=1, help="Measure this many changes per second. Can be repeated.")
 _JSON: Final = typer.Option("--json", metavar="FILE", help="Also write all measurements as JSON.")
 _MARKDOWN: Final = typer.Option(metavar="FILE", help="Also write the report as Markdown.")
+
+
+class Workload(StrEnum):
+    """The values of `--workload`."""
+
+    DAY = "day"
+    ROOMS = "rooms"
 
 
 def register(app: typer.Typer) -> None:
@@ -32,10 +48,15 @@ def register(app: typer.Typer) -> None:
     app.command()(bench)
 
 
-def bench(
+def bench(  # noqa: PLR0913  # one per option
     *,
     quick: Annotated[bool, _QUICK] = False,
     only: Annotated[list[str] | None, _ONLY] = None,
+    workload: Annotated[Workload | None, _WORKLOAD] = None,
+    users: Annotated[int | None, _USERS] = None,
+    repeat: Annotated[int | None, _REPEAT] = None,
+    no_caps: Annotated[bool, _NO_CAPS] = False,
+    watch: Annotated[int | None, _WATCH] = None,
     clients: Annotated[int | None, _CLIENTS] = None,
     rate: Annotated[list[int] | None, _RATE] = None,
     seed: Annotated[int, typer.Option(help="Determines which clients change.")] = 0,
@@ -44,22 +65,36 @@ def bench(
 ) -> None:
     """Measure this service beside Node.js with Redis, Socket.IO and Phoenix.Presence.
 
-    Starts each system on this machine and gives all the same work; takes about 11 minutes.
+    Starts each system on this machine and gives all the same work: a day of friend lists with
+    the loss of a server, then busy rooms. Takes about 14 minutes.
     """
     from presence_actors.bench.comparison import compare
     from presence_actors.bench.rendering import as_markdown, print_comparison
 
-    systems = _systems(only or [])
+    of_day = _words(users=users, repeat=repeat, watch=watch) + ["--no-caps"] * no_caps
+    of_rooms = [word for one in rate or [] for word in _words(rate=one)]
+    unused = of_day if workload is Workload.ROOMS else of_rooms + _words(clients=clients)
+    if workload and unused:
+        raise UsageError(
+            f"{unused[0]} does not apply to --workload {workload}", remedy="leave one of them out"
+        )
+    rooms = workload is not Workload.DAY
+    systems = _systems(only or [], rooms=rooms)
+    day_plan = None
+    if workload is not Workload.ROOMS:
+        day_plan = _day_plan(quick=quick, users=users, repeat=repeat, no_caps=no_caps, watch=watch)
     plan = _plan(quick=quick, clients=clients, rates=rate or [], seed=seed)
     for path in filter(None, (json_file, markdown)):
         _require_writable(path)
     words = ["presence", "bench", *["--quick"] * quick]
     words += [word for name in only or [] for word in ("--only", name)]
-    words += [word for one in rate or [] for word in ("--rate", str(one))]
-    words += ["--clients", str(plan.clients), "--seed", str(seed)]
+    words += [*_words(workload=workload), *of_day, *of_rooms]
+    words += _words(clients=plan.clients if rooms else None, seed=seed)
 
-    with stages("Building the load generator") as report:
-        found = compare(systems, plan, command=shlex.join(words), step=report)
+    with stages("Preparing the load") as report:
+        found = compare(
+            systems, plan, day_plan=day_plan, rooms=rooms, command=shlex.join(words), step=report
+        )
     # The files come first, so that a closed pipe loses no measurement.
     try:
         if json_file is not None:
@@ -68,18 +103,53 @@ def bench(
             _write(markdown, as_markdown(found).encode())
     finally:
         print_comparison(found, console())
-    if {one.status for one in found.systems} - {"left out"} != {"measured"}:
+    statuses = {one.status for one in found.systems}
+    statuses.update(one.status for one in (found.day.systems if found.day else []))
+    if statuses - {"left out"} != {"measured"}:
         raise typer.Exit(1)
 
 
-def _systems(names: list[str]) -> "list[System]":
-    from presence_actors.bench.systems import SYSTEMS
+def _words(**options: object) -> list[str]:
+    given = {name: value for name, value in options.items() if value is not None}
+    return [word for name, value in given.items() for word in (f"--{name}", str(value))]
 
-    known = [system.name for system in SYSTEMS]
+
+def _systems(names: list[str], *, rooms: bool) -> "list[System]":
+    from presence_actors.bench.systems import DAY_SYSTEMS, SYSTEMS
+
+    known = [one.name for one in SYSTEMS] if rooms else [one.name for one in DAY_SYSTEMS]
     for name in names:
         if name not in known:
-            raise UsageError(f"--only {name}: no such system", remedy=f"use {', '.join(known)}")
-    return [system for system in SYSTEMS if not names or system.name in names]
+            where = "" if rooms else " in --workload day"
+            raise UsageError(
+                f"--only {name}: no such system{where}", remedy=f"use {', '.join(known)}"
+            )
+    return [system for system in SYSTEMS if system.name in (names or known)]
+
+
+def _day_plan(
+    *, quick: bool, users: int | None, repeat: int | None, no_caps: bool, watch: int | None
+) -> "DayPlan":
+    from presence_actors.bench.plan import FULL_DAY, QUICK_DAY
+
+    usual = QUICK_DAY if quick else FULL_DAY
+    if users is not None:
+        _require_whole_rooms("--users", users, usual.room_size)
+    return msgspec.structs.replace(
+        usual,
+        users=users or usual.users,
+        repeats=repeat or usual.repeats,
+        caps=() if no_caps else usual.caps,
+        watch_s=float(watch or usual.watch_s),
+    )
+
+
+def _require_whole_rooms(option: str, count: int, room_size: int) -> None:
+    if count <= 0 or count % room_size:
+        raise UsageError(
+            f"{option} {count} does not fill whole rooms",
+            remedy=f"use a positive multiple of {room_size}",
+        )
 
 
 def _plan(*, quick: bool, clients: int | None, rates: list[int], seed: int) -> "Plan":
@@ -92,11 +162,7 @@ def _plan(*, quick: bool, clients: int | None, rates: list[int], seed: int) -> "
         clients=usual.clients if clients is None else clients,
         rates=tuple(sorted(map(float, set(rates)))) or usual.rates,
     )
-    if plan.clients <= 0 or plan.clients % plan.room_size:
-        raise UsageError(
-            f"--clients {clients} does not fill whole rooms",
-            remedy=f"use a positive multiple of {plan.room_size}",
-        )
+    _require_whole_rooms("--clients", plan.clients, plan.room_size)
     if rates and max(rates) > plan.rate_max:
         raise UsageError(
             f"--rate {max(rates)}: {plan.clients:,} clients send at most {plan.rate_max:,g} "

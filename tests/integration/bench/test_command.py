@@ -23,6 +23,7 @@ plan.QUICK = plan.Plan(
     clients=40, rates=(40.0, 2000.0), seconds=0.2, short_s=0.5, silent=False,
     large_clients=50, large_room_size=50, search_steps=1, patience_s=30,
 )
+plan.QUICK_DAY = plan.DayPlan(users=20, warm_up_s=0, seconds=0.2, storm_s=0.2, calm_s=0)
 main()
 """
 
@@ -63,7 +64,10 @@ def test_two_systems_end_with_one_checksum_and_the_report_names_what_is_missing(
     assert ours["checksum"] == node["checksum"] == node["expected_checksum"]
     assert ours["figures"]["memory_bytes"] > ours["figures"]["ray_memory_bytes"] > 0
     assert node["figures"]["ray_memory_bytes"] == 0
+    (day,) = found["day"]["systems"]
+    assert day["runs"][0]["checksum"] == found["day"]["expected_checksum"]
     for text in (out, (tmp_path / "out.md").read_text()):
+        assert "A day of 20 users" in text.splitlines()[0]
         assert text.count(node["checksum"]) == 4
         assert "2,000 changes/s: 40 clients are too few" in text
         assert "not named by --only" in text
@@ -73,7 +77,7 @@ def test_two_systems_end_with_one_checksum_and_the_report_names_what_is_missing(
 
 
 def test_ctrl_c_stops_the_servers_and_the_load_generator(start):
-    process = start("--only", "node-redis")
+    process = start("--only", "node-redis", "--workload", "rooms")
 
     def is_loading():
         with contextlib.suppress(psutil.Error):

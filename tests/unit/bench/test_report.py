@@ -4,7 +4,8 @@ import io
 
 from rich.console import Console
 
-from presence_actors.bench.plan import Plan
+from presence_actors.bench.day_results import Day, DayFigures, DayOutcome, medians, ratios
+from presence_actors.bench.plan import DayPlan, Plan
 from presence_actors.bench.rendering import as_markdown, print_comparison
 from presence_actors.bench.results import Comparison, Figures, HighestRate, Machine, Outcome
 from tests.unit.bench.samples import changes
@@ -31,7 +32,7 @@ def measured(name, *, limit="system", ray_bytes=0, scale=1, **section):
     return outcome(name, figures=figures)
 
 
-def comparison(*systems):
+def comparison(*systems, day=None):
     return Comparison(
         command="presence bench",
         release="1",
@@ -40,6 +41,7 @@ def comparison(*systems):
         plan=Plan(rates=(200.0,)),
         seconds=1,
         baseline="base",
+        day=day,
         systems=list(systems),
         left_out=[],
     )
@@ -91,3 +93,21 @@ def test_a_terminal_of_80_columns_shows_each_figure_whole():
     )
     assert "40 (2.00×)" in out.getvalue()
     assert max(map(len, out.getvalue().splitlines())) <= 80
+
+
+def test_the_day_comes_first_with_medians_and_ratios():
+    def figures(value, **fields):
+        return DayFigures(**dict.fromkeys(DayFigures.__struct_fields__, value) | fields)
+
+    own = medians([figures(1), figures(90, all_back_s=None), figures(6, all_back_s=None)])
+    base = figures(4, false_offline_unmarked=0)
+    systems = [
+        DayOutcome(name="ours", title="ours", setup="", medians=own, ratios=ratios(own, base)),
+        DayOutcome(name="base", title="base", setup="", medians=base),
+    ]
+    day = Day(plan=DayPlan(), expected_checksum="aa", systems=systems)
+    lines = as_markdown(comparison(measured("ours"), day=day)).splitlines()
+    assert lines[0].startswith("**A day of 5,000 users")
+    assert "| Kill: users falsely offline, no mark | 6 | 0 |" in lines
+    assert "| Kill: all back with their lists, s | never | 4 |" in lines
+    assert "| CPU of the day, % of a core | 600 (1.50×) | 400 |" in lines

@@ -1,0 +1,155 @@
+// The load generator of the day. It needs no packages.
+//
+// Each line of input is a JSON array: a key of COMMANDS and its arguments. The reply is one line:
+// JSON, or "error: CAUSE" before an exit. Clients keep running between commands.
+const { createHmac } = require("node:crypto");
+const { once } = require("node:events");
+const { writeSync } = require("node:fs");
+const { createInterface } = require("node:readline");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { Worker } = require("node:worker_threads");
+const { Client, HEARTBEAT_MS } = require("./client.cjs");
+
+const TICK_MS = 2;
+const CONNECTING_MAX = 100;
+
+const newTally = () => ({
+  beganAt: performance.now(),
+  listedAt: performance.now(),
+  listsMs: [],
+  changesMs: [],
+  setbacks: {},
+  unmarked: new Set(),
+  marked: new Set(),
+  left: new Set(),
+});
+
+let tally = newTally();
+let clients = [];
+let tokenKey;
+let probe;
+
+const crowd = {
+  ports: [],
+  caps: [],
+  /** By user: the clients whose session has begun and not ended, connected or not. */
+  online: new Map(),
+  /** Those of them that lack a connection or a complete list. */
+  waiting: new Set(),
+  tickedAt: 0,
+
+  onListed(client) {
+    this.waiting.delete(client);
+    tally.listedAt = performance.now();
+    if (client.startedAt >= tally.beganAt) tally.listsMs.push(tally.listedAt - client.startedAt);
+  },
+  onStatus(user, status, isMarked, isUpdate) {
+    const client = this.online.get(user);
+    if (!client) return;
+    if (status === "offline") (isMarked ? tally.marked : tally.unmarked).add(user);
+    else if (isUpdate && status === client.status && client.changedAt >= tally.beganAt) {
+      tally.changesMs.push(performance.now() - client.changedAt);
+    }
+  },
+  onLeave(user) {
+    if (this.online.has(user)) tally.left.add(user);
+  },
+  onSetback(cause) {
+    tally.setbacks[cause] = (tally.setbacks[cause] ?? 0) + 1;
+  },
+};
+
+function tokenOf(sub) {
+  const iat = Math.floor(Date.now() / 1_000);
+  const signed = [{ alg: "HS256", typ: "JWT" }, { sub, aud: "presence", iat, exp: iat + 3_600 }]
+    .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
+    .join(".");
+  return `${signed}.${createHmac("sha256", tokenKey).update(signed).digest("base64url")}`;
+}
+
+/** Gives each client one heartbeat per interval, evenly spread. */
+function startHeartbeats() {
+  const beganAt = performance.now();
+  let sent = 0;
+  setInterval(() => {
+    const now = (crowd.tickedAt = performance.now());
+    const due = ((now - beganAt) / HEARTBEAT_MS) * clients.length;
+    while (sent < due) clients[sent++ % clients.length].beat(now);
+  }, TICK_MS);
+}
+
+async function sleepUntil(at) {
+  if (at > performance.now()) await sleep(at - performance.now());
+}
+
+const COMMANDS = {
+  prepare(ports, key, caps, sessions) {
+    tokenKey = key;
+    Object.assign(crowd, { ports, caps });
+    clients = sessions.map((session) => new Client(session, tokenOf(`u${session.user}`), crowd));
+    startHeartbeats();
+  },
+
+  /** Starts the first `count` sessions. Returns how many have no list after `seconds`. */
+  async connect(count, seconds) {
+    const endAt = performance.now() + seconds * 1_000;
+    let started = 0;
+    while ((started < count || crowd.waiting.size > 0) && performance.now() < endAt) {
+      while (started < count && crowd.waiting.size < CONNECTING_MAX) clients[started++].start();
+      await sleep(TICK_MS);
+    }
+    return count - started + crowd.waiting.size;
+  },
+
+  async play({ seconds, events }) {
+    const beganAt = performance.now();
+    for (const { at_s, action, session } of events) {
+      await sleepUntil(beganAt + at_s * 1_000);
+      if (action === "start") clients[session].start();
+      else if (action === "change") clients[session].change();
+      else clients[session].end({ withBye: action === "bye" });
+    }
+    await sleepUntil(beganAt + seconds * 1_000);
+  },
+
+  async probe(port) {
+    const workerData = { port, token: tokenOf("probe") };
+    probe = new Worker(require.resolve("./probe.cjs"), { workerData });
+    await once(probe, "message");
+  },
+
+  reset() {
+    tally = newTally();
+  },
+
+  /** Returns what has happened since `reset`; see `Tally` in `day_load.py`. */
+  async tally() {
+    probe?.postMessage(0);
+    return {
+      pong_ms_max: probe ? (await once(probe, "message"))[0] : 0,
+      waiting: crowd.waiting.size,
+      listed_s: (tally.listedAt - tally.beganAt) / 1_000,
+      lists_ms: tally.listsMs,
+      changes_ms: tally.changesMs,
+      setbacks: tally.setbacks,
+      offline_unmarked: tally.unmarked.size,
+      offline_marked: tally.marked.size,
+      left: tally.left.size,
+    };
+  },
+
+  waiting: () => crowd.waiting.size,
+  checksums: () => Array.from(crowd.online.values(), (client) => client.beliefs.checksum()),
+};
+
+process.on("uncaughtException", (error) => {
+  writeSync(1, `error: ${error.message}\n`);
+  process.exit(1);
+});
+
+createInterface({ input: process.stdin })
+  .on("line", async (line) => {
+    const [name, ...values] = JSON.parse(line);
+    console.log(JSON.stringify((await COMMANDS[name](...values)) ?? null));
+  })
+  .on("close", () => process.exit(0));

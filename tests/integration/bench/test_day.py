@@ -1,0 +1,127 @@
+"""The day's load generator notices what a server does wrong, and reconnects like our clients."""
+
+import json
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from presence_actors.bench import node_redis
+from presence_actors.bench.day_measure import measure_day
+from presence_actors.bench.day_schedule import make_schedule
+from presence_actors.bench.plan import DayPlan
+from presence_actors.bench.raw_build import SOURCES, build_node
+from presence_actors.config import Knobs
+from presence_actors.core.session.reconnect import ReconnectPolicy
+from presence_actors.core.vocabulary import Err, ErrorCode
+
+pytestmark = pytest.mark.sockets
+
+TINY = DayPlan(
+    users=20, session_s=1, change_interval_s=1, warm_up_s=0, seconds=0.2, storm_s=0.2, calm_s=0
+)
+
+
+@pytest.fixture(autouse=True)
+def _programs():
+    if missing := [name for name in ("node", "npm", "redis-server") if not shutil.which(name)]:
+        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"needs {missing}")
+
+
+@pytest.fixture
+def day_with(monkeypatch):
+    """Return a function that measures the baseline with a fault before each request."""
+
+    def measure(fault, **plan):
+        def build(name, folder):
+            command = build_node(name, folder)
+            program, start = Path(command[-1]), "handle(request) {"
+            program.write_text(program.read_text().replace(start, start + fault))
+            return command
+
+        monkeypatch.setattr(node_redis, "build_node", build)
+        day = measure_day([node_redis.DAY], make_schedule(msgspec.structs.replace(TINY, **plan), 0))
+        return day.systems[0], day.expected_checksum
+
+    return measure
+
+
+def test_refused_clients_return_and_a_passing_false_offline_is_counted(day_with):
+    fault = """
+    if (request.session && !globalThis.hasRefused) {
+      globalThis.hasRefused = true;
+      const user = request.session;
+      publish(keyOf(user), { type: "status", user, status: "offline" });
+      return this.reply({ type: "err", code: "rate_limited", retry_after_ms: 1 });
+    }
+    if (request.users?.length === 50 && !globalThis.hasDeferred) {
+      globalThis.hasDeferred = true;
+      return this.reply({ type: "err", code: "rate_limited", id: request.id });
+    }"""
+    outcome, expected = day_with(fault, friends=199)
+    (run,) = outcome.runs
+    assert (outcome.status, run.checksum) == ("measured", expected)
+    assert (run.figures.false_offline_unmarked, run.figures.false_offline_marked) == (1, 0)
+    causes = ("lost connection", "rate_limited", "request rate_limited")
+    assert [run.storm_setbacks[cause] for cause in causes] == [10, 1, 1]
+
+
+def test_a_server_that_loses_changes_gets_no_figures(day_with):
+    outcome, _ = day_with('if (request.status === "away") return;', patience_s=0.1)
+    assert (outcome.status, outcome.medians) == ("wrong state", None)
+
+
+def test_clients_without_their_lists_are_not_back(day_with):
+    outcome, expected = day_with("if (request.users?.length === 50) return;", back_s_max=1.5)
+    assert (outcome.status, outcome.medians.all_back_s) == ("wrong state", None)
+    assert "10 of them were not back" in outcome.reason
+    assert outcome.runs[0].checksum != expected
+
+
+def evaluate(script, given):
+    command = [shutil.which("node"), "-p", f"const given = {json.dumps(given)}; {script}"]
+    return json.loads(subprocess.check_output(command, cwd=SOURCES / "day_load"))
+
+
+def test_a_list_comes_in_frames_of_either_kind_and_marks_come_in_either_form():
+    script = """
+    const seen = [];
+    const witness = { onStatus: (user, status, isMarked) => seen.push([user, status, isMarked]) };
+    const beliefs = new (require("./beliefs.cjs").Beliefs)([1, 2, 3], [], witness);
+    JSON.stringify(given.map((one) => (beliefs.take(one), [beliefs.missing, ...seen.splice(0)])))
+    """
+    marked = {"type": "status", "user": "u2", "status": "offline", "as_of": 5}
+    steps = [
+        ({"type": "status", "user": "u1", "status": "unknown"}, [3]),
+        ({"type": "statuses", "statuses": [marked]}, [2, [2, "offline", True]]),
+        ({"type": "doubt", "as_of": 5}, [2]),
+        ({"type": "statuses", "offline": ["u3"]}, [1, [3, "offline", True]]),
+        ({"type": "doubt"}, [1, [3, "offline", False]]),
+        ({"type": "status", "user": "u1", "status": "away"}, [0, [1, "away", False]]),
+    ]
+    assert evaluate(script, [frame for frame, _ in steps]) == [result for _, result in steps]
+
+
+def test_the_generator_waits_and_chooses_servers_like_the_bundled_clients():
+    script = """
+    const policy = new (require("./reconnect.cjs").ReconnectPolicy)(0, () => given.draws.pop());
+    let now = 0;
+    JSON.stringify(given.retries.map((retryMs) => {
+      const waitMs = policy.noteLost(now, retryMs);
+      return [waitMs, policy.server, policy.begin((now += waitMs))];
+    }))
+    """
+    rng = random.Random(0)
+    draws, retries = [rng.random() for _ in range(40)], [0, 700, 0] * 6
+    found = evaluate(script, {"draws": draws, "retries": retries})
+    policy, now = ReconnectPolicy(["0", "1"], Knobs(), SimpleNamespace(random=draws.pop)), 0
+    for retry_ms, attempt in zip(retries, found, strict=True):
+        policy.error = Err(code=ErrorCode.RATE_LIMITED, message="", retry_after_ms=retry_ms)
+        wait_ms = policy.note_lost(now, drained=False)
+        policy.begin(now := now + wait_ms)
+        assert attempt == [wait_ms, int(policy.url), policy.greeting_ms]
