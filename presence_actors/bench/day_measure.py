@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import math
 import os
 import secrets
@@ -123,6 +124,8 @@ class _Run:
         key = secrets.token_hex(32)
         with (
             tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
+            # Ray prints a notice of the killed process, which would precede the report.
+            contextlib.redirect_stdout(io.StringIO()),
             contextlib.ExitStack() as servers,
             # It starts first, since Node.js may be missing, and stops first, to spare a drain.
             running_day_load(min(deadline, time.monotonic() + _RUN_S_MAX)) as load,
