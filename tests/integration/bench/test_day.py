@@ -59,7 +59,7 @@ def test_refused_clients_return_and_a_passing_false_offline_is_counted(day_with)
       publish(keyOf(user), { type: "status", user, status: "offline" });
       return this.reply({ type: "err", code: "rate_limited", retry_after_ms: 1 });
     }
-    if (request.users?.length === 50 && !globalThis.hasDeferred) {
+    if (request.id > 1 && !globalThis.hasDeferred) {
       globalThis.hasDeferred = true;
       return this.reply({ type: "err", code: "rate_limited", id: request.id });
     }"""
@@ -77,7 +77,7 @@ def test_a_server_that_loses_changes_gets_no_figures(day_with):
 
 
 def test_clients_without_their_lists_are_not_back(day_with):
-    outcome, expected = day_with("if (request.users?.length === 50) return;", back_s_max=1.5)
+    outcome, expected = day_with("if (request.id > 1) return;", back_s_max=1.5)
     assert (outcome.status, outcome.medians.all_back_s) == ("wrong state", None)
     assert "10 of them were not back" in outcome.reason
     assert outcome.runs[0].checksum != expected

@@ -108,7 +108,8 @@ class Client {
     const { rooms, friends } = this.beliefs;
     const topics = rooms.map(({ topic }) => topic);
     const users = Array.from(friends, (user) => `u${user}`);
-    if (!this.session) return [{ topics, users }];
+    // The baseline has no cursors, and should not pay for the way in which our clients resume.
+    if (rooms.every(({ cursor }) => !cursor)) return [{ topics, users }];
     const parts = rooms.every(({ cursor }) => cursor === rooms[0].cursor)
       ? [{ topics, cursor: rooms[0].cursor }]
       : rooms.map(({ topic, cursor }) => ({ topics: [topic], cursor }));
