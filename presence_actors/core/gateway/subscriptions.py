@@ -61,6 +61,7 @@ from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.values import FOR_ALL
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
 
 __all__ = ["Subscriptions"]
@@ -218,6 +219,8 @@ class Subscriptions(TopicTable):
             self._take_gone(upstream, changed, now)
         for row in changed.durable:
             self._invisible.merge(row, now)
+        if any(row.holder == FOR_ALL for row in changed.durable):
+            self._update_visibility(now)
         #: {changed topic: whether it had only joins and updates}.
         dirty = self._withheld.pop(upstream.shard, None) or {}
         for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
