@@ -234,7 +234,7 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 DUE_AT_ONCE: Final = 50
 #: The work of one kind (lists, sweeps, attaching) that a gateway does in one tick. A unit is about
 #: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.
-WORK_PER_TICK: Final = 5_000
+WORK_PER_TICK: Final = 800
 #: The time between two saves of intents and notification records, and of all other changes. Both
 #: bound what a crash of all replicas can lose.
 SAVE_URGENT_MS: Final = 50
