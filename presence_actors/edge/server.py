@@ -265,7 +265,7 @@ class EdgeServer:
             http=http,
             fair_queue=self._driver.fair_queue,
             proxies=self._proxies,
-            turn_away=self._driver.admission.turn_away,
+            on_expired=self._driver.admission.note_turned_away,
         )
         return self._router
 

@@ -62,7 +62,9 @@ class AdmissionGate:
             return is_there
 
         def turn_away() -> None:
-            refuse(self.turn_away(may_return=lane is not Lane.NEW))
+            retry_ms = self.assign_retry()
+            self.note_turned_away(retry_ms, may_return=lane is not Lane.NEW)
+            refuse(retry_ms)
 
         patience_ms = self._limits.upgrade_wait_ms_max
         if lane is not Lane.STOCK:
@@ -91,13 +93,11 @@ class AdmissionGate:
         self.enter(Lane.STOCK, admit, settle)
         return await outcome
 
-    def turn_away(self, *, may_return: bool = True) -> int:
-        """Record that the gateway has no time for a client, and return its retry delay in ms."""
+    def note_turned_away(self, retry_ms: int = 0, *, may_return: bool = True) -> None:
+        """Record that the gateway had no time for a client."""
         self._counts["turned_away"] += 1
-        retry_ms = self.assign_retry()
         if may_return:
             self.await_return(retry_ms)
-        return retry_ms
 
     def assign_retry(self) -> int:
         """Return the retry delay in ms for a client that is refused for any reason."""

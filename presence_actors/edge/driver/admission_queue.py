@@ -37,6 +37,9 @@ _PACE_KEPT: Final = 0.7
 _AVERAGED_MS: Final = 1_000
 #: Retries come this much faster than admissions, since other gateways take a part of them.
 _RETRY_FACTOR: Final = 2
+#: And at least this many a second. A process is slowest just when it refuses most, and would later
+#: sit idle while its clients wait for their slots.
+_RETRIES_PER_S_MIN: Final = 250
 
 
 class Lane(enum.Enum):
@@ -156,7 +159,7 @@ class AdmissionQueue:
 
     def assign_retry(self, now_ms: float) -> int:
         """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
-        gap_ms = _MS_PER_S / min(self._per_s, _RETRY_FACTOR * self._rate)
+        gap_ms = _MS_PER_S / min(self._per_s, max(_RETRIES_PER_S_MIN, _RETRY_FACTOR * self._rate))
         self._last_slot = max(self._last_slot, now_ms) + gap_ms
         if self._last_slot > now_ms + self._retry_ms_max:
             self._last_slot = now_ms + gap_ms

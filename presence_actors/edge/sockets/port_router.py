@@ -8,7 +8,6 @@ head, and aborts a connection that stalls within it.
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, cast
@@ -32,8 +31,9 @@ __all__ = ["PortRouter"]
 #: Time for the head of the first request to arrive. Beyond: the connection is aborted.
 _HEAD_MS: Final = 10_000
 #: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
+#: It takes no retry slot, since few WebSocket clients can read the header.
 _BUSY: Final = (
-    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: %d\r\n"
+    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n"
     b"Content-Length: 0\r\nConnection: close\r\n\r\n"
 )
 
@@ -50,7 +50,7 @@ class PortRouter:
         http: The protocol factory for all other connections.
         fair_queue: Schedules the upgrade checks.
         proxies: The trusted proxies.
-        turn_away: Records a handshake that has expired, and returns its retry delay in ms.
+        on_expired: Called for each handshake that has waited too long.
         head_ms: The timeout for the head of the first request.
     """
 
@@ -62,7 +62,7 @@ class PortRouter:
         http: Callable[[], asyncio.Protocol],
         fair_queue: FairQueue,
         proxies: Proxies,
-        turn_away: Callable[[], int],
+        on_expired: Callable[[], None],
         head_ms: int = _HEAD_MS,
     ) -> None:
         self.checks = checks
@@ -70,7 +70,7 @@ class PortRouter:
         self.http = http
         self.fair_queue = fair_queue
         self.proxies = proxies
-        self.turn_away = turn_away
+        self.on_expired = on_expired
         self.head_ms = head_ms
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
@@ -155,10 +155,10 @@ class _Unrouted(asyncio.BufferedProtocol):
             self._hand_over(request.key, decision)
 
     def _expire(self) -> None:
-        retry_ms = self._router.turn_away()
+        self._router.on_expired()
         if not self._is_gone():
             transport = self._detach()
-            transport.write(_BUSY % math.ceil(retry_ms / 1_000))
+            transport.write(_BUSY)
             transport.close()
 
     def _is_gone(self) -> bool:

@@ -62,6 +62,13 @@ def test_long_ticks_with_another_cause_do_not_keep_clients_out() -> None:
     assert len(stage.admitted) >= 750
 
 
+def test_a_stall_does_not_send_clients_away_for_long() -> None:
+    stage = Stage()
+    stage.now += 60_000
+    stage.step()
+    assert [stage.queue.assign_retry(stage.now) for _ in range(2)] == [4, 8]
+
+
 def test_the_expected_wait_follows_the_cost_of_recent_clients() -> None:
     stage = Stage()
     stage.add(Lane.RESUMING, 2_000)

@@ -62,7 +62,7 @@ class House:
             http=self.make_http,
             fair_queue=FairQueue(per_turn=2),
             proxies=Proxies(["203.0.113.0/24"]),
-            turn_away=lambda: 1,
+            on_expired=lambda: None,
             head_ms=head_ms,
         )
 
