@@ -52,6 +52,7 @@ class Acceptor:
         self._protocol = protocol
         self._per_turn = per_turn
         self._loop = asyncio.get_running_loop()
+        self._clock: Callable[[], float] = self._loop.time
         #: The tasks that set up transports. The event loop keeps only weak references to them.
         self._setup_tasks: set[asyncio.Task[object]] = set()
         self._pause: asyncio.TimerHandle | None = None
@@ -73,7 +74,7 @@ class Acceptor:
         self._listener.close()
 
     def _accept(self) -> None:
-        now, since, self._pending_since = self._loop.time(), self._pending_since, None
+        now, since, self._pending_since = self._clock(), self._pending_since, None
         due = 0 if since is None else min(_PER_TURN_MAX, int((now - since) * _PER_S))
         for _ in range(max(self._per_turn, due)):
             try:

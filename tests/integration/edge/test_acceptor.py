@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import socket
 from itertools import pairwise
 from typing import Self
@@ -59,15 +60,17 @@ class _Guest(asyncio.Protocol):
         self._house.inside.append(transport)
 
 
-def test_connections_are_accepted_a_few_per_iteration() -> None:
-    """The event loop can serve other connections in between."""
+@pytest.mark.parametrize(("iteration_s", "most"), [(0, 3), (1 / 128, 7)])
+def test_connections_are_accepted_a_few_per_iteration(iteration_s: float, most: int) -> None:
+    """The event loop can serve other connections in between. A long iteration earns more."""
 
     async def story() -> None:
         with House(per_turn=3) as house:
+            house.acceptor._clock = itertools.count(0, iteration_s).__next__
             house.come(30)
             house.acceptor.start()
             seen = await house.until(30)
-            assert max(after - before for before, after in pairwise(seen)) <= 3
+            assert max(after - before for before, after in pairwise(seen)) == most
 
     asyncio.run(story())
 
