@@ -68,13 +68,10 @@ _SETTINGS: Final = {
     "RAY_task_events_report_interval_ms": "0",
     # Ray's statistics of its own event loops are unused, and add to the cost of each of its timers.
     "RAY_event_stats": "0",
-    # One machine with a few lasting actors needs these checks far less often than by default.
-    "RAY_raylet_report_resources_period_milliseconds": "1000",
+    # A few lasting actors need these checks far less often than several times a second.
     "RAY_raylet_check_gc_period_milliseconds": "5000",
     "RAY_kill_idle_workers_interval_ms": "2000",
     "RAY_local_fs_monitor_interval_ms": "5000",
-    "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
-    "RAY_report_worker_backlog_interval_ms": "10000",
     # Otherwise the head reports to Ray's developers that usage statistics are disabled.
     "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",

@@ -173,6 +173,8 @@ def check_values(fields: dict[str, object]) -> None:
         for container in level:
             members = container.values() if isinstance(container, dict) else container
             for value in cast("list[object]", members):
+                if type(value) is str:
+                    continue
                 if isinstance(value, dict | list | tuple):
                     below.append(value)
                 elif not is_representable(value):

@@ -298,6 +298,21 @@ MUTANTS: Final = (
         "tests/unit/core/gateway/test_shared_stream.py",
     ),
     Mutant(
+        "say only in the last part that a replica is unsynced",
+        _ATTACHED,
+        "more and not is_unsynced",
+        "more",
+        "tests/simulation/test_parts.py",
+        "unsynced",
+    ),
+    Mutant(
+        "sweep all topics in one tick",
+        "presence_actors/core/gateway/sweeps.py",
+        "left -= work",
+        "left -= 0 * work",
+        "tests/simulation/test_tick_work.py",
+    ),
+    Mutant(
         "send an intent to a replica that is about to sync",
         "presence_actors/core/gateway/upstreams.py",
         "holds_intents=is_young and not is_synced",

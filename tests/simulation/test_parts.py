@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.core.gateway import upstream
 from presence_actors.core.replica import attached_gateways
-from presence_actors.core.vocabulary import Unset
+from presence_actors.core.vocabulary import Sub, Unset
 from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import run_seed
 from tests.simulation.short_knobs import KNOBS
@@ -20,6 +20,7 @@ from tests.simulation.steering import (
     leaves,
     place,
     small_world,
+    statuses,
     watch,
 )
 
@@ -58,6 +59,23 @@ def test_a_crowd_outlives_its_worker_without_false_leaves() -> None:
     assert in_room(watcher) == ["late", *names[1:]]
     assert leaves(watcher) == [("user-0", "left")]
     assert sorted(joins(watcher)) == ["late", *names]
+
+
+def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None:
+    """The gateway has so many topics that it loads new ones before its failover is complete."""
+    world = small_world()
+    place(world, {0: 0, 1: 0})
+    arrive(world, "ann", [0])
+    watcher = watch(world, [1])
+    watcher.ask(Sub(users=[f"friend-{number}" for number in range(100)]))
+    world.run(1_000)
+    world.network.cut(W[0], W[1])
+    world.kill(W[1], restart_after_ms=1)
+    world.network.cut(W[0], "a/g1")
+    assert world.run_until(lambda: home(world, 1) == W[1], 5_000)
+    watcher.ask(Sub(users=["ann"]))
+    world.run(100)
+    assert statuses(watcher, "ann") == ["unknown"]
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -17,17 +17,12 @@ from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now
 from presence_actors.core.vocabulary import StatusFrame
 
-__all__ = ["Audiences", "frame_of", "last_sent", "remove_watcher", "set_apart"]
+__all__ = ["Audiences", "frame_of", "remove_watcher", "set_apart"]
 
 
 def frame_of(view: UserView, status: Status) -> StatusFrame:
     """Return the frame for a status of a user."""
     return status if isinstance(status, StatusFrame) else StatusFrame(user=view.user, status=status)
-
-
-def last_sent(view: UserView, connection: ConnectionId) -> Status:
-    """Return the status that a watcher was last sent."""
-    return view.apart.get(connection, view.status) if view.apart else view.status
 
 
 def remove_watcher(view: UserView, connection: ConnectionId) -> Status | None:

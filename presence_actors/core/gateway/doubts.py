@@ -11,6 +11,8 @@ A session that is known to have resumed stays in its rooms for the whole doubt.
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 import msgspec
 
 from crdt import Row
@@ -23,10 +25,9 @@ from presence_actors.core.gateway.friend_lists import FriendLists
 from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
 from presence_actors.core.gateway.queries import Queries
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.sweeps import Sweeps
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Changed
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason, decode_end
@@ -57,9 +58,9 @@ class Doubts:
         self.is_outdated = False
         #: The connections that take `Doubt` frames.
         self._capable: dict[ConnectionId, None] = {}
-        #: The other connections, and the sweeps that send them their offline users again.
+        #: The other connections, and those that are still to be sent their offline users again.
         self._others: dict[ConnectionId, Connection] = {}
-        self._repeats = Sweeps()
+        self._repeats: OrderedDict[ConnectionId, Connection] = OrderedDict()
         self._lists = lists
         self._queries = queries
         self._knobs = knobs
@@ -85,10 +86,11 @@ class Doubts:
         """Remove a connection."""
         self._capable.pop(connection, None)
         self._others.pop(connection, None)
+        self._repeats.pop(connection, None)
 
     def deadline(self) -> Instant | None:
         """Return when the next slice is due, or the silence ends."""
-        is_due = self._repeats.is_due or self._is_releasing
+        is_due = self._repeats or self._is_releasing
         return self._context.now.instant if is_due else self._upstreams.silence.ends_at
 
     def screen(self, changed: Changed) -> Changed:
@@ -132,7 +134,7 @@ class Doubts:
         if (since, before) != (silence.since, (silence.names, silence.ends_at)):
             self._subscriptions.review_rooms()
         if since != silence.since:
-            self._repeats.add("lists", self._others, self._repeat)
+            self._repeats.update(self._others)
             self._queries.review_statuses()
             if self._capable:
                 self._context.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
@@ -144,8 +146,9 @@ class Doubts:
         else:
             for frame in frames:
                 self._deliver_marked(frame)
-        if self._repeats.is_due:
-            self._repeats.run(self._context.now)
+        left = limits.WORK_PER_TICK
+        while self._repeats and left > 0:
+            left -= self._lists.repeat_offline(*self._repeats.popitem(last=False))
 
     def _deliver_marked(self, frame: Deliver) -> None:
         status, effects = frame.message, self._context.effects
@@ -156,7 +159,3 @@ class Doubts:
             effects.append(Deliver(plain, status))
         if others := [one for one in frame.connections if one not in self._capable]:
             effects.append(Deliver(others, self._subscriptions.reporter.marked(status)))
-
-    def _repeat(self, connection_id: ConnectionId, _now: Now) -> int:
-        connection = self._others.get(connection_id)
-        return 1 if connection is None else self._lists.repeat_offline(connection_id, connection)

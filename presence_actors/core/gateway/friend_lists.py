@@ -8,15 +8,16 @@ first, and their lists follow.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from presence_actors.core import limits
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.audiences import frame_of, last_sent, remove_watcher
+from presence_actors.core.gateway.audiences import frame_of, remove_watcher
 from presence_actors.core.gateway.connection_state import Connection, FriendList
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.topic_reporter import marked
 from presence_actors.core.gateway.topic_view import Status, UserView
 from presence_actors.core.ids import ConnectionId, Topic, UserId
 from presence_actors.core.instants import Instant
@@ -26,8 +27,8 @@ from presence_actors.core.vocabulary import Statuses, StatusFrame, UserStatus
 __all__ = ["FriendLists"]
 
 _OFFLINE: Final = UserStatus.OFFLINE
-#: The work for a user that a replica has to look up.
-_LOAD_WORK: Final = 4
+#: A list reaches its client in one write, so this many known users are one unit of work.
+_USERS_PER_WORK: Final = 4
 
 
 class FriendLists:
@@ -108,13 +109,13 @@ class FriendLists:
         views: list[UserView] = []
         statuses: list[Status] = []
         for view in friends.views.values():
-            status = last_sent(view, connection_id)
-            word = status.status if isinstance(status, StatusFrame) else status
-            if word is _OFFLINE and view not in friends.owed:
+            status = view.apart.get(connection_id, view.status) if view.apart else view.status
+            is_offline = status is _OFFLINE or frame_of(view, status).status is _OFFLINE
+            if is_offline and view not in friends.owed:
                 views.append(view)
                 statuses.append(status)
         self._send(connection_id, connection, views, statuses)
-        return 1 + len(friends.views)
+        return 1 + len(friends.views) // _USERS_PER_WORK
 
     def note_loaded(self, topics: Iterable[Topic]) -> None:
         """Give the lists that wait for these topics the next turns."""
@@ -156,7 +157,7 @@ class FriendLists:
             friends.views[view.topic] = view  # The view's string, so that all lists share it.
         ready = [*friends.owed, *fresh]
         unloaded = [view for view in ready if not view.loaded]
-        self._left -= 1 + len(ready) + _LOAD_WORK * len(unloaded)
+        self._left -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
         if unloaded:
             friends.owed.update(dict.fromkeys(fresh, self._context.after(self._wait_ms)))
             ready = self._wait_for(unloaded, connection_id, connection)
@@ -207,20 +208,29 @@ class FriendLists:
         statuses: list[Status],
     ) -> None:
         subscriptions, to = self._subscriptions, [connection_id]
-        if subscriptions.reporter.is_in_doubt and not connection.takes_doubt:
-            statuses = [*map(subscriptions.reporter.marked, map(frame_of, views, statuses))]
+        as_of = None if connection.takes_doubt else subscriptions.reporter.mark
+        singles: list[StatusFrame] = []
+        if as_of or not connection.takes_lists:
+            singles = [
+                StatusFrame(user=view.user, status=_OFFLINE, as_of=as_of)
+                if status is _OFFLINE
+                else marked(frame_of(view, status), as_of)
+                for view, status in zip(views, statuses, strict=True)
+            ]
         if connection.takes_lists:
             size = limits.ENTRIES_PER_PART_MAX
             parts = (slice(start, start + size) for start in range(0, len(views), size))
-            frames = [Deliver(to, _list_frame(views[part], statuses[part])) for part in parts]
+            frames = [
+                Deliver(to, _list_frame(views[part], (singles or statuses)[part])) for part in parts
+            ]
         else:
-            frames = [Deliver(to, frame) for frame in map(frame_of, views, statuses)]
+            frames = [Deliver(to, frame) for frame in singles]
         self._context.effects.extend(frames)
         subscriptions.frames += len(frames)
         subscriptions.deliveries += len(frames)
 
 
-def _list_frame(views: list[UserView], statuses: list[Status]) -> Statuses:
+def _list_frame(views: list[UserView], statuses: Sequence[Status]) -> Statuses:
     offline: list[UserId] = []
     others: list[StatusFrame] = []
     for view, status in zip(views, statuses, strict=True):

@@ -375,10 +375,10 @@ class Subscriptions(TopicTable):
     def _review_user(self, view: UserView, now: Now) -> int:
         self._touch(view, now)
         if not view.pins:
-            return TOPIC_WORK + len(view.watchers)
+            return TOPIC_WORK
         self._intent_expiry.note(view, now)
         self._reviewed.append(view)
-        return 4 * TOPIC_WORK + len(view.watchers)
+        return 2 * TOPIC_WORK
 
     def _touch(self, view: View, now: Now, vector: VersionVector | None = None) -> None:
         if self._views.get(view.topic) is not view:

@@ -19,7 +19,14 @@ from presence_actors.core.shared.user_status import OnRule, fold_user
 from presence_actors.core.values import overdue_since
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
 
-__all__ = ["TopicReporter"]
+__all__ = ["TopicReporter", "marked"]
+
+
+def marked(status: StatusFrame, since: WallMs | None) -> StatusFrame:
+    """Return a status with this mark, if it is `offline`."""
+    if since is None or status.status != UserStatus.OFFLINE:
+        return status
+    return msgspec.structs.replace(status, as_of=since)
 
 
 class TopicReporter:
@@ -64,16 +71,13 @@ class TopicReporter:
         return frame.status if frame == StatusFrame(user=frame.user, status=frame.status) else frame
 
     @property
-    def is_in_doubt(self) -> bool:
-        """Whether every `offline` has a mark."""
-        return self._upstreams.silence.since is not None
+    def mark(self) -> WallMs | None:
+        """The `as_of` that every `offline` has at present, if any."""
+        return self._upstreams.silence.since
 
     def marked(self, status: StatusFrame) -> StatusFrame:
         """Set `as_of` on an `offline` while a server is silent, since the user may be behind it."""
-        since = self._upstreams.silence.since
-        if since is None or status.status != UserStatus.OFFLINE:
-            return status
-        return msgspec.structs.replace(status, as_of=since)
+        return marked(status, self.mark)
 
     def view_frame(self, view: RoomView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
         """Return the frame that reports how complete this gateway's view of a room is."""

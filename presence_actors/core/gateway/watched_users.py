@@ -6,6 +6,7 @@ from array import array
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable
+from functools import partial
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -16,6 +17,7 @@ __all__ = ["DAY_MS", "WatchedUsers"]
 
 DAY_MS: Final = 24 * 3_600_000
 _HASH_BYTES: Final = 4
+_STEPS_PER_SEARCH: Final = 10
 #: The approximate memory of a watcher beside its hashes.
 _WATCHER_BYTES: Final = 400
 
@@ -59,17 +61,19 @@ class WatchedUsers:
             self._drop_oldest()
         day = self._days.get(watcher) or _Day(Instant(now + self._day_ms), array("I"))
         hashes = day.hashes
-        fresh = sorted(set(map(crc32, map(str.encode, users))))
-        if hashes:
-            fresh = [one for one in fresh if not _contains(hashes, one)]
+        fresh = set(map(crc32, map(str.encode, users)))
+        # One pass in C is faster than a search for each name, unless the names are few.
+        is_bulk = _STEPS_PER_SEARCH * len(fresh) > len(hashes)
+        fresh.difference_update(hashes if is_bulk else [*filter(partial(_contains, hashes), fresh)])
         if len(hashes) + len(fresh) > self._per_day:
             return day.ends - now
         if fresh and watcher not in self._days:
             self._days[watcher] = day
             self._bytes += _WATCHER_BYTES
-            hashes.extend(fresh)
+        if is_bulk:
+            hashes[:] = array("I", sorted([*hashes, *fresh]))
         else:
-            for one in fresh:
+            for one in sorted(fresh):
                 hashes.insert(bisect_left(hashes, one), one)
         self._bytes += _HASH_BYTES * len(fresh)
         while self._bytes > self._bytes_max:

@@ -207,6 +207,8 @@ class AttachedGateway:
         rest = (len(rows) == ROWS_PER_SEGMENT_MAX or bool(durable)) and bool(presence or records)
         more = rest or bool(self.resumed_topics)
         opened = self._take_opening(rows, durable) if self._opening else []
+        # The gateway must not trust the first parts of an unsynced replica by its previous reach.
+        is_unsynced = self._reach is not None and not self._reach.ready
         changed = Changed(
             shard=shard,
             vectors=vectors,
@@ -214,7 +216,7 @@ class AttachedGateway:
             durable=durable,
             loaded=opened if rest else [*self._loaded, *opened],
             superseding=[*self._superseding.values()],
-            reach=None if more else self._reach,
+            reach=None if more and not is_unsynced else self._reach,
             gone=[] if more else [*self._gone.values()],
             full_resync=[] if rest else [*self._full_resync],
             more=more,

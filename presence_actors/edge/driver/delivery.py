@@ -7,7 +7,15 @@ from collections.abc import Callable, Mapping
 
 from presence_actors.core.effects import Deliver, PassOn
 from presence_actors.core.ids import ConnectionId
-from presence_actors.core.vocabulary import CloseCode, Err, Pong, ServerMessage, Snap, Welcome
+from presence_actors.core.vocabulary import (
+    CloseCode,
+    Err,
+    Pong,
+    ServerMessage,
+    Snap,
+    StatusFrame,
+    Welcome,
+)
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.limits import EdgeLimits
@@ -54,6 +62,12 @@ class Delivery:
 
     def deliver(self, effect: Deliver) -> None:
         """Deliver a message of the machine."""
+        if type(effect.message) is StatusFrame and len(effect.connections) == 1:
+            # A list in single frames: all but the first only join the buffer.
+            client = self._clients.get(effect.connections[0])
+            if client and client.dirty and not client.closing and (adapter := client.adapter):
+                client.conn.write(adapter.encode(effect.message), binary=adapter.binary)
+                return
         if isinstance(effect.message, Err):
             for client in filter(None, map(self._clients.get, effect.connections)):
                 self.write(client, effect.message)

@@ -87,7 +87,7 @@ def test_released_clients_get_their_marks_in_slices(monkeypatch: pytest.MonkeyPa
     for watcher in watchers:
         stage.says(watcher, Sub(users=friends))
     stage.ticks()
-    monkeypatch.setattr(limits, "WORK_PER_TICK", 20)
+    monkeypatch.setattr(limits, "WORK_PER_TICK", 6)
     stage.hears(stage.replica.says(reach=GATEWAY_SILENT))
     ticks = [stage.happens(DeadlineReached()) for _ in range(5)]
     slices = [[frame for one in watchers for frame in _frames(tick, one)] for tick in ticks]

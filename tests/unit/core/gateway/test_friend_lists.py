@@ -76,13 +76,13 @@ def test_users_that_do_not_load_are_unknown_each_after_its_own_wait():
 
 
 def test_sessions_go_before_lists_which_take_turns(monkeypatch):
-    monkeypatch.setattr(limits, "WORK_PER_TICK", 10)
-    stage, request = Stage(), Sub(id=1, users=[f"u{n}" for n in range(10)])
+    monkeypatch.setattr(limits, "WORK_PER_TICK", 5)
+    stage, request = Stage(), Sub(id=1, users=[f"u{n}" for n in range(16)])
     first, *others = (watcher(stage, f"w{n}") for n in range(5))
     stage.says(first, request)
     stage.passes(KNOBS.gateway_beat_ms)
     answers = [[*map(type, told(stage.says(one, request), one))] for one in others]
-    assert (answers, stage.machine.backlog) == ([[Ok, Statuses], [Ok], [Ok], [Ok]], 30)
+    assert (answers, stage.machine.backlog) == ([[Ok, Statuses], [Ok], [Ok], [Ok]], 48)
     late = stage.connects("late")
     assert isinstance(only(stage.says(late, Hello()), late), Welcome)
     stage.loses(others[2])
