@@ -1,4 +1,4 @@
-"""Calibrates the costs of `presence plan` on real clusters, and checks them on two other sizes.
+"""Calibrates the costs of `presence plan` on real clusters, and checks them on other sizes.
 
 Run `python -m benchmarks.bench_plan` on an idle machine. It rewrites the package's costs, the
 measurements in `plan_runs.json`, and the results in `plan_checks.md`.
@@ -66,8 +66,9 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_busy(self) -> bool:
-        """Whether other work used the machine. The nodes then fall behind their load."""
-        return statistics.median(run.machine_share for run in self.calibration) > _IDLE_SHARE_MAX
+        """Whether most runs of CPU shared the machine. The nodes then fall behind their load."""
+        shares = [run.machine_share for run in self.calibration if "cpu_us" in run.idle.use]
+        return statistics.median(shares) > _IDLE_SHARE_MAX
 
 
 class Comparison(NamedTuple):

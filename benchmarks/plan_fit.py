@@ -35,10 +35,11 @@ def work_of(run: Run, sample: Sample, *, age_s: float | None = None) -> Work:
     return count_work(sample.workload, run.size, age_s=age_s, knobs=knobs)
 
 
-def fit_units(runs: Sequence[Run], *, scan_us: float) -> dict[Resource, dict[str, float]]:
-    """Return the costs that best explain the runs."""
+def fit_units(measured: Sequence[Run], *, scan_us: float) -> dict[Resource, dict[str, float]]:
+    """Return the costs that best explain the runs. A run counts for the resources that it has."""
     units: dict[Resource, dict[str, float]] = {}
     for resource, terms in TERMS.items():
+        runs = [run for run in measured if resource in run.idle.use]
         if resource == "memory_bytes":
             # The growth is small beside the idle processes, so each has its own fit.
             idle = [_total(run, run.idle, resource) for run in runs]

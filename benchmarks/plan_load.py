@@ -12,7 +12,16 @@ from typing import Final
 from benchmarks.websocket_client import Socket, client_frame, open_websocket
 from presence_actors.bench.errors import InvalidRun
 from presence_actors.capacity.inputs import Workload
-from presence_actors.core.vocabulary import Bye, ClientMessage, Hello, Patch, Ping, Set, Sub
+from presence_actors.core.vocabulary import (
+    STATUSES_CAP,
+    Bye,
+    ClientMessage,
+    Hello,
+    Patch,
+    Ping,
+    Set,
+    Sub,
+)
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
 __all__ = ["Population"]
@@ -20,6 +29,7 @@ __all__ = ["Population"]
 #: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
 _CONNECTING_MAX: Final = 40
 _CONNECT_S: Final = 60.0
+_FIRST_FRAMES: Final = (b'{"type":"welcome"', b'{"type":"snap"', b'{"type":"statuses"')
 
 
 class _Device:
@@ -47,7 +57,12 @@ class Population:
         self._numbers = itertools.count()
         self._reconnects: set[asyncio.Task[None]] = set()
         self._slots = asyncio.Semaphore(_CONNECTING_MAX)
-        users = [f"{name}-user-{number}" for number in range(workload.users)]
+        total = workload.users + workload.offline_users
+        names = [f"{name}-user-{number}" for number in range(max(total, workload.stored_users))]
+        users, self._offline = names[: workload.users], names[workload.users : total]
+        self._offline_watched = int(workload.offline_watched)
+        #: The users that need a last seen before the devices connect.
+        self.stored = rng.sample(names, workload.stored_users)
         rooms: dict[str, list[str]] = {user: [] for user in users}
         for layer in range(int(workload.rooms)):
             for place, user in enumerate(rng.sample(users, len(users))):
@@ -60,7 +75,7 @@ class Population:
         ]
 
     async def connect(self) -> None:
-        """Connect all devices, and wait until each has the snapshots of its rooms."""
+        """Connect all devices, and wait until each has its snapshots and statuses."""
         await asyncio.gather(*map(self._open, self._devices))
 
     async def play(self, workload: Workload) -> None:
@@ -122,14 +137,16 @@ class Population:
         task.add_done_callback(self._reconnects.discard)
 
     async def _open(self, device: _Device) -> None:
+        # Each session has other offline friends, as the session of another user would.
+        watched = device.watched + self._rng.sample(self._offline, self._offline_watched)
         # Waiting for the snapshots keeps a backlog from inflating the nodes' memory.
-        ready, awaited = asyncio.Event(), 1 + len(device.rooms)
+        ready, awaited = asyncio.Event(), 1 + len(device.rooms) + bool(watched)
         socket: Socket | None = None
 
         def on_frame(payload: bytes) -> None:
             nonlocal awaited
             self.bytes += len(payload) + (2 if len(payload) < 126 else 4)
-            if awaited and payload.startswith((b'{"type":"welcome"', b'{"type":"snap"')):
+            if awaited and payload.startswith(_FIRST_FRAMES):
                 awaited -= 1
                 if not awaited:
                     ready.set()
@@ -146,7 +163,7 @@ class Population:
                 socket = await open_websocket(
                     port, subprotocol=SUBPROTOCOL, on_frame=on_frame, on_lost=on_lost
                 )
-                self._send(socket, *_first_requests(device))
+                self._send(socket, *_first_requests(device, watched))
                 await ready.wait()
                 device.socket = socket
         except OSError as error:
@@ -159,11 +176,11 @@ class Population:
         socket.send(data)
 
 
-def _first_requests(device: _Device) -> list[ClientMessage]:
-    requests: list[ClientMessage] = [Hello(token=f"dev:{device.user}")]
+def _first_requests(device: _Device, watched: list[str]) -> list[ClientMessage]:
+    requests: list[ClientMessage] = [Hello(token=f"dev:{device.user}", caps=[STATUSES_CAP])]
     for number, room in enumerate(device.rooms):
         requests.append(Set(id=2 * number, topic=room, meta={"mood": "measured", "sequence": 0}))
         requests.append(Sub(id=2 * number + 1, topics=[room]))
-    if device.watched:
-        requests.append(Sub(id=len(requests), users=device.watched))
+    if watched:
+        requests.append(Sub(id=len(requests), users=watched))
     return requests

@@ -13,12 +13,18 @@ import psutil
 import uvloop
 
 from benchmarks.plan_load import Population
+from crdt import Rows, VersionVector
+from presence_actors.actors.backup import restore
 from presence_actors.bench.errors import InvalidRun
 from presence_actors.bench.local_cluster import LocalCluster, running_cluster
 from presence_actors.bench.processes import Processes
 from presence_actors.capacity.costs import Resource
 from presence_actors.capacity.inputs import Size, Workload
 from presence_actors.config import Knobs
+from presence_actors.core.ids import ShardId, user_topic
+from presence_actors.core.replica.user_records import last_seen_record
+from presence_actors.core.stored import Restored, Sessions, ShardKey, StoredShard
+from presence_actors.runtime.clock import SystemClock
 
 __all__ = ["Run", "Sample", "Trial", "measure"]
 
@@ -39,6 +45,7 @@ class Trial(NamedTuple):
     workloads: Sequence[Workload]
     seconds: float
     beat_ms: int = Knobs().gateway_beat_ms
+    linger_ms: int = Knobs().interest_linger_ms
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,7 +83,12 @@ def measure(trial: Trial, report: Callable[[str], None]) -> Run:
     """
     size = trial.size
     # With long leases, the clients of other sections cost nothing.
-    knobs = Knobs(heartbeat_ms=600_000, client_lease_ms=1_200_000, gateway_beat_ms=trial.beat_ms)
+    knobs = Knobs(
+        heartbeat_ms=600_000,
+        client_lease_ms=1_200_000,
+        gateway_beat_ms=trial.beat_ms,
+        interest_linger_ms=trial.linger_ms,
+    )
     report(f"nodes {size.nodes}, shards {size.shards}, replicas {size.replicas}")
     with running_cluster(
         nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs, metrics_port=0
@@ -126,11 +138,24 @@ class _Meter:
         before, began = self._nodes.memory, time.monotonic()
         population = Population(f"p{len(self._populations)}", workload, self._ports)
         self._populations[_at_rest(workload)] = population
+        if population.stored:
+            self._store(population.stored)
+            await self._settle(idle)
         await population.connect()
         await population.settle()
         await self._settle(idle)
         self._report(f"  {workload.users:,} users connected in {time.monotonic() - began:.0f} s")
         return self._nodes.memory - before
+
+    def _store(self, users: list[str]) -> None:
+        """Give each user a last seen."""
+        at = SystemClock().now().wall
+        rows = [last_seen_record(user_topic("default", user), user, at, "left") for user in users]
+        backup = StoredShard(
+            ShardKey(1, ShardId(0)), Rows.of(rows), VersionVector(), Sessions([], {})
+        )
+        if restore(self._local.cluster, [backup], replace=False)[Restored.VOID]:
+            raise InvalidRun("a replica refused a last seen")
 
     async def _settle(self, idle: Sample) -> None:
         """Wait until the nodes have worked off their backlog."""

@@ -1,4 +1,4 @@
-"""The clusters and workloads that calibrate the capacity model, and the two that check it."""
+"""The clusters and workloads that calibrate the capacity model, and those that check it."""
 
 from __future__ import annotations
 
@@ -19,6 +19,13 @@ _PAIRS: Final = Workload(users=400, rooms=12, room_size=2)
 _WATCHING: Final = Workload(users=500, watched=40)
 _ROOMS: Final = Workload(users=600, rooms=4, room_size=20)
 _HALL: Final = Workload(users=200, rooms=1, room_size=200)
+# Records, views without rows, views with a last seen, and lists of users that are already loaded.
+_STORED: Final = Workload(users=100, stored_users=40_000)
+_UNSEEN: Final = Workload(users=400, offline_watched=100, offline_users=60_000)
+_SEEN: Final = Workload(users=400, offline_watched=100, offline_users=19_600, stored_users=20_000)
+_POPULAR: Final = Workload(users=800, offline_watched=200, offline_users=1_000)
+#: Lets a section include the closing of the views that it opens.
+_LINGER_MS: Final = 500
 
 
 def _at(clients: Workload, *, changes: int = 0, connects: int = 0, heartbeats: int = 0) -> Workload:
@@ -80,6 +87,20 @@ CALIBRATION: Final = (
         [_at(_PAIRS, changes=300), _at(_ROOMS, changes=40), _at(_ROOMS, changes=200)],
         _SECONDS,
     ),
+    *(
+        Trial(
+            size,
+            [
+                _at(_STORED, connects=20),
+                _at(_UNSEEN, connects=20),
+                _at(_SEEN, connects=20),
+                _at(_POPULAR, connects=40),
+            ],
+            _SECONDS,
+            linger_ms=_LINGER_MS,
+        )
+        for size in (Size(nodes=2, shards=16, replicas=2), Size(nodes=5, shards=16, replicas=1))
+    ),
     # Frequent beats stand for the mesh of a larger cluster.
     Trial(Size(nodes=7, shards=1, replicas=2), [], _SECONDS, beat_ms=40),
 )
@@ -116,5 +137,24 @@ CHECKS: Final = (
             )
         ],
         seconds=8,
+    ),
+    Trial(
+        Size(nodes=3, shards=32, replicas=2),
+        [
+            Workload(
+                users=2_000,
+                rooms=2,
+                watched=6,
+                changes_per_s=0.1 / 60,
+                status_changes_per_s=0.1 / 60,
+                session_s=300,
+                heartbeat_s=22.5,
+                offline_watched=70,
+                offline_users=23_000,
+                stored_users=25_000,
+            )
+        ],
+        seconds=8,
+        linger_ms=_LINGER_MS,
     ),
 )

@@ -21,16 +21,34 @@ TERMS: Final[dict[Resource, tuple[str, ...]]] = {
     "cpu_us": (
         *("node", "beat", "replica", "attachment", "scan", "heartbeat", "batch", "write", "merge"),
         *("message", "frame", "forward", "delivery", "connect", "subscribe", "bulk_row"),
+        *("watch", "lookup", "loaded_record"),
     ),
     "memory_bytes": (
         *("node", "link", "replica", "attachment", "connection", "entry", "row", "subscription"),
-        *("view", "viewed_row", "tombstone"),
+        *("view", "viewed_row", "tombstone", "user_view", "record", "viewed_record"),
     ),
     "client_bytes": (
         *("heartbeat", "write", "connect", "status_frame", "room_frame", "entry_row", "leave_row"),
-        "cursor_origin",
+        *("cursor_origin", "listed_record", "listed_name"),
     ),
-    "link_bytes": ("beat_message", "promise", "attachment", "frame", "link_message", "link_row"),
+    "link_bytes": (
+        *("beat_message", "promise", "report", "frame", "link_message", "link_row"),
+        *("link_lookup", "link_record"),
+    ),
+}
+#: {term that the files of earlier releases lack: the term whose cost it then takes}.
+_STAND_INS: Final = {
+    "watch": "subscribe",
+    "lookup": "message",
+    "loaded_record": "bulk_row",
+    "user_view": "view",
+    "record": "row",
+    "viewed_record": "viewed_row",
+    "listed_record": "status_frame",
+    "listed_name": "status_frame",
+    "report": "attachment",
+    "link_lookup": "link_row",
+    "link_record": "link_row",
 }
 
 _Cost = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
@@ -82,7 +100,10 @@ def decode_costs(data: bytes, *, name: str) -> Costs:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise UsageError(f"{name} is not a costs file: {error}", remedy=remedy) from error
     for resource, terms in TERMS.items():
+        units = costs.units.get(resource, {})
         for term in terms:
-            if term not in costs.units.get(resource, {}):
+            if _STAND_INS.get(term) in units:
+                units.setdefault(term, units[_STAND_INS[term]])
+            if term not in units:
                 raise UsageError(f"{name} lacks units.{resource}.{term}", remedy=remedy)
     return costs

@@ -16,7 +16,7 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     rooms: float = 0.0
     room_size: float = 20.0
     devices: float = 1.0
-    #: The users whose status each user watches.
+    #: The online users whose status each user watches.
     watched: float = 0.0
     #: Per user: changes of the meta in one room, and of a device's status in all its rooms.
     changes_per_s: float = 0.0
@@ -24,6 +24,20 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     #: The mean length of a session, and the interval of heartbeats. None means never.
     session_s: float | None = None
     heartbeat_s: float | None = None
+    #: The offline users that each user watches, and all those that they are chosen from.
+    offline_watched: float = 0.0
+    offline_users: int = 0
+    #: The users with a last seen, online or not.
+    stored_users: int = 0
+
+    def part(self, users: int) -> Workload:
+        """Return the workload of some online users, with their share of the other users."""
+        return msgspec.structs.replace(
+            self,
+            users=users,
+            offline_users=self.offline_users * users // self.users,
+            stored_users=self.stored_users * users // self.users,
+        )
 
     @property
     def connections(self) -> float:

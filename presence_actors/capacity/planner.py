@@ -28,8 +28,9 @@ _ZONE_COUNTS: Final = (1, 2, 3, 4, 5, 6, 8, 12, 16, 24, 32, 48, ZONES_MAX)
 MESH: Final = ("beat", "replica", "attachment", "scan")
 #: The share of a term that follows the replicas. Work on a link counts half for each end.
 _AT_REPLICAS: Final = {
-    **dict.fromkeys(("merge", "replica", "row"), 1.0),
+    **dict.fromkeys(("merge", "replica", "row", "record"), 1.0),
     **dict.fromkeys(("message", "frame", "forward", "attachment", "scan"), 0.5),
+    **dict.fromkeys(("lookup", "loaded_record"), 0.5),
 }
 #: A node's gateway and its worker each record transitions.
 _HISTORY_BYTES: Final = 2 * TRANSITION_RING_BYTES_MAX
@@ -106,7 +107,7 @@ class Planner:
         if not users_max:
             return None
         clusters = math.ceil(workload.users / users_max)
-        part = msgspec.structs.replace(workload, users=math.ceil(workload.users / clusters))
+        part = workload.part(math.ceil(workload.users / clusters))
         estimate = self._smallest(part, zones or 1)
         return None if estimate is None else self._place(part, estimate, clusters=clusters)
 
@@ -117,7 +118,7 @@ class Planner:
         """
 
         def fits(users: int) -> bool:
-            return self._enough(msgspec.structs.replace(workload, users=users), zones) is not None
+            return self._enough(workload.part(users), zones) is not None
 
         low = min(math.ceil(workload.room_size), workload.users) if workload.rooms else 1
         high = workload.users

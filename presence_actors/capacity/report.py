@@ -14,7 +14,7 @@ __all__ = ["Assumptions", "Report", "Result", "Shortfall", "report_on"]
 
 #: {share in the report: its terms}.
 _CPU: Final = {
-    "connects": ("connect", "subscribe", "bulk_row"),
+    "connects": ("connect", "subscribe", "bulk_row", "watch", "lookup", "loaded_record"),
     "heartbeats": ("heartbeat",),
     "writes": ("write", "merge"),
     "fan_out": ("forward", "message", "frame"),
@@ -26,7 +26,8 @@ _CPU: Final = {
 _MEMORY: Final = {
     "connections": ("connection", "subscription"),
     "entries": ("entry", "row"),
-    "views": ("view", "viewed_row"),
+    "views": ("view", "viewed_row", "user_view", "viewed_record"),
+    "records": ("record",),
     "tombstones": ("tombstone",),
     "mesh": ("link", "replica", "attachment"),
     "processes": ("node", "history"),

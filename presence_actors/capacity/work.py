@@ -29,7 +29,7 @@ _SUBSCRIBERS_MAX: Final = 50.0
 
 
 class _Topics(NamedTuple):
-    """All topics of one kind: rooms, or users."""
+    """All topics of one kind: rooms, online users, or offline users."""
 
     topics: float
     #: Per topic: its entries, the connections that get its diffs, and those that need it loaded.
@@ -39,6 +39,8 @@ class _Topics(NamedTuple):
     writes_per_s: float
     #: A room's subscribers get diffs with rows and a cursor. A user's get one short status.
     is_room: bool
+    #: The share of the topics that have a last seen.
+    stored: float = 0.0
 
 
 def count_work(
@@ -50,8 +52,9 @@ def count_work(
     work["connection"] = connections
     work["connect"] = workload.connects_per_s / size.zones
     work["heartbeat"] = connections / (workload.heartbeat_s or math.inf)
+    work["record"] = workload.stored_users * size.replicas
     for topics in _topics_of(workload):
-        _count_topics(work, topics, size, workload.session_s, age_s)
+        _count_topics(work, topics, size, workload.session_s, min(age_s, _RETENTION_S))
     _count_transport(work, size, knobs)
     _count_mesh(work, size, knobs)
     return work
@@ -84,29 +87,43 @@ def _topics_of(workload: Workload) -> list[_Topics]:
     # A change of status, a connect and a disconnect each write all entries of the session.
     everywhere = users * workload.status_changes_per_s + 2 * workload.connects_per_s
     watchers = workload.watched * devices
+    offline = workload.offline_users
+    stored = min(1, workload.stored_users / (users + offline))
+    writes = everywhere + (0 if rooms else changes)
     # A gateway also follows the topics of its own users.
-    of_users = _Topics(users, devices, watchers, watchers + devices, everywhere, is_room=False)
-    if not rooms:
-        return [of_users._replace(writes_per_s=everywhere + changes)]
-    members = _room_size(workload) * devices
-    topics = workload.connections * rooms / members
-    writes = changes + rooms * everywhere
-    return [of_users, _Topics(topics, members, members, members, writes, is_room=True)]
+    followers = watchers + devices
+    kinds = [_Topics(users, devices, watchers, followers, writes, is_room=False, stored=stored)]
+    if offline and workload.offline_watched:
+        watchers = workload.connections * workload.offline_watched / offline
+        kinds.append(_Topics(offline, 0, watchers, watchers, 0, is_room=False, stored=stored))
+    if rooms:
+        members = _room_size(workload) * devices
+        topics = workload.connections * rooms / members
+        writes = changes + rooms * everywhere
+        kinds.append(_Topics(topics, members, members, members, writes, is_room=True))
+    return kinds
 
 
 def _count_topics(
-    work: Work, kind: _Topics, size: Size, session_s: float | None, age_s: float
+    work: Work, kind: _Topics, size: Size, session_s: float | None, kept_s: float
 ) -> None:
     gateways = size.nodes * size.zones
-    elsewhere = 1 - 1 / gateways
+    # The chances that a gateway has no follower of a topic, and none besides a given one.
+    if kind.entries:
+        elsewhere = 1 - 1 / gateways
+        unfollowed, first = elsewhere**kind.followers, elsewhere ** (kind.followers - 1)
+    else:
+        # An offline user may have no follower at all: their number has a Poisson distribution.
+        unfollowed = first = math.exp(-kind.followers / gateways)
     # The gateways of this zone that follow one topic.
-    spread = size.nodes * (1 - elsewhere**kind.followers)
+    spread = size.nodes * (1 - unfollowed)
     entries = kind.topics * kind.entries
     subscribers = kind.subscribers / size.zones
 
     work["entry"] += entries / size.zones
     work["row"] += entries * size.replicas
-    work["view"] += kind.topics * spread
+    work["view" if kind.is_room else "user_view"] += kind.topics * spread
+    work["viewed_record"] += kind.topics * spread * kind.stored
     work["viewed_row"] += entries * spread
     work["subscription"] += kind.topics * subscribers
 
@@ -118,17 +135,27 @@ def _count_topics(
         return
 
     # The first follower at a gateway loads the topic from a replica.
-    first = elsewhere ** (kind.followers - 1)
     loads = kind.topics * kind.followers / size.zones / session_s * first
-    work["load"] += loads
+    lookups = 0 if kind.is_room else kind.topics * subscribers / session_s * first
+    work["lookup"] += lookups
+    work["load"] += loads - lookups
     work["loaded_row"] += loads * kind.entries
+    work["loaded_record"] += loads * kind.stored
+    if not kind.entries:
+        return
+
+    if not kind.is_room:
+        # The end of a session makes a replica write a last seen.
+        work["last_seen"] += entries / session_s
+        work["merge"] += entries / session_s * size.replicas
+        work["forwarded_record"] += entries / session_s * spread
 
     # A view collects tombstones for as long as its gateway has a follower, which is the busy period
     # of a queue with unlimited servers.
     local = min(kind.followers / gateways, _SUBSCRIBERS_MAX)
     view_s = session_s * math.expm1(local) / local
-    in_view = min(kind.entries * min(view_s, age_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
-    in_replicas = entries * size.replicas * min(_RETENTION_S, age_s) / session_s
+    in_view = min(kind.entries * min(view_s, kept_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
+    in_replicas = entries * size.replicas * kept_s / session_s
     work["tombstone"] += in_replicas + kind.topics * spread * in_view
 
 
@@ -138,11 +165,15 @@ def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: 
     subscribes = kind.topics * subscribers / session_s
     work["delivery"] += deliveries
     work["delivered_row"] += kind.writes_per_s * subscribers
-    work["subscribe"] += subscribes
     if not kind.is_room:
-        work["status_frame"] += deliveries + subscribes
-        work["bulk_row"] += subscribes
+        work["watch"] += subscribes
+        if kind.entries:
+            work["status_frame"] += deliveries + subscribes
+        else:
+            work["listed_record"] += subscribes * kind.stored
+            work["listed_name"] += subscribes * (1 - kind.stored)
         return
+    work["subscribe"] += subscribes
     leaves = kind.topics * kind.entries / session_s
     work["room_frame"] += deliveries + subscribes
     work["leave_row"] += leaves * subscribers
@@ -153,28 +184,33 @@ def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: 
 def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
     """Count the messages, frames and batches that carry the rows."""
     nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
-    batch_ms, writes = knobs.batch_ms, work["write"] * zones
+    batch_ms, writes = knobs.batch_ms, work["write"] * zones + work["last_seen"]
     remote = 1 - replicas / nodes
     # Each load is requested, answered, and cancelled later.
     up, down = work["write"] + 2 * work["load"], work["forward"] + work["load"]
+    # So are the lookups of a list, but together: in a message per shard, and a frame per node.
+    by_shard, by_node = (_filled(work["lookup"], work["connect"] * n) for n in (shards, nodes))
     # A replica passes a row on to each peer that is not known to have it, and so does a bridge.
     gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / 2
     peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
 
-    streamed = _batched(up, nodes * shards, batch_ms) + _batched(down, nodes * shards, batch_ms)
+    streamed = _batched(up + 2 * by_shard, nodes * shards, batch_ms)
+    streamed += _batched(down + by_shard, nodes * shards, batch_ms)
     deltas = _batched(gossip, peers, batch_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
     work["message"] = streamed + deltas
     work["link_message"] = streamed * remote + deltas
     work["link_row"] = (work["write"] + work["forward"] + work["loaded_row"]) * remote
     work["link_row"] += gossip + bridged
+    work["link_lookup"] = work["lookup"] * remote
+    work["link_record"] = (work["loaded_record"] + work["forwarded_record"]) * remote
     # The cursor in a client's frame names each replica of the shard.
     work["cursor_origin"] = work["room_frame"] * replicas * zones
     work["bulk_row"] += work["loaded_row"]
 
     pairs = nodes * (nodes - 1)
     work["frame"] = (
-        _batched(up * remote, pairs, batch_ms)
-        + _batched(down * remote, pairs, batch_ms)
+        _batched((up + 2 * by_node) * remote, pairs, batch_ms)
+        + _batched((down + by_node) * remote, pairs, batch_ms)
         + _batched(gossip, min(pairs, peers), batch_ms)
         + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
     )
@@ -198,6 +234,7 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
     )
     # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
     work["attachment"] = nodes * shards * zones
+    work["report"] = work["attachment"] if replicas * zones > 1 else 0
     # A gateway visits all shards twice and all workers once for each beat. The beat then makes each
     # of its replicas visit their gateways.
     work["scan"] += beats * nodes * nodes * (2 * shards + nodes + shards / replicas)
@@ -205,7 +242,9 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
 
 def _batched(rate: float, queues: float, interval_ms: int) -> float:
     """Return the batches per second, if each queue sends what it has once in each interval."""
-    if not queues:
-        return 0.0
-    slots = queues * 1_000 / interval_ms
-    return -slots * math.expm1(-rate / slots)
+    return _filled(rate, queues * 1_000 / interval_ms)
+
+
+def _filled(items: float, slots: float) -> float:
+    """Return how many slots get an item, if each item takes one at random."""
+    return -slots * math.expm1(-items / slots) if slots else 0.0

@@ -1,5 +1,6 @@
 """`presence plan`: sizes a cluster from measured costs."""
 
+import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -45,7 +46,17 @@ def plan(  # noqa: PLR0913  # one for each option
     ] = "0",
     room_size: Annotated[str, _option("N", "Online users per room.", _LOAD)] = "20",
     devices: Annotated[str, _option("N", "Connected devices per user.", _LOAD)] = "1",
-    watched: Annotated[str, _option("N", "Users that each user watches.", _LOAD)] = "0",
+    watched: Annotated[str, _option("N", "Online users that each user watches.", _LOAD)] = "0",
+    offline_watched: Annotated[
+        str, _option("N", "Offline users that each user watches.", _LOAD)
+    ] = "0",
+    total_users: Annotated[
+        str | None,
+        _option("N", "Users online or not. By default in the ratio of the watched.", _LOAD),
+    ] = None,
+    stored_users: Annotated[
+        str | None, _option("N", "Users with a last seen. By default --total-users.", _LOAD)
+    ] = None,
     session: Annotated[str, _option("TIME", "Mean length of a session.", _LOAD)] = "1h",
     cores: Annotated[str, _option("N", "Cores of a machine.", _HOST)] = "16",
     memory: Annotated[str, _option("SIZE", "Memory of a machine.", _HOST)] = "64GB",
@@ -66,18 +77,34 @@ def plan(  # noqa: PLR0913  # one for each option
     from presence_actors.cli.plan_text import lines_of
     from presence_actors.core import limits
 
+    online, list_max = (
+        _whole("--users", users, most=_USERS_MAX),
+        limits.SUBSCRIPTIONS_PER_CONNECTION_MAX,
+    )
+    friends = _count("--watched", watched, least=0, most=list_max)
+    absent = _count("--offline-watched", offline_watched, least=0, most=list_max)
+    if friends + absent > list_max:
+        raise ConfigError(
+            "--offline-watched", offline_watched, f"plus --watched must be at most {list_max:,}"
+        )
+    total = stored = _total_users(total_users, online, friends, absent)
+    if stored_users is not None:
+        stored = _whole("--stored-users", stored_users, least=0, most=_USERS_MAX)
     workload = Workload(
-        users=_whole("--users", users, most=_USERS_MAX),
+        users=online,
         rooms=_count("--rooms", rooms, least=0, most=limits.ROOMS_PER_SESSION_MAX),
         room_size=_count("--room-size", room_size, least=1, most=_USERS_MAX),
         devices=_count("--devices", devices, least=1, most=100),
-        watched=_count("--watched", watched, least=0, most=limits.SUBSCRIPTIONS_PER_CONNECTION_MAX),
+        watched=friends,
         changes_per_s=_rate("--changes", changes, most=limits.REQUESTS_PER_SECOND_MAX),
         status_changes_per_s=_rate(
             "--status-changes", status_changes, most=limits.REQUESTS_PER_SECOND_MAX
         ),
         session_s=quantities.parse_seconds("--session", session),
         heartbeat_s=_HEARTBEAT_S,
+        offline_watched=absent,
+        offline_users=total - online,
+        stored_users=stored,
     )
     hardware = Hardware(
         cores=_whole("--cores", cores, most=4_096),
@@ -106,6 +133,25 @@ def plan(  # noqa: PLR0913  # one for each option
         raise typer.Exit(1)
 
 
+def _total_users(text: str | None, online: int, watched: float, offline_watched: float) -> int:
+    least = online + math.ceil(offline_watched)
+    if text is not None:
+        total = _whole("--total-users", text, most=_USERS_MAX)
+        if total < least:
+            raise ConfigError(
+                "--total-users", text, "must be at least --users plus --offline-watched"
+            )
+        return total
+    if not offline_watched:
+        return online
+    if online * offline_watched > watched * _USERS_MAX:
+        raise UsageError(
+            "--offline-watched needs the number of offline users",
+            remedy="give --total-users, or a greater --watched",
+        )
+    return max(least, online + round(online * offline_watched / watched))
+
+
 def _count(name: str, text: str, *, least: int, most: int) -> float:
     count = quantities.parse_count(name, text)
     if not least <= count <= most:
@@ -113,8 +159,8 @@ def _count(name: str, text: str, *, least: int, most: int) -> float:
     return count
 
 
-def _whole(name: str, text: str, *, most: int) -> int:
-    count = round(_count(name, text, least=1, most=most), 3)
+def _whole(name: str, text: str, *, least: int = 1, most: int) -> int:
+    count = round(_count(name, text, least=least, most=most), 3)
     if not count.is_integer():
         raise ConfigError(name, text, "must be a whole number")
     return int(count)

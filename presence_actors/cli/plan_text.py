@@ -26,7 +26,7 @@ _LIMITS: Final[dict[Limit, str]] = {
     "replicas": "none. This is the smallest cluster, with one machine for each replica.",
 }
 _CPU: Final = {
-    "connects": "connects and snapshots",
+    "connects": "connects, snapshots and lists",
     "heartbeats": "heartbeats",
     "writes": "writes and their replication",
     "fan_out": "passing writes between nodes",
@@ -39,6 +39,7 @@ _MEMORY: Final = {
     "connections": "connections and subscriptions",
     "entries": "entries and their replicas",
     "views": "gateways' views of topics",
+    "records": "stored users",
     "tombstones": "tombstones of ended sessions",
     "mesh": "mesh of nodes and shards",
     "processes": "processes and their histories",
@@ -65,8 +66,11 @@ def _assumptions(given: Assumptions) -> Iterator[str]:
     yield "Assumptions"
     yield from _row(
         "Users",
-        f"{load.users:,} online, each on {_some(load.devices, 'device')} and watching "
-        f"{_some(load.watched, 'user')}",
+        f"{load.users:,} online, each on {_some(load.devices, 'device')}; "
+        f"{load.offline_users:,} offline; {load.stored_users:,} stored",
+    )
+    yield from _row(
+        "Watched", f"{load.watched:g} online and {load.offline_watched:g} offline, per user"
     )
     members = _some(min(load.room_size, load.users), "online user")
     yield from _row(

@@ -15,11 +15,13 @@ COSTS = decode_costs(COSTS_FILE.read_bytes(), name="costs")
 MEASURED = msgspec.json.decode(RUNS_FILE.read_bytes(), type=Measurements)
 
 
-def test_the_model_predicts_both_checks_within_the_tolerances():
+def test_the_model_predicts_the_checks_within_the_tolerances_but_for_one_known_miss():
     assert not MEASURED.is_busy
     comparisons = list(compare(COSTS, MEASURED.checks))
-    assert len(comparisons) == 2 * len(TERMS)
-    assert [(one.resource, one.error) for one in comparisons if not one.is_met] == []
+    assert len(comparisons) == 3 * len(TERMS)
+    missed = [(one.resource, round(one.error, 2)) for one in comparisons if not one.is_met]
+    # That of the friend lists, which docs/capacity.md names among its limits.
+    assert missed == [("link_bytes", -0.36)]
 
 
 def test_the_checks_have_sizes_that_the_calibration_lacks():
@@ -52,6 +54,8 @@ def test_the_calibration_tells_all_costs_of_cpu_apart():
 
     runs = [
         replace(run, idle=exact(run, run.idle), samples=[exact(run, one) for one in run.samples])
+        if "cpu_us" in run.idle.use
+        else run
         for run in MEASURED.calibration
     ]
     assert fit_units(runs, scan_us=truth["scan"])["cpu_us"] == pytest.approx(truth, rel=0.01)

@@ -91,6 +91,13 @@ def test_users_that_fit_no_zones_are_split_among_clusters():
     assert "cannot see each other" in text_of(found)
 
 
+def test_separate_clusters_share_out_the_stored_users():
+    many = replace(BEATING, users=1_000_000, stored_users=10**8)
+    result = report(many, heartbeat=20_000, beat=500, memory={"record": 100}).result
+    assert result.clusters > 1
+    assert result.memory_bytes * result.memory_shares["records"] == pytest.approx(2e10, rel=0.01)
+
+
 def test_the_given_number_of_zones_is_kept():
     found = report(BEATING, zones=3, heartbeat=1)
     assert (found.shortfall, found.result.zones, found.result.machines) == (None, 3, 6)
@@ -106,6 +113,7 @@ def test_one_room_that_is_too_busy_for_its_shard_has_no_plan():
 def test_the_shares_leave_out_no_term():
     every = {"memory": dict.fromkeys(TERMS["memory_bytes"], 10.0)}
     busy = Workload(users=500_000, rooms=2, changes_per_s=0.01, session_s=600, heartbeat_s=20)
+    busy = replace(busy, offline_watched=5, offline_users=10**6, stored_users=10**6)
     result = report(busy, **every, **dict.fromkeys(TERMS["cpu_us"], 1.0)).result
     assert sum(result.cpu_shares.values()) == pytest.approx(1)
     assert sum(result.memory_shares.values()) == pytest.approx(1)

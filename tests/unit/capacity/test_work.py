@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from presence_actors.capacity.inputs import Size, Workload
 from presence_actors.capacity.work import count_work, replica_skew
 from presence_actors.config import ClusterConfig
-from presence_actors.core.ids import NodeName, ShardId
-from presence_actors.core.messages import Changed, GossipDelta, Operations, Segment, Worker
-from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.ids import NodeName, ShardId, user_topic
+from presence_actors.core.messages import DURABLE, Changed, GossipDelta, Operations, Segment, Worker
+from presence_actors.core.replica.user_records import last_seen_record
+from presence_actors.core.shared.placement import replicas_of, shard_of
 from presence_actors.core.vocabulary import Patch, Set, Sub
 from presence_actors.sim.world import World
 
@@ -63,6 +64,47 @@ def test_links_carry_as_many_rows_as_in_the_simulator(size, monkeypatch):
     assert rows[False] == pytest.approx(size.zones * work["link_row"], rel=0.1)
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
+    size, rng = Size(nodes=nodes, shards=4, replicas=min(nodes, 2)), Random(1)
+    config = ClusterConfig(nodes=nodes, shards=size.shards, replicas=size.replicas)
+    world = World(config, check_every=10**9, encode_every=1_000)
+    world.run(1_500)
+    names = [f"u{user}" for user in range(6_000)]
+    replicas = [item for node in range(nodes) for item in world.worker(node)._replicas.items()]
+    for shard, replica in replicas:
+        rows = [
+            last_seen_record(topic, name, world.now.wall, "left")
+            for name in names[::2]
+            if shard_of(topic := user_topic("default", name), shards=size.shards) == shard
+        ]
+        replica.restore(rows, world.now, replace=False)
+    for place, name in enumerate(names[:45]):
+        friends = rng.sample(names[:45], 2) + rng.sample(names[45:], 150)
+        world.client(name, gateways=[place % nodes]).ask(Sub(users=friends))
+    world.run(2_000)
+    views = [view for node in range(nodes) for view in world.gateway(node)._subscriptions.views()]
+
+    workload = Workload(users=45, watched=2, offline_watched=150, offline_users=5_955)
+    work = count_work(replace(workload, stored_users=3_000, session_s=1), size)
+    # A session has to look up the users that only it needs at its gateway.
+    alone = [view for view in views if view.lists == 1 and not view.pins]
+    counted = {
+        "user_view": len(views),
+        "subscription": sum(len(view.watchers) for view in views),
+        "record": sum(len(replica._store.durable) for _, replica in replicas),
+        "viewed_record": sum(len(view.rows[DURABLE]) for view in views),
+        "lookup": len(alone),
+        "loaded_record": sum(len(view.rows[DURABLE]) for view in alone),
+    }
+    assert counted == pytest.approx({term: work[term] for term in counted}, rel=0.1)
+
+
+def test_a_view_keeps_tombstones_no_longer_than_a_replica():
+    sessions = Workload(users=1_000, watched=500, session_s=92 * 60)
+    assert count_work(sessions, SIZE)["tombstone"] == pytest.approx(1_000 * (2 + 10), rel=0.01)
+
+
 def test_the_beats_of_a_node_grow_with_the_other_nodes():
     few, many = (count_work(ROOMS, replace(SIZE, nodes=n))["beat"] / n for n in (11, 101))
     assert many == pytest.approx(10 * few)
@@ -96,7 +138,8 @@ def test_a_busy_room_sends_many_changes_in_one_frame():
 def test_a_session_writes_each_entry_when_it_starts_and_when_it_ends():
     sessions = replace(ROOMS, changes_per_s=0, devices=2, watched=3, session_s=1_000)
     work = count_work(sessions, SIZE)
-    assert (work["connect"], work["write"], work["subscribe"]) == (200, 200 * 12, 200 * 8)
+    assert (work["connect"], work["write"], work["subscribe"]) == (200, 200 * 12, 200 * 5)
+    assert work["watch"] == 200 * 3
     # Each of a room's 40 subscribers gets a join and a leave, and the newcomer a snapshot.
     assert (work["entry_row"], work["leave_row"]) == (200 * 5 * (40 + 40), 200 * 5 * 40)
 

@@ -2,12 +2,14 @@
 
 import json
 import shlex
+from pathlib import Path
 
 import pytest
 import typer
 
 from benchmarks.bench_plan import COSTS_FILE
 from presence_actors.cli import app, quantities
+from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from tests.command_line import run_here
 
 
@@ -35,9 +37,11 @@ def test_the_options_reach_the_model():
             "--users 1.1k --rooms 2.5 --changes 1/s --status-changes 0.5/s --room-size 7"
             " --devices 2 --watched 9 --session 1h30m --cores 8 --memory 32GiB --network 500Mbit"
             " --headroom 0.25 --zones 2 --replicas 3"
+            " --offline-watched 30 --total-users 5k --stored-users 0"
         )
     )["assumptions"]
-    assert list(given["workload"].values()) == [1_100, 2.5, 7, 2, 9, 1, 0.5, 5_400, 22.5]
+    workload = list(given["workload"].values())
+    assert workload == [1_100, 2.5, 7, 2, 9, 1, 0.5, 5_400, 22.5, 30, 3_900, 0]
     assert list(given["machine"].values()) == [8, 32 * 2**30, 5e8, 0.25]
     assert (given["zones"], given["replicas"]) == (2, 3)
 
@@ -54,6 +58,11 @@ def test_the_options_reach_the_model():
         "--changes 0,2/min",
         "--changes 1/0s",
         "--changes 10k/s",
+        "--offline-watched 90",
+        f"--offline-watched 1 --watched {SUBSCRIPTIONS_PER_CONNECTION_MAX}",
+        "--total-users 999",
+        "--total-users 1k --offline-watched 1",
+        "--stored-users 0.5",
         "--session 30",
         "--memory 0",
         "--network 0",
@@ -65,6 +74,18 @@ def test_a_bad_value_is_one_line_that_names_its_option(words):
     done = run_here("plan", "--users", "1k", *words.split())
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
     assert words.split()[0] in done.stderr
+
+
+def test_by_default_as_many_of_all_users_are_offline_as_of_the_watched_and_all_are_stored():
+    given = plan("--users", "5k", "--watched", "10", "--offline-watched", "90")["assumptions"]
+    workload = given["workload"]
+    assert (workload["offline_users"], workload["stored_users"]) == (45_000, 50_000)
+
+
+def test_the_costs_file_of_an_earlier_release_prices_stored_users_as_rows():
+    words = ("--users", "1k", "--costs", str(Path(__file__).with_name("released_costs.json")))
+    none, many = (plan(*words, "--stored-users", n)["result"] for n in ("0", "1M"))
+    assert many["memory_bytes"] - none["memory_bytes"] == pytest.approx(2 * 1_822 * 1e6, rel=0.001)
 
 
 def test_fifty_million_users_get_a_plan_that_says_how_far_it_extrapolates():
