@@ -150,6 +150,11 @@ class Entries:
         """Return the live rows of a holder, unordered."""
         return self.live_of(self._by_holder.rows_of(self.holders.find(holder)))
 
+    def holds_any(self, holder: str) -> bool:
+        """Return whether a holder has a live row. This stops at the first."""
+        rows = self._by_holder.walk(self.holders.find(holder))
+        return any(self.table.statuses_at[row] != REMOVED for row in rows)
+
     def live_of(self, rows: list[int]) -> list[int]:
         """Return ``rows`` without the tombstones."""
         statuses = self.table.statuses_at

@@ -16,6 +16,8 @@ from crdt.aligned_records import passes, places_where
 from crdt.sorting import order_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from numpy.typing import NDArray
 
 _FIRST: Final = np.zeros(1, dtype=np.int64)
@@ -82,6 +84,13 @@ class GroupIndex:
             rows.append(row)
             row = following[row]
         return rows
+
+    def walk(self, group: int) -> Iterator[int]:
+        """Yield the rows of `rows_of`, for a caller that may stop early."""
+        row = self._head_at[group]
+        while row:
+            yield row
+            row = self._next_at[row]
 
     # Batches. The rows of a batch must be distinct.
 

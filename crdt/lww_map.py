@@ -435,7 +435,13 @@ class LWWMap:
         numbers = entries.log.few_beyond(after, most=entries.log.position)
         if numbers is None:
             numbers = self.columns.missing_rows(seen, after=after)[0].tolist()
-        return [row for row in map(entries.row, numbers) if row.stamp > seen[row.origin]]
+        # Often the peer has sent these rows itself, so they are tested before they are built.
+        names, origins, stamps = (
+            entries.origins.names,
+            entries.table.origins_at,
+            entries.table.stamps_at,
+        )
+        return [entries.row(one) for one in numbers if stamps[one] > seen[names[origins[one]]]]
 
     def pack(self, delta: Delta) -> PackedDelta:
         """Pack a delta, hashing its keys with this map's hasher."""

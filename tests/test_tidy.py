@@ -22,6 +22,7 @@ FILE_BYTES_MAX = 500_000
 
 #: {module: why it is longer than MODULE_LINES_MAX}
 LONG_MODULES = {
+    "presence_actors/edge/driver/driver.py": "handles every frame and every effect",
     "presence_actors/core/gateway/machine.py": "one machine, and the wiring of its parts",
     "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
 }

@@ -74,7 +74,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
 #: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.
-_BACKLOG: Final = 1_024
+_BACKLOG: Final = 4_096
 #: Enough for a URL with a thousand names as long as a UUID.
 _URL_BYTES_MAX: Final = 40 * 1_024
 #: Enough for the longest accepted token and its scheme.

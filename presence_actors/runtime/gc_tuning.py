@@ -19,10 +19,12 @@ from typing import Final
 __all__ = ["collect_in_slices", "collector_paused", "tune_collector"]
 
 _THRESHOLDS: Final = (5_000, 1_000, 100)
-#: With these, one collection scans some 30,000 objects.
-_SERVER_THRESHOLDS: Final = (5_000, 4, 1_000)
-#: A server scans everything at most this often, and only if its memory has grown by this factor.
-_FULL_SCAN_SECONDS: Final = 3_600
+#: A server collects after this growth. New objects that replace old ones are no growth, so it also
+#: collects at an interval.
+_YOUNG_OBJECTS: Final = 10_000
+_YOUNG_SECONDS: Final = 5
+#: A server scans everything after this many intervals, if its objects have grown by this factor.
+_FULL_SCAN_INTERVALS: Final = 720
 _FULL_SCAN_GROWTH: Final = 2
 
 
@@ -37,11 +39,13 @@ async def collect_in_slices() -> None:
     """Keep the collections of a server short until cancelled, including those that Ray requests."""
     before, blocks = gc.get_threshold(), sys.getallocatedblocks()
     gc.freeze()
-    gc.set_threshold(*_SERVER_THRESHOLDS)
+    gc.set_threshold(_YOUNG_OBJECTS)
     gc.callbacks.append(_freeze_survivors)
     try:
         while True:
-            await asyncio.sleep(_FULL_SCAN_SECONDS)
+            for _ in range(_FULL_SCAN_INTERVALS):
+                await asyncio.sleep(_YOUNG_SECONDS)
+                gc.collect(0)
             if sys.getallocatedblocks() >= _FULL_SCAN_GROWTH * blocks:
                 gc.unfreeze()  # A library may have left old cycles behind.
                 gc.collect()
@@ -51,8 +55,8 @@ async def collect_in_slices() -> None:
         gc.set_threshold(*before)
 
 
-def _freeze_survivors(phase: str, collection: dict[str, int]) -> None:
-    if phase == "stop" and collection["generation"]:
+def _freeze_survivors(phase: str, _collection: dict[str, int]) -> None:
+    if phase == "stop":
         gc.freeze()
 
 

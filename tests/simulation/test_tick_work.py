@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
-from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientSent
+from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Hello, Identity, Intent, Set, Sub
 from presence_actors.sim.world import World
 
@@ -62,7 +62,7 @@ def test_no_event_visits_all_topics(monkeypatch):
     for name, module in list(sys.modules.items()):
         for limit in LIMITS.keys() & vars(module) if name.startswith("presence_actors.") else ():
             monkeypatch.setattr(module, limit, LIMITS[limit])
-    config = ClusterConfig(nodes=4, knobs=Knobs(interest_linger_ms=500))
+    config = ClusterConfig(nodes=4, knobs=Knobs(interest_linger_ms=500, grace_connection_ms=2_000))
     world = World(config, check_every=10**9)
     world.run(1_000)
     gateway, meter = world.gateway(0), Meter(monkeypatch)
@@ -102,8 +102,7 @@ def test_no_event_visits_all_topics(monkeypatch):
     assert world.query(0, topics=[], users=["nobody"]).users[0].certain
     meter.check("all return")
 
-    for number in range(CLIENTS):
-        world.tell("a/g0", ClientDisconnected(number, orderly=True))
-    world.run(3_500)
+    world.drain("a/g0")
+    world.run(5_500)
     assert (gateway.inspect().topics, gateway.inspect().subscriptions) == (0, 0)
-    meter.check("all leave at once")
+    meter.check("all are sent away at once")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 from presence_actors.config import Knobs
-from presence_actors.core.effects import Deliver
+from presence_actors.core.effects import CloseClient, Deliver
 from presence_actors.core.events import ClientConnected, GuestConnected
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
@@ -17,7 +19,13 @@ from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session, mint_session, session_start, welcome_of
 from presence_actors.core.gateway.user_quotas import account_of
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
-from presence_actors.core.limits import GUEST_LEASE_MS_MIN, RECONNECTS_PER_SECOND, RESUME_MAX
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import (
+    DUE_AT_ONCE,
+    GUEST_LEASE_MS_MIN,
+    RECONNECTS_PER_SECOND,
+    RESUME_MAX,
+)
 from presence_actors.core.randomness import Rng
 from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus
@@ -60,6 +68,8 @@ class Admission:
         self._knobs = knobs
         self._rng = rng
         self.drain = Drain()
+        #: The connections that a drain has closed, and that have yet to be removed.
+        self._closed: deque[tuple[ConnectionId, str]] = deque()
         #: The URL of each gateway of the zone, sorted by name.
         self.gateways: dict[NodeName, str] = {}
 
@@ -171,11 +181,18 @@ class Admission:
         )
         self._context.send(connection_id, welcome)
 
+    def deadline(self) -> Instant | None:
+        """Return when the drain takes its next step."""
+        return self._context.now.instant if self._closed else self.drain.deadline()
+
     def send_away_due(self) -> None:
         """Send away the clients that are due in the current drain."""
         due = self.drain.take_due(self._context.now.instant)
         if still_open := [one for one in due if one in self._connections.by_id]:
             self._send_away(still_open)
+        for _ in range(min(len(self._closed), DUE_AT_ONCE)):
+            connection_id, reason = self._closed.popleft()
+            self._connections.remove_closed(connection_id, CloseCode.DRAIN, reason)
 
     def _send_away(self, connections: list[ConnectionId]) -> None:
         """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
@@ -198,4 +215,6 @@ class Admission:
                 )
                 self._context.effects.append(Deliver(share, goaway))
         for connection_id in connections:
-            self._connections.close(connection_id, CloseCode.DRAIN, reason)
+            self._context.effects.append(CloseClient(connection_id, CloseCode.DRAIN, reason))
+            if connection_id in self._connections.by_id:
+                self._closed.append((connection_id, reason))

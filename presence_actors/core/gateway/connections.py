@@ -151,6 +151,12 @@ class Connections:
     ) -> None:
         """Close a connection without waiting for the driver. By default it counts as lost."""
         self._context.effects.append(CloseClient(connection_id, code, reason))
+        self.remove_closed(connection_id, code, reason, ends_session=ends_session)
+
+    def remove_closed(
+        self, connection_id: ConnectionId, code: int, reason: str, *, ends_session: bool = False
+    ) -> None:
+        """Remove a connection that the driver has been told to close."""
         cause = cause_of_close(code, ends_session=ends_session)
         self.on_disconnected(connection_id, orderly=ends_session, cause=cause, detail=reason)
 

@@ -359,7 +359,7 @@ class GatewayMachine:
             self._lists,
             self._queries,
             self._commands,
-            self._admission.drain,
+            self._admission,
             self._slow_readers,
             self._broadcaster,
             self._permissions,

@@ -17,7 +17,8 @@ from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadl
 __all__ = ["ResumedTopics"]
 
 #: The pause between two looks at the topics of a shard, for each of them.
-_REST_MS: Final = 5
+_REST_MS: Final = 20
+_REST_MS_MAX: Final = 2_000
 
 
 class ResumedTopics:
@@ -81,7 +82,7 @@ class ResumedTopics:
         """Yield the rooms to look at, and request the replicas' vectors if a poll is due."""
         for shard in self._looks.take_expired(now.instant):
             if rooms := self._rooms.get(shard):
-                self._rests[shard] = Instant(now.instant + _REST_MS * len(rooms))
+                self._rests[shard] = Instant(now.instant + min(_REST_MS * len(rooms), _REST_MS_MAX))
                 yield shard, rooms.values()
         for shard in self._polls.take_expired(now.instant):
             if any(view.resumed.is_ahead for view in self._rooms[shard].values()):

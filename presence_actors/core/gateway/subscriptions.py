@@ -61,7 +61,7 @@ from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
-from presence_actors.core.values import FOR_ALL
+from presence_actors.core.values import FOR_ALL, LAST_SEEN_KEY
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
 
 __all__ = ["Subscriptions"]
@@ -247,6 +247,8 @@ class Subscriptions(TopicTable):
         if which == PRESENCE:
             self._shards[view.shard].with_entries[view.topic] = view
             return is_end_request(row)
+        if row.key[2] == LAST_SEEN_KEY:
+            return False
         self._intent_expiry.note(view, now)
         return True
 

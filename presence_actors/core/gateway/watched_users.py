@@ -64,14 +64,16 @@ class WatchedUsers:
         fresh = set(map(crc32, map(str.encode, users)))
         # One pass in C is faster than a search for each name, unless the names are few.
         is_bulk = _STEPS_PER_SEARCH * len(fresh) > len(hashes)
-        fresh.difference_update(hashes if is_bulk else [*filter(partial(_contains, hashes), fresh)])
+        fresh.difference_update(
+            hashes if is_bulk else [*filter(partial(_contains, hashes), sorted(fresh))]
+        )
         if len(hashes) + len(fresh) > self._per_day:
             return day.ends - now
         if fresh and watcher not in self._days:
             self._days[watcher] = day
             self._bytes += _WATCHER_BYTES
         if is_bulk:
-            hashes[:] = array("I", sorted([*hashes, *fresh]))
+            hashes[:] = array("I", sorted(fresh.union(hashes)))
         else:
             for one in sorted(fresh):
                 hashes.insert(bisect_left(hashes, one), one)

@@ -271,7 +271,7 @@ class Gossip:
         a partition. While a zone has no lasting bridge, every replica probes it. Every replica also
         answers remote peers that probe our zone or bridge to it.
         """
-        recipients = self._local.copy()
+        recipients = self._local.copy() if self._remote else self._local
         for zone, peers in self._remote.items():
             lasting = [one for one in self._bridging_peers(zone, now) if one not in self.retiring]
             probes = zone in bridges or not lasting
@@ -323,7 +323,7 @@ class Gossip:
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
         ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
-        seen = (self._store.trusted(PRESENCE, now), self._store.trusted(DURABLE, now))
+        seen = (self._store.trusted(PRESENCE, now), self._store.durable.vector)
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
             presence, durable = peer.transfers

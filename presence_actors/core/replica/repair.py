@@ -229,6 +229,8 @@ class Transfer:
     ) -> tuple[list[Row] | PackedRows, int, bool]:
         """Return the unsent rows, the position reached, and whether that is the end of the log."""
         after, end, had = self._sent, source.log_position, HAD_NONE
+        if after == end >= self._had.upto:
+            return [], end, True
         seen = acked.merge(withheld)
         if after < self._had.upto:
             # The peer may fully resync any origin that is missing from its vector, and would then
@@ -236,7 +238,7 @@ class Transfer:
             full_resync = source.vector.origins() - acked.origins()
             had = Had(self._had.upto, self._had.but_of | full_resync)
         elif end - after <= min(GOSSIP_LISTED_MAX, GOSSIP_ROWS_MAX):
-            return source.missing_list(seen, after=after) if after < end else [], end, True
+            return source.missing_list(seen, after=after), end, True
         return source.columns.missing(
             seen, after=after, limit=GOSSIP_ROWS_MAX, known=self._keys_upto, had=had
         )

@@ -70,6 +70,8 @@ class ShardStore:
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
         )
+        #: The map of entries, and that of intents and last-seen records.
+        self.presence, self.durable = self.maps
         self._liveness = OriginLiveness(horizon)
         #: {origin: count of its live presence rows}.
         self._live_by_origin: Counter[str] = Counter()
@@ -87,16 +89,6 @@ class ShardStore:
         self.members: Collection[NodeName] = ()
         #: The stamp of the latest row that we wrote to either map.
         self.last_write = Stamp(0)
-
-    @property
-    def presence(self) -> LWWMap:
-        """The map of entries."""
-        return self.maps[PRESENCE]
-
-    @property
-    def durable(self) -> LWWMap:
-        """The map of intents and last-seen records."""
-        return self.maps[DURABLE]
 
     @property
     def vectors(self) -> tuple[VersionVector, VersionVector]:
@@ -123,7 +115,7 @@ class ShardStore:
 
     def has_entries(self, holder: NodeId) -> bool:
         """Return whether a gateway holds any live entry."""
-        return bool(self.presence.columns.entries.holder_rows(holder))
+        return self.presence.columns.entries.holds_any(holder)
 
     def is_clock_usable(self, now: Now) -> bool:
         """Return whether our wall clock is close enough to the newest observed stamp to stamp.

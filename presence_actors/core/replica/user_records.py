@@ -75,7 +75,11 @@ def records_to_relay(
     durable: LWWMap, seen: VersionVector, after: int
 ) -> tuple[int, int, list[Row]]:
     """Return the next range of the log, with its records that restrict what watchers see."""
-    rows, reached, _ = durable.missing(seen, after=after, limit=HANDOVER_ROWS_MAX)
+    numbers, reached, _ = durable.columns.missing_rows(seen, after=after, limit=HANDOVER_ROWS_MAX)
+    if (ids := durable.columns.entries.table.ids) is not None and len(numbers):
+        # Most records are last-seen times, so filter before building rows.
+        numbers = numbers[[key[2] != LAST_SEEN_KEY for key in ids.take(numbers).tolist()]]
+    rows = durable.rows_at(numbers)
     return after, reached, [row for row in rows if is_rule(row) or row.holder == FOR_ALL]
 
 

@@ -99,7 +99,7 @@ def fold_user(
     records = list(durable)
     intent = intent_of(records, wall)
     is_invisible = instead is not None or intent.status == IntentStatus.INVISIBLE
-    live = [row for row in entries if row.live]
+    live = [row for row in entries if row.status]
     visible = [
         row
         for row in live

@@ -46,6 +46,10 @@ class AdmissionGate:
         """The number of clients in the queue."""
         return len(self._queue)
 
+    def is_saturated(self) -> bool:
+        """Return whether a further handshake would be wasted at present."""
+        return self._queue.is_saturated
+
     def enter(self, lane: Lane, admit: Callable[[], bool], refuse: Callable[[int], None]) -> None:
         """Call one of two functions, at once or within the client's patience.
 

@@ -30,6 +30,8 @@ _PACE_MIN: Final = 200
 #: Otherwise long ticks with another cause would keep every client out.
 _RATE_MIN: Final = 150
 _OWED_MAX: Final = 16
+#: With this many resuming clients in the queue, further handshakes wait.
+_SATURATED: Final = 48
 #: What a punctual step adds to the pace, and what a late one leaves of it.
 _PACE_GAIN: Final = 25
 _PACE_KEPT: Final = 0.7
@@ -91,6 +93,11 @@ class AdmissionQueue:
     def needs_steps(self) -> bool:
         """Whether `step` must be called every `STEP_MS`."""
         return self._credit < self._burst or len(self) > 0
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether the next steps have enough resuming clients. More would only be refused."""
+        return len(self._lanes[Lane.RESUMING]) >= _SATURATED
 
     def take(self, lane: Lane, now_ms: float, *, is_loading: bool) -> bool:
         """Admit a client without a wait, if possible. `is_loading` is as in `step`."""

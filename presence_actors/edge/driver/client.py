@@ -22,6 +22,7 @@ class Client:
         "awaits_admission",
         "backlog_min",
         "bad_frames",
+        "batched",
         "closing",
         "conn",
         "deadline",
@@ -62,6 +63,8 @@ class Client:
         #: The identity, if the token was verified before the first frame.
         self.identity = identity
         self.bad_frames = 0
+        #: The number of frames that wait for the next batch.
+        self.batched = 0
         #: Created for the first permit of a native client. A dialog has its own.
         self.permit_gate: PermitGate | None = None
         #: The timeout for `hello`, until it arrives.

@@ -103,7 +103,9 @@ class Delivery:
             else:
                 self.buffer(client, data, binary=binary)
         # Clients time out on these two. A part of a large snapshot goes while the next is encoded.
-        is_urgent = isinstance(message, (Pong, Welcome)) and self._write_queue.is_long
+        is_urgent = type(message) is Pong or (
+            type(message) is Welcome and self._write_queue.is_long
+        )
         if is_urgent or (isinstance(message, Snap) and not message.last):
             for connection in effect.connections:
                 if connection in clients:

@@ -148,6 +148,7 @@ class GatewayDriver:
         self.counts: Counter[str] = Counter()
         #: Paces admissions during a storm, and assigns retry slots.
         self.admission = AdmissionGate(machine, self.host.post, self.limits, self.counts)
+        self.fair_queue.holds_handshakes = self.admission.is_saturated
         self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
         self.host.before_deadline = self._heartbeats.flush
         self._write_queue = WriteQueue(self.counts, rings=rings)
@@ -300,10 +301,15 @@ class GatewayDriver:
             self._unauthenticated.received(client, frame)
             if self._unauthenticated.is_overflowing(client):
                 self._refuse_admission(client, self.admission.assign_retry())
-        elif self._ticker is None:
+        elif self._ticker is None or (not client.batched and _may_be_ping(frame)):
             self._handle_frame(client, frame)
         else:
-            self._ticker.submit(partial(self._handle_frame, client, frame))
+            client.batched += 1
+            self._ticker.submit(partial(self._handle_batched, client, frame))
+
+    def _handle_batched(self, client: Client, frame: str | bytes) -> None:
+        client.batched -= 1
+        self._handle_frame(client, frame)
 
     def _catch_up(self) -> None:
         """Handle the frames that wait for a tick, so that no later event overtakes them."""
@@ -637,3 +643,8 @@ class GatewayDriver:
             self.refusals.log("too_slow")
         client.closing = True
         client.conn.close(code, reason)
+
+
+def _may_be_ping(frame: str | bytes) -> bool:
+    """Guess whether a frame needs no tick, and so no batch. A wrong guess costs only time."""
+    return '"ping"' in frame[:16] if isinstance(frame, str) else b"\xa4ping" in frame[:16]

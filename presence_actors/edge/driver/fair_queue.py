@@ -24,9 +24,11 @@ __all__ = ["FairQueue"]
 #: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.5
 #: The largest budget. Otherwise the queue would prolong a stall.
-_BUDGET_S_MAX: Final = 0.05
+_BUDGET_S_MAX: Final = 0.02
 #: How long a handshake may wait.
-_HANDSHAKE_S_MAX: Final = 1.0
+_HANDSHAKE_S_MAX: Final = 2.0
+#: The time between two looks at handshakes that are held.
+_HELD_S: Final = 0.002
 
 
 class FairQueue:
@@ -49,6 +51,8 @@ class FairQueue:
         #: Each with its expiry, its callback, and the callback for after the expiry.
         self._handshakes: deque[tuple[float, Callable[[], None], Callable[[], None]]] = deque()
         self._scheduled = False
+        #: Says whether handshakes have to wait, even if there is time for them.
+        self.holds_handshakes: Callable[[], bool] = lambda: False
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._handshakes)
@@ -62,7 +66,7 @@ class FairQueue:
 
     def add_handshake(self, callback: Callable[[], None], expired: Callable[[], None]) -> None:
         """Run a callback when no other is queued, or `expired` if that takes too long."""
-        if self._take_turn():
+        if self._take_turn() and not self.holds_handshakes():
             callback()
         else:
             self._handshakes.append((self._clock() + _HANDSHAKE_S_MAX, callback, expired))
@@ -77,16 +81,28 @@ class FairQueue:
         return is_free
 
     def _run_batch(self) -> None:
-        if self._left == self._per_turn:
+        if self._left == self._per_turn and not len(self):
             # No callback ran in the last iteration.
             self._scheduled = False
             return
-        asyncio.get_running_loop().call_soon(self._run_batch)
+        if self._handshakes and not self._has_work:
+            asyncio.get_running_loop().call_later(_HELD_S, self._run_batch)
+        else:
+            asyncio.get_running_loop().call_soon(self._run_batch)
         now = self._clock()
         until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
         while self._handshakes and self._handshakes[0][0] <= now:
             self._handshakes.popleft()[2]()
-        while len(self) and (self._left or self._clock() < until):
+        while self._has_work and (self._left or self._clock() < until):
             self._left = max(0, self._left - 1)
-            (self._waiting.popleft() if self._waiting else self._handshakes.popleft()[1])()
+            (self._waiting.popleft() if self._waiting else self._next_handshake(now))()
+
+    @property
+    def _has_work(self) -> bool:
+        return bool(self._waiting or (self._handshakes and not self.holds_handshakes()))
+
+    def _next_handshake(self, now: float) -> Callable[[], None]:
+        """Take the oldest. In a long queue take the newest, whose client is sure to wait."""
+        is_long = self._handshakes[0][0] - now < _HANDSHAKE_S_MAX / 2
+        return (self._handshakes.pop() if is_long else self._handshakes.popleft())[1]

@@ -16,7 +16,7 @@ from presence_actors.core.ids import ConnectionId
 
 __all__ = ["HeartbeatBatch"]
 
-_GATHER_SECONDS: Final = 0.1
+_GATHER_SECONDS: Final = 0.5
 
 
 class HeartbeatBatch:

@@ -26,7 +26,7 @@ _BUDGET_S: Final = 0.004
 _SHARE: Final = 0.5
 _BUDGET_S_MAX: Final = 0.05
 #: For fewer connections, io_uring costs more than it saves.
-_RING_CLIENTS_MIN: Final = 8
+_RING_CLIENTS_MIN: Final = 32
 
 
 class WriteQueue:

@@ -25,8 +25,8 @@ _log = logging.getLogger(__name__)
 #: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
-_PER_S: Final = 1_000
-_PER_TURN_MAX: Final = 256
+_PER_S: Final = 4_000
+_PER_TURN_MAX: Final = 160
 
 
 class Acceptor:

@@ -60,7 +60,7 @@ class _Guest(asyncio.Protocol):
         self._house.inside.append(transport)
 
 
-@pytest.mark.parametrize(("iteration_s", "most"), [(0, 3), (1 / 128, 7)])
+@pytest.mark.parametrize(("iteration_s", "most"), [(0, 3), (1 / 512, 7)])
 def test_connections_are_accepted_a_few_per_iteration(iteration_s: float, most: int) -> None:
     """The event loop can serve other connections in between. A long iteration earns more."""
 

@@ -33,14 +33,15 @@ class Cycle:
 
 def test_a_server_scans_old_objects_only_after_its_memory_has_doubled(monkeypatch) -> None:
     blocks = 100
-    monkeypatch.setattr(gc_tuning, "_FULL_SCAN_SECONDS", 0)
+    monkeypatch.setattr(gc_tuning, "_YOUNG_SECONDS", 0)
+    monkeypatch.setattr(gc_tuning, "_FULL_SCAN_INTERVALS", 1)
     monkeypatch.setattr(gc_tuning.sys, "getallocatedblocks", lambda: blocks)
     server = gc_tuning.collect_in_slices()
     server.send(None)
     try:
         kept = Cycle()
         young, old = weakref.ref(Cycle()), weakref.ref(kept)
-        gc.collect(1)
+        server.send(None)
         del kept
         gc.collect()
         server.send(None)

@@ -112,7 +112,7 @@ def test_the_queue_gets_half_of_long_iterations() -> None:
             before = len(gone)
             await asyncio.sleep(0)
             seen.append(len(gone) - before)
-        assert seen == [8, 11, 6, 4, 167]
+        assert seen == [8, 11, 6, 4, 67]
         assert gone == list(range(197))
 
     asyncio.run(run())
@@ -127,3 +127,22 @@ def test_handshakes_wait_for_the_frames_of_earlier_handshakes() -> None:
         assert gone == [0, 1, 3, 2]
 
     play(story)
+
+
+def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_first() -> None:
+    async def run() -> None:
+        now, is_held, log, done = 0.0, True, [], asyncio.Event()
+        queue = FairQueue(1, clock=lambda: now)
+        queue.holds_handshakes = lambda: is_held
+        for at in (0.0, 1.0, 2.5):
+            now = at
+            queue.add_handshake(partial(log.append, at), partial(log.append, "expired"))
+        queue.add(done.set)
+        await done.wait()
+        assert log == ["expired"]
+        is_held = False
+        for _ in range(5_000):
+            await asyncio.sleep(0.001 * bool(len(queue)))
+        assert log == ["expired", 2.5, 1.0]
+
+    asyncio.run(run())
