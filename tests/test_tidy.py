@@ -27,7 +27,7 @@ LONG_MODULES = {
     "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
 }
 #: {module::function: why it is longer than FUNCTION_LINES_MAX}
-LONG_FUNCTIONS: dict[str, str] = {}
+LONG_FUNCTIONS = {"presence_actors/cli/plan.py::plan": "declares and reads each option"}
 #: Where an order that depends on hashing would make two equal runs differ.
 DETERMINISTIC = (
     "crdt",

@@ -35,7 +35,7 @@ __all__ = [
     "HTTP_SESSIONS_PER_USER_MAX",
     "ID_CHARACTERS_MAX",
     "ISSUER_AHEAD_MS_MAX",
-    "ITEMS_PER_SEGMENT_MAX",
+    "ITEMS_UNACKNOWLEDGED_MAX",
     "LAG_BRIEF_MS",
     "LAG_MEMORY_MS",
     "LAG_MS_MAX",
@@ -197,8 +197,8 @@ DROPPED_ROWS_MAX: Final = 2_000
 ROWS_PER_SEGMENT_MAX: Final = 500
 #: Topics that are loaded for one segment. Beyond: further segments.
 TOPICS_PER_SEGMENT_MAX: Final = 500
-#: Rows and topics of all shards in a segment. Beyond: the other shards wait for the next segment.
-ITEMS_PER_SEGMENT_MAX: Final = 2_000
+#: Unacknowledged rows and topics of all shards in a stream. Beyond: the shards wait, in turn.
+ITEMS_UNACKNOWLEDGED_MAX: Final = 3_000
 #: Unacknowledged segments of a stream. Beyond: the newest version of each changed row is buffered
 #: until the receiver has caught up.
 SEGMENTS_UNACKNOWLEDGED_MAX: Final = 16

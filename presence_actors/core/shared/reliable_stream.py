@@ -20,7 +20,7 @@ from typing import Final
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import (
-    ITEMS_PER_SEGMENT_MAX,
+    ITEMS_UNACKNOWLEDGED_MAX,
     PARTS_UNACKNOWLEDGED_MAX,
     SEGMENTS_UNACKNOWLEDGED_MAX,
 )
@@ -56,7 +56,7 @@ class Stream:
         self._bodies: list[Body] = []
         self._parts = 0
         self._is_urgent = False
-        #: The rows and topics in those bodies.
+        #: The rows and topics in all bodies that are queued or unacknowledged.
         self._items = 0
         #: (sequence number, bodies, parts) of each unacknowledged segment, and the sum of parts.
         self._unacknowledged: deque[tuple[int, list[Body], int]] = deque()
@@ -71,7 +71,7 @@ class Stream:
         """Return whether a body may be queued. Parts of large updates have a smaller window."""
         if for_part and self._parts_in_flight + self._parts >= PARTS_UNACKNOWLEDGED_MAX:
             return False
-        if self._items >= ITEMS_PER_SEGMENT_MAX:
+        if self._items >= ITEMS_UNACKNOWLEDGED_MAX:
             return False
         return len(self._unacknowledged) < SEGMENTS_UNACKNOWLEDGED_MAX
 
@@ -79,11 +79,8 @@ class Stream:
         """Add a body to the next segment. The peer acknowledges a part or urgent body at once."""
         self._bodies.append(body)
         self._parts += is_part
-        self._items += len(body.rows)
-        if not isinstance(body, Attach):
-            self._items += len(body.watch if isinstance(body, Operations) else body.loaded)
-        # The acknowledgement of a full segment causes the tick that sends the next.
-        self._is_urgent |= urgent or is_part or self._items >= ITEMS_PER_SEGMENT_MAX
+        self._items += _items_in(body)
+        self._is_urgent |= urgent or is_part or 2 * self._items >= ITEMS_UNACKNOWLEDGED_MAX
 
     def receive(self, segment: Segment, now: Instant) -> list[Body]:
         """Return a segment's bodies if it is the next one. A duplicate is acknowledged again."""
@@ -106,6 +103,7 @@ class Stream:
             done += bodies
             self._parts_in_flight -= parts
         if done:
+            self._items -= sum(map(_items_in, done))
             self._repeat_at = Instant(now + self._resend_ms) if self._unacknowledged else None
             self._repeated = 0
         return done
@@ -134,7 +132,7 @@ class Stream:
             self._repeat_at = self._repeat_at or Instant(now + self._resend_ms)
             urgent = self._is_urgent or 2 * len(self._unacknowledged) > SEGMENTS_UNACKNOWLEDGED_MAX
             segments.append(self._segment(self._sent, self._bodies, urgent=urgent))
-            self._bodies, self._parts, self._items, self._is_urgent = [], 0, 0, False
+            self._bodies, self._parts, self._is_urgent = [], 0, False
         elif self._ack_at is not None and now >= self._ack_at:
             segments.append(self._segment(self._sent, [], urgent=False))
         return segments
@@ -142,3 +140,9 @@ class Stream:
     def _segment(self, sequence: int, bodies: list[Body], *, urgent: bool) -> Segment:
         self._ack_at = None
         return Segment(self.peer, self.number, sequence, self.received, bodies, urgent)
+
+
+def _items_in(body: Body) -> int:
+    if isinstance(body, Attach):
+        return len(body.rows)
+    return len(body.rows) + len(body.watch if isinstance(body, Operations) else body.loaded)

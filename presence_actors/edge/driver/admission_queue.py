@@ -22,19 +22,19 @@ __all__ = ["STEP_MS", "AdmissionQueue", "Lane", "Waiter"]
 _MS_PER_S: Final = 1_000
 #: The interval of steps, and the interval from which a step counts as late.
 STEP_MS: Final = 5
-_LATE_MS: Final = 40
+_LATE_MS: Final = 150
 #: Admissions per second of steps: at the start of a storm, and at least.
 _PACE_START: Final = 1_000
 _PACE_MIN: Final = 200
 #: Admissions per second of real time, and at most per step, that are made however late it is.
 #: Otherwise long ticks with another cause would keep every client out.
 _RATE_MIN: Final = 150
-_OWED_MAX: Final = 16
+_OWED_MAX: Final = 24
 #: With this many resuming clients in the queue, further handshakes wait.
 _SATURATED: Final = 48
 #: What a punctual step adds to the pace, and what a late one leaves of it.
-_PACE_GAIN: Final = 25
-_PACE_KEPT: Final = 0.7
+_PACE_GAIN: Final = 200
+_PACE_KEPT: Final = 0.8
 #: The time over which the rate of admissions is averaged.
 _AVERAGED_MS: Final = 1_000
 #: Retries come this much faster than admissions, since other gateways take a part of them.

@@ -24,9 +24,9 @@ __all__ = ["FairQueue"]
 #: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.5
 #: The largest budget. Otherwise the queue would prolong a stall.
-_BUDGET_S_MAX: Final = 0.02
-#: How long a handshake may wait.
-_HANDSHAKE_S_MAX: Final = 2.0
+_BUDGET_S_MAX: Final = 0.03
+#: How long a handshake may wait. Our clients give one of two gateways 3.75 s.
+_HANDSHAKE_S_MAX: Final = 3.0
 #: The time between two looks at handshakes that are held.
 _HELD_S: Final = 0.002
 

@@ -42,7 +42,7 @@ class Stage:
         return batches
 
 
-@pytest.mark.parametrize(("cost_ms", "batch_ms_max"), [(0.3, 50), (1, 50), (4, 60), (10, 200)])
+@pytest.mark.parametrize(("cost_ms", "batch_ms_max"), [(0.3, 50), (1, 180), (4, 180), (10, 450)])
 def test_the_process_stays_busy_and_responsive_whatever_a_client_costs(
     cost_ms: float, batch_ms_max: int
 ) -> None:

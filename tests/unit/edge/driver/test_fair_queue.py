@@ -112,8 +112,8 @@ def test_the_queue_gets_half_of_long_iterations() -> None:
             before = len(gone)
             await asyncio.sleep(0)
             seen.append(len(gone) - before)
-        assert seen == [8, 11, 6, 4, 67]
-        assert gone == list(range(197))
+        assert seen == [8, 11, 6, 4, 100]
+        assert gone == list(range(130))
 
     asyncio.run(run())
 
@@ -134,15 +134,17 @@ def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_first() ->
         now, is_held, log, done = 0.0, True, [], asyncio.Event()
         queue = FairQueue(1, clock=lambda: now)
         queue.holds_handshakes = lambda: is_held
-        for at in (0.0, 1.0, 2.5):
+        for at in (0.0, 1.0, 3.5):
             now = at
             queue.add_handshake(partial(log.append, at), partial(log.append, "expired"))
         queue.add(done.set)
         await done.wait()
         assert log == ["expired"]
         is_held = False
-        for _ in range(5_000):
-            await asyncio.sleep(0.001 * bool(len(queue)))
-        assert log == ["expired", 2.5, 1.0]
+        while len(queue):
+            done.clear()
+            asyncio.get_running_loop().call_soon(done.set)
+            await done.wait()
+        assert log == ["expired", 3.5, 1.0]
 
     asyncio.run(run())
