@@ -15,7 +15,7 @@ from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_view import Status, UserView
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now
-from presence_actors.core.vocabulary import StatusFrame
+from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
 __all__ = ["Audiences", "frame_of", "remove_watcher", "set_apart"]
 
@@ -23,6 +23,11 @@ __all__ = ["Audiences", "frame_of", "remove_watcher", "set_apart"]
 def frame_of(view: UserView, status: Status) -> StatusFrame:
     """Return the frame for a status of a user."""
     return status if isinstance(status, StatusFrame) else StatusFrame(user=view.user, status=status)
+
+
+def _is_absent(status: Status) -> bool:
+    word = status.status if isinstance(status, StatusFrame) else status
+    return word in (UserStatus.OFFLINE, UserStatus.UNKNOWN)
 
 
 def remove_watcher(view: UserView, connection: ConnectionId) -> Status | None:
@@ -70,20 +75,26 @@ class Audiences:
             statuses.append(status)
         return statuses
 
-    def publish(self, view: UserView, now: Now) -> list[Deliver]:
-        """Return the frames for the watchers that see a change of the user's status."""
+    def publish(self, view: UserView, now: Now, *, is_early: bool) -> list[Deliver]:
+        """Return the frames for the watchers that see a change of the user's status.
+
+        A tick `is_early` if the user gets it ahead of others for having entries. It does not turn
+        `offline` into `unknown` or back, which would tell a hidden user from an absent one.
+        """
         view.is_outdated = False
         frames: list[Deliver] = []
         if not (view.watchers or view.apart):
             return frames
         before, status = view.status, self._reporter.brief_status(view, now)
+        if is_early and view.watchers and _is_absent(before) and _is_absent(status):
+            status = before
         if view.watchers and status != before:
             frames.append(Deliver([*view.watchers], frame_of(view, status)))
         apart, view.apart, view.status = view.apart, None, status
         for connection, sent in apart.items() if apart else ():
             own, hidden = status, self._blocks.get(connection, NO_BLOCKS).hidden
             if view.user in hidden:
-                own = self._reporter.brief_status(view, now, hidden)
+                own = sent if is_early else self._reporter.brief_status(view, now, hidden)
                 set_apart(view, connection, own)
             else:
                 insort(view.watchers, connection)

@@ -78,6 +78,8 @@ class Subscriptions(TopicTable):
         super().__init__(node, upstreams, knobs, agenda)
         #: Sweeps over the topics with entries, and after those, over all users.
         self._sweeps, self._later_sweeps = Sweeps(), Sweeps()
+        #: The users that wait for a tick only because the first kind of sweep has visited them.
+        self._early: set[Topic] = set()
         self._clock = WallClock()
         #: The users with sessions here whose records may apply differently since the last tick.
         self._reviewed: list[UserView] = []
@@ -308,7 +310,7 @@ class Subscriptions(TopicTable):
         if isinstance(view, UserView):
             if not (view.watchers or view.apart or view.pins):
                 return
-            view.is_outdated = True
+            self._note_outdated(view)
         elif view.topic not in dirty and view.topic not in self.schedule:
             view.published.vector = upstream.progress.before
         dirty[view.topic] = is_live and dirty.get(view.topic, True)
@@ -354,7 +356,7 @@ class Subscriptions(TopicTable):
     def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
         """Publish the topics of a shard again: those with entries, or all."""
         views = self._shards[shard]
-        self._sweeps.add(("entries", shard), views.with_entries.values(), self._review)
+        self._sweeps.add(("entries", shard), views.with_entries.values(), self._review_early)
         if absent_too:
             self._later_sweeps.add(shard, views.users.values(), self._review_user)
 
@@ -374,6 +376,21 @@ class Subscriptions(TopicTable):
             view.reach_changed = True
         return TOPIC_WORK + len(view.rows[PRESENCE]) // ROWS_PER_WORK
 
+    def _review_early(self, view: View, now: Now) -> int:
+        if view.topic in self._early:
+            return 1
+        is_early = isinstance(view, UserView) and not view.is_outdated
+        work = self._review(view, now)
+        if is_early and self._views.get(view.topic) is view:
+            self._early.add(view.topic)
+        return work
+
+    def _note_outdated(self, view: UserView) -> None:
+        view.is_outdated = True
+        if view.topic in self._early:
+            self._early.remove(view.topic)
+            self.schedule.drop(view.topic)  # It takes its turn like any other user.
+
     def _review_user(self, view: UserView, now: Now) -> int:
         self._touch(view, now)
         if not view.pins:
@@ -386,7 +403,7 @@ class Subscriptions(TopicTable):
         if self._views.get(view.topic) is not view:
             return  # It was closed after a sweep began.
         if isinstance(view, UserView):
-            view.is_outdated = True
+            self._note_outdated(view)
         elif not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector
         self.schedule.add(view, now.instant)
@@ -411,6 +428,7 @@ class Subscriptions(TopicTable):
             self._review_user(self.want_user(topic), now)
         for topic in self._tidy(now):
             self.delays.drop(topic)
+            self._early.discard(topic)
             self.schedule.drop(topic)
             self._loading.release(topic)
         for shard, rooms in self._resumed.take_due(now):
@@ -464,7 +482,9 @@ class Subscriptions(TopicTable):
 
     def _tick(self, view: View, now: Now) -> Iterable[Deliver]:
         if isinstance(view, UserView):
-            return self.audiences.publish(view, now)
+            is_early = view.topic in self._early
+            self._early.discard(view.topic)
+            return self.audiences.publish(view, now, is_early=is_early)
         if not view.subscribers.masks:
             return self._tick_room(view, now)
         may_count = view.topic not in self._counting

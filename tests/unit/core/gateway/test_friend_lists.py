@@ -24,7 +24,7 @@ from presence_actors.core.vocabulary import (
 )
 from tests.unit.core.builders import LOBBY, W1, WALL, end, entry
 from tests.unit.core.gateway.access_stage import AccessStage, token
-from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, only, told
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, only, told
 
 BOB = "default/user:bob"
 
@@ -113,6 +113,24 @@ def test_hidden_users_stand_in_a_list_like_absent_ones():
     carol, users = watcher(stage), ["ann", "nobody", "ben"]
     effects = stage.says(carol, Sub(users=users)) + stage.ticks()
     assert only(effects, carol) == Statuses(offline=users)
+
+
+@pytest.mark.parametrize("work", [5, 500])
+def test_hidden_users_do_not_turn_unknown_ahead_of_absent_ones(monkeypatch, work):
+    stage, users = AccessStage(), ["nobody", "ann", "none", "ben"]
+    carol = watcher(stage)
+    stage.says(carol, Sub(users=users))
+    clients = {user: stage.opens(token(user)) for user in ("ann", "ben")}
+    stage.commands(Hide("ann", ["carol"]))
+    stage.says(clients["ben"], Intent(status="invisible"))
+    stage.passes(1_000)
+    monkeypatch.setattr(limits, "WORK_PER_TICK", work)
+    for reach, status in ((NOT_READY, "unknown"), (ALL_REACHABLE, "offline")):
+        effects = stage.hears(stage.replica.says(reach=reach))
+        for _ in range(15):
+            effects += stage.happens(DeadlineReached())
+            stage.at += KNOBS.gateway_tick_ms
+        assert shown(effects, carol) == [(user, status) for user in users]
 
 
 def test_a_list_has_marks_for_a_client_that_takes_no_doubt():
