@@ -74,6 +74,9 @@ class Crowd:
             await person.watch(f"user{(index + 1) % _PEOPLE}", _POSTER, _ABSENT)
             self._numbers[name] = 0
         await self._until(lambda: all(map(self._is_true, self._people)))
+        # The last statuses may have come in one read with their `ok`, and so before their events.
+        last = self._people[-1].heard
+        await self._until(lambda: any(getattr(one, "user", None) == _ABSENT for one in last))
         for person in self._people:
             person.heard.clear()
         self._tasks.append(asyncio.create_task(self._keep_changing()))
@@ -108,7 +111,8 @@ class Crowd:
         heard = [person.heard[:] for person in self._people]
         for person in self._people:
             person.heard.clear()
-        assert [event for events in heard for event in events if not _is_expected(event)] == []
+        false = [event for events in heard for event in events if not _is_expected(event)]
+        assert not false, false
         return max(sum(isinstance(event, Connected) for event in events) for events in heard)
 
     def _is_true(self, person: RayPerson) -> bool:
