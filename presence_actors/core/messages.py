@@ -270,7 +270,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     layout: _Number = 0
     #: How old the worker's news of a gateway may be that it has not reported as silent.
     lag_ms: _Number = 0
-    #: What is left of the longest `Beat.awaits_ms` of any gateway.
+    #: The remainder of the longest `Beat.awaits_ms` of any gateway.
     awaits_ms: _Number = 0
 
 
