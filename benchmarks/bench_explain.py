@@ -167,7 +167,7 @@ def measure_ring(runs: int) -> Iterator[Figure]:
     """Fill a ring. Time the lookup of an absent user, which searches all of it, and a sweep."""
     markers, now = Markers(), _now(0)
     node = mint_node_id(NodeName("a/g0"), start_wall_ms=_EPOCH_MS, random_64=1)
-    session = mint_session(now.wall, random.Random(1))
+    session = mint_session(Identity(DEFAULT_NAMESPACE, UserId("alice")), now.wall, random.Random(1))
     recorded, users = (
         Recorded(now.wall, Cause.CONNECTED, session, "desktop", node),
         itertools.count(),

@@ -21,12 +21,16 @@ export interface KeyRange {
   end?: string
 }
 
+/** What a token or permit function returns: the text, or a `Response` of `fetch` with it as body. */
+export type Credential = string | { ok: boolean; status: number; text(): Promise<string> }
+
 export interface PermitOption {
   /**
    * Opens the room or the users, if the token does not. A function is called at first, before its
-   * permit expires, and if a gateway refuses that permit after a reconnect.
+   * permit expires, and if a gateway refuses that permit after a reconnect. Calls with the same
+   * function share one permit, which must open all their rooms and users.
    */
-  permit?: string | (() => string | Promise<string>)
+  permit?: string | (() => Credential | Promise<Credential>)
 }
 
 /**
@@ -97,6 +101,11 @@ export class PresenceError extends Error {
   readonly action?: "join" | "watch"
 }
 
+/** Throw this in a token function to end the client. After other errors it retries. */
+export class LoggedOut extends Error {
+  readonly name: "LoggedOut"
+}
+
 /** A room that this client has joined or only observes. Handlers receive only net changes. */
 export interface Room {
   readonly topic: string
@@ -138,16 +147,23 @@ export interface Watch {
   readonly statuses: Map<string, Status>
   onStatus(handler: (event: StatusEvent) => void): Stop
   add(users: string[], options?: PermitOption): Promise<unknown>
+  /** Stop watching these users. Names that are not in this watch are ignored. */
+  remove(users: string | string[]): void
   close(): void
 }
 
 export interface Options {
-  /** Identifies the user. A function is called for each connection, and before a token expires. */
-  token: string | (() => string | Promise<string>)
+  /**
+   * Identifies the user. A function is called for each connection, and before a token expires. It
+   * ends the client with `LoggedOut`, or with a `Response` that has the status 401.
+   */
+  token: string | (() => Credential | Promise<Credential>)
   /** The kind of device. Default: `web`. */
   device?: string
   /** The initial status of the device. Default: `online`. */
   status?: "online" | "away" | "dnd"
+  /** Whether the client follows its page through reloads, Back and closing. Default: true. */
+  lifecycle?: boolean
   /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
   WebSocket?: unknown
   /** The source of jitter, for tests. */

@@ -17,8 +17,16 @@ const RESEND_MS_MIN = 1_000
 const ANSWER_MS = 5_000
 const REFRESH_MS_MIN = 500
 const PERMIT_FETCH_MS = 10_000
-/** A revocation also covers the tokens that are issued later in its second. */
-const REVOKED_MS = 1_000
+/** The minimum wait after a refused token. A revocation also covers the rest of its second. */
+const REFUSED_MS = 1_000
+/** The jitter on top of it, which doubles with each refusal. */
+const REFUSED_JITTER_MS = 250
+/** So many refused tokens in a row, over about three minutes, end the session. */
+const REFUSALS_MAX = 12
+const TOKEN_LENGTH_MAX = 8_192
+/** How long a session outlasts its page, which may only be reloading. */
+const LINGER_MS = 1_800
+const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 const NAMES_PER_FRAME = 50
@@ -26,6 +34,12 @@ const WAITING_MAX = 1_000
 const INVALID = ["bad_frame", "too_long", "too_big"]
 const TOO_BIG = 1009
 const DRAINED = 1012
+const BAD = 4400
+const UNAUTHORIZED = 4401
+const KICKED = 4403
+const REPLACED = 4409
+const OTHER_USER = "the token is of another user than the session"
+const NO_TOKEN = "no token"
 const OPEN = 1
 /** A lane is a sequence of frames that must keep their order: one per room, and this one. */
 const USERS = "users"
@@ -36,6 +50,14 @@ export class PresenceError extends Error {
   constructor({ code, message, retry_after_ms: retryAfterMs, target, action }) {
     super(message)
     Object.assign(this, { code, retryAfterMs, target, action })
+  }
+}
+
+export class LoggedOut extends Error {
+  name = "LoggedOut"
+
+  constructor(message = "the user is logged out") {
+    super(message)
   }
 }
 
@@ -284,7 +306,7 @@ class Watch extends Emitter {
     const names = users.map((user) => user.normalize())
     const fresh = names.filter((user) => !this.users.has(user))
     for (const user of fresh) this.users.add(user)
-    this.#client._permit(permit, USERS, names.map(userTopic))
+    this.#client._permit(permit, names.map(userTopic))
     const asked = inParts(fresh).map((part) =>
       this.#client._request({ type: "sub", users: part }).catch((error) => {
         // Drop them. Otherwise a restated `sub` would also fail for the other users in it.
@@ -295,6 +317,13 @@ class Watch extends Emitter {
     return Promise.all(asked)
   }
 
+  remove(users) {
+    const names = [users].flat().map((user) => user.normalize())
+    const watched = names.filter((user) => this.users.has(user))
+    for (const user of watched) this.#delete(user)
+    this.#client._unsub(watched)
+  }
+
   close() {
     this.#client._unwatch(this)
   }
@@ -302,6 +331,10 @@ class Watch extends Emitter {
   /** Remove a user that this client may no longer watch. */
   _drop(user) {
     this._status({ user, status: "unknown", reason: "forbidden" })
+    this.#delete(user)
+  }
+
+  #delete(user) {
     for (const all of [this.users, this.statuses, this.#received, this.#published]) all.delete(user)
   }
 
@@ -329,6 +362,7 @@ class Watch extends Emitter {
   _publish(received = this.#received.values()) {
     for (const { user } of received) {
       const status = this.statuses.get(user)
+      if (!status) continue // A handler has removed the user.
       const previous = this.#published.get(user)
       this.#published.set(user, status)
       if (isSameStatus(previous, status)) continue
@@ -362,6 +396,10 @@ class Client extends Emitter {
   /** When the first of them began, and when the current round through all gateways began. */
   #firstAt
   #roundAt
+  /** Tokens that were refused since the last established connection. */
+  #refusals = 0
+  /** The session to resume. Before the first welcome, that of the previous page. */
+  #session
   #resume = 0
   /** The attempt that the welcome answered. */
   #welcomedAs = 0
@@ -388,11 +426,14 @@ class Client extends Emitter {
   #flights = new Map()
   #observed = new Map()
   #watches = new Set()
-  /** The permit of each room and user: {topic: {source, lane, text, renewAt, error}}. */
+  /**
+   * The permit of each room and user, one per source: {topic: {source, text, renewAt, error}}.
+   * Its `wanted` counts the calls that added topics, and `covered` those before `text` was fetched.
+   */
   #permits = new Map()
   /** The timer for the next renewal of a permit. */
   #permitTimer
-  /** The frames that wait on this connection until a permit is answered: {lane, frames}. */
+  /** The frames that wait on this connection until a permit is answered: {lanes, frames}. */
   #holds = new Set()
   connected = false
   welcome = null
@@ -412,6 +453,7 @@ class Client extends Emitter {
     }
     if (!this.#options.WebSocket) throw new TypeError("no WebSocket: pass one in the options")
     this.#dial()
+    if (globalThis.document && this.#options.lifecycle !== false) this.#followPage()
   }
 
   onLink = this._on("link")
@@ -436,7 +478,7 @@ class Client extends Emitter {
     const topic = `room:${name.replace(/^room:/, "")}`.normalize()
     const room = this.#observed.get(topic) ?? new Room(this, topic)
     this.#observed.set(topic, room)
-    this._permit(permit, topic, [topic])
+    this._permit(permit, [topic])
     if (!room.ready || !isSame(room.keys, keys)) room._resubscribe(keys)
     return room
   }
@@ -457,11 +499,7 @@ class Client extends Emitter {
   }
 
   close() {
-    // Also send it before the welcome, since the session may already be visible.
-    for (const socket of [this.#attempt, this.#socket]) {
-      if (socket?.readyState === OPEN) socket.send('{"type":"bye"}')
-    }
-    this.#end(1000, "closed")
+    this.#leave(1000, "closed")
   }
 
   // Internal interface for rooms and watches.
@@ -489,8 +527,13 @@ class Client extends Emitter {
 
   _unwatch(watch) {
     this.#watches.delete(watch)
+    this._unsub([...watch.users])
+  }
+
+  /** Unsubscribe from those of the users that no watch has. */
+  _unsub(names) {
     const others = this.#watched()
-    const users = [...watch.users].filter((user) => !others.includes(user))
+    const users = names.filter((user) => !others.includes(user))
     for (const part of inParts(users)) this.#send({ type: "unsub", users: part })
   }
 
@@ -544,7 +587,7 @@ class Client extends Emitter {
   #send(frame) {
     if (!this.#socket) return
     const lane = frame.users ? USERS : (frame.topic ?? frame.topics?.[0])
-    const hold = [...this.#holds].find((one) => one.lane === lane)
+    const hold = [...this.#holds].find((one) => one.lanes.has(lane))
     if (hold) return hold.frames.push(frame)
     // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
     if (frame.type === "unset") this.#rooms.delete(frame.topic)
@@ -554,12 +597,22 @@ class Client extends Emitter {
   // Permits.
 
   /** Use a permit for these topics. `source` is its text, or a function that fetches one. */
-  _permit(source, lane, topics) {
+  _permit(source, topics) {
     const isInUse = (permit) => permit?.source === source && !permit.error
     if (!source || topics.every((topic) => isInUse(this.#permits.get(topic)))) return
-    const permit = { source, lane }
+    const known = [...this.#permits.values()].find((permit) => permit.source === source)
+    const permit = known ?? { source, wanted: 0, covered: 0 }
+    permit.wanted += 1
     for (const topic of topics) this.#permits.set(topic, permit)
-    if (this.#socket) this.#show(permit)
+    if (this.#socket) this.#hold(topics, this.#fetchSoon(permit))
+  }
+
+  /** Fetch and show a permit, once for all calls in this turn of the event loop. */
+  #fetchSoon(permit) {
+    return (permit.soon ??= Promise.resolve().then(() => {
+      permit.soon = undefined
+      return this.#present(permit, permit.source)
+    }))
   }
 
   /** Drop the permits that no room or user needs, and return the others. */
@@ -570,22 +623,31 @@ class Client extends Emitter {
     return [...new Set(this.#permits.values())]
   }
 
-  /** Show a permit before further frames of its lane. Fetch one only if the last is of no use. */
-  async #show(permit) {
-    const hold = { lane: permit.lane, frames: [] }
+  /** Hold further frames in the lanes of these topics until their permit is answered. */
+  async #hold(topics, answered) {
+    const lanes = new Set(topics.map((topic) => (topic.startsWith("user:") ? USERS : topic)))
+    const hold = { lanes, frames: [] }
     this.#holds.add(hold)
-    if (permit.text) await this.#present(permit, permit.text)
-    const expiresNow = typeof permit.source === "function" && !permit.renewAt
-    if (!permit.text || permit.error || expiresNow) await this.#present(permit, permit.source)
+    await answered
     if (this.#holds.delete(hold)) for (const frame of hold.frames) this.#send(frame)
   }
 
+  /** Show a permit on a new connection. Fetch one only if the last is not enough. */
+  async #show(permit) {
+    if (permit.text) await this.#present(permit, permit.text)
+    const expiresNow = typeof permit.source === "function" && !permit.renewAt
+    const isEnough = permit.covered === permit.wanted && !permit.error && !expiresNow
+    if (!isEnough) await this.#present(permit, permit.source)
+  }
+
   async #present(permit, source) {
+    const covered = source === permit.source ? permit.wanted : permit.covered
     permit.renewAt = undefined
     try {
       const text = typeof source === "function" ? await fetched(source) : source
       await this._request({ type: "permit", permit: text })
-      permit.text = text
+      // Keep the permit whose fetch began last, since only it covers all topics.
+      if (covered >= permit.covered) Object.assign(permit, { text, covered })
       permit.error = undefined
     } catch (error) {
       permit.error = error.message
@@ -630,6 +692,40 @@ class Client extends Emitter {
     this._fire("refused", error)
   }
 
+  // The page's life cycle.
+
+  /** Take over the session of the page that this one replaces, so that a reload goes unnoticed. */
+  #followPage() {
+    const { session, resume, at } = swapStored(this.#given[0]) ?? {}
+    if (Date.now() - at < LINGER_MS) {
+      this.#session = session
+      // A skipped number makes the gateway end the rooms that this page does not join.
+      this.#resume = resume + 1
+    }
+    for (const type of PAGE_EVENTS) globalThis.addEventListener?.(type, this.#onPage)
+  }
+
+  #onPage = ({ type, persisted }) => {
+    if (type === "pagehide") return this.#suspend(persisted)
+    const isBack = type === "pageshow" ? persisted : type === "online" || !document.hidden
+    if (isBack && !this.#socket && !this.#attempt) this.#dialIn(0)
+  }
+
+  /** Disconnect until the page is shown again. An open socket would keep it out of the cache. */
+  #suspend(isCached) {
+    const [session, url] = [this.#session, this.#url]
+    // A cached page keeps its session for its return. Otherwise two pages would count its resumes.
+    if (session && !isCached) {
+      swapStored(this.#given[0], { session, resume: this.#resume, at: Date.now() })
+    }
+    this.#sayBye(session && LINGER_MS)
+    this.#attempt?.close()
+    this.#attempt = null
+    if (this.#socket) this.#lost(this.#socket, "the page was left")
+    this.#url = url
+    clearTimeout(this.#timer)
+  }
+
   // Connections.
 
   #learn(urls = []) {
@@ -670,7 +766,7 @@ class Client extends Emitter {
     try {
       const token = await this.#token()
       ifActive(() => {
-        const session = this.welcome?.session
+        const session = this.#session
         const hello = {
           type: "hello",
           token,
@@ -685,7 +781,7 @@ class Client extends Emitter {
         socket.send(textOf(hello))
       })()
     } catch (error) {
-      ifActive(() => this.#lost(socket, `no token: ${error?.message}`))()
+      ifActive(() => this.#lost(socket, `${NO_TOKEN}: ${error?.message}`))()
     }
   }
 
@@ -699,7 +795,19 @@ class Client extends Emitter {
 
   async #token() {
     const { token } = this.#options
-    return this.#canRefresh ? token() : token
+    if (!this.#canRefresh) return token
+    try {
+      const text = await bodyOf(await token())
+      // An error page or object would make the hello invalid, and that ends the session.
+      if (typeof (text ?? "") !== "string") throw new Error("the function returned no string")
+      if (text?.length > TOKEN_LENGTH_MAX) {
+        throw new Error(`it has ${text.length} characters; at most ${TOKEN_LENGTH_MAX} are allowed`)
+      }
+      return text
+    } catch (error) {
+      if (error instanceof LoggedOut) this.#leave(UNAUTHORIZED, error.message)
+      throw error
+    }
   }
 
   get #canRefresh() {
@@ -722,16 +830,23 @@ class Client extends Emitter {
     return Math.min(ms * (0.8 + 0.1 * this.#options.random()), TIMER_MS_MAX)
   }
 
+  /** Return the reaction to a close; see "Retry, ask again or end" in docs/protocol.md. */
+  #reactionTo(code, isCurrent) {
+    if (code === UNAUTHORIZED && this.#canRefresh && this.#refusals + 1 < REFUSALS_MAX) return "ask"
+    // A later hello of this client may have moved the session.
+    if (code === REPLACED && isCurrent && this.#resume > this.#welcomedAs) return "retry"
+    // The previous page's session is of no use, for example after a login as another user.
+    if ([KICKED, REPLACED].includes(code) && this.#session && !this.welcome) return "restart"
+    return code >= 4400 && code < 4500 ? "end" : "retry"
+  }
+
   /** Handle a lost connection or a failed attempt. Without a code, the client abandons it. */
   #lost(socket, reason, code) {
     const isCurrent = socket === this.#socket
     const wasConnected = isCurrent && this.connected
     const message = this.#closeHint.message ?? reason
-    // Not final if a new token may be available, or if a later hello may have moved the session.
-    const isRetryable =
-      (code === 4401 && this.#canRefresh) ||
-      (code === 4409 && this.#resume > this.#welcomedAs)
-    if (code >= 4400 && code < 4500 && !(isCurrent && isRetryable)) return this.#end(code, message)
+    const reaction = this.#reactionTo(code, isCurrent)
+    if (reaction === "end") return this.#end(code, message)
     socket.close()
     if (isCurrent) {
       this.#socket = null
@@ -743,9 +858,12 @@ class Client extends Emitter {
       if (this.#attempt) return
     }
     this.#attempt = null
+    if (reaction === "restart") {
+      this.#session = undefined
+      return this.#dialIn(0)
+    }
     if (code === DRAINED) this.#closeHint.jitter_ms ??= JITTER_MS
-    if (this.#closeHint.code === "unauthorized") this.#closeHint.retry_after_ms ??= REVOKED_MS
-    const wait = this.#waitMs()
+    const wait = reaction === "ask" ? this.#noteRefusal() : this.#waitMs()
     const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
     this.#closeHint = {}
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
@@ -755,11 +873,19 @@ class Client extends Emitter {
     this.#dialIn(wait)
     // An unresponsive gateway may have recovered during the failed attempt.
     this.#send({ type: "ping" })
-    if (!wasConnected) return
-    // Delay the events for stale state, so that users do not see a short interruption.
-    clearTimeout(this.#staleTimer)
-    this.#staleTimer = setTimeout(() => this.#publishStale(), this.#answerMs)
+    if (wasConnected) {
+      // Delay the events for stale state, so that users do not see a short interruption.
+      clearTimeout(this.#staleTimer)
+      this.#staleTimer = setTimeout(() => this.#publishStale(), this.#answerMs)
+    } else if (reaction !== "ask" && !reason?.startsWith(NO_TOKEN)) return
     this._fire("link", { state: "lost", reason: message, retryMs: wait })
+  }
+
+  /** Count a refused token, and return the wait before asking for another. */
+  #noteRefusal() {
+    const jitter = Math.min(REFUSED_JITTER_MS * 2 ** ++this.#refusals, RETRY_MS_MAX)
+    const hasJustExpired = this.#refusals === 1 && this.#closeHint.code === "token_expired"
+    return (hasJustExpired ? 0 : REFUSED_MS) + this.#options.random() * jitter
   }
 
   /** Report stale state, and try another gateway unless this one responds first. */
@@ -779,7 +905,7 @@ class Client extends Emitter {
     this.#attempt?.close()
     this.#attempt = null
     this.connected = true
-    this.#attempts = 0
+    this.#attempts = this.#refusals = 0
     this.#url = this.#socket.url
     this.#beat()
     this.#staleSince = undefined
@@ -838,8 +964,21 @@ class Client extends Emitter {
     return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now()))
   }
 
+  #sayBye(linger_ms) {
+    // Also send it before the welcome, since the session may already be visible.
+    for (const socket of [this.#attempt, this.#socket]) {
+      if (socket?.readyState === OPEN) socket.send(textOf({ type: "bye", linger_ms }))
+    }
+  }
+
+  #leave(code, message) {
+    this.#sayBye()
+    this.#end(code, message)
+  }
+
   #end(code, message) {
     if (this.ended) return
+    for (const type of PAGE_EVENTS) globalThis.removeEventListener?.(type, this.#onPage)
     clearTimeout(this.#timer)
     clearTimeout(this.#refreshTimer)
     clearTimeout(this.#permitTimer)
@@ -887,6 +1026,8 @@ class Client extends Emitter {
     if (this.#flights.has(room?._subId)) return
     switch (frame.type) {
       case "welcome":
+        // Gateways of earlier releases do not check the user.
+        if (this.welcome && frame.user !== this.user) return this.#leave(KICKED, OTHER_USER)
         if (socket === this.#attempt) this.#welcomed(frame)
         this.#refreshWithin(frame.token_ms)
         break
@@ -931,12 +1072,14 @@ class Client extends Emitter {
   }
 
   #hinted(frame, socket) {
+    // Of the frames without an id, only the renewal of a token can be forbidden.
+    if (frame.code === "forbidden" && socket === this.#socket) return this.#leave(KICKED, OTHER_USER)
     this.#closeHint = frame
-    // An invalid intent fails its whole hello, and would fail every later one.
-    if (socket === this.#attempt && this.#hidingId && INVALID.includes(frame.code)) {
-      this.#answered(this.#hidingId, frame)
-      this.#lost(socket)
-    }
+    if (socket !== this.#attempt || !INVALID.includes(frame.code)) return
+    // Every later hello would be invalid too, unless its pending intent was the cause.
+    if (!this.#hidingId) return this.#end(BAD, frame.message)
+    this.#answered(this.#hidingId, frame)
+    this.#lost(socket)
   }
 
   #welcomed(welcome) {
@@ -948,8 +1091,9 @@ class Client extends Emitter {
     for (const watch of this.#watches) watch._keepMarks()
     this.#doubt = this.#staleSince = undefined
     this.welcome = welcome
+    this.#session = welcome.session
     this.connected = true
-    this.#attempts = 0
+    this.#attempts = this.#refusals = 0
     this.#welcomedAs = this.#resume
     this.#since = this.#receivedAt = now()
     this.#closeHint = {}
@@ -967,7 +1111,10 @@ class Client extends Emitter {
     const left = [...topics].filter((topic) => !this._meta(topic))
     this.#flights.clear()
     this.#holds.clear()
-    for (const permit of this.#neededPermits()) this.#show(permit)
+    for (const permit of this.#neededPermits()) {
+      const opened = [...this.#permits.keys()].filter((one) => this.#permits.get(one) === permit)
+      this.#hold(opened, this.#show(permit))
+    }
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
       // An intent from before the first welcome has no server time yet.
@@ -1060,6 +1207,26 @@ const metaAfter = (meta, { type, meta: given }) => {
 
 const userTopic = (user) => `user:${user}`
 
+/** Return the answer of a token or permit function, which may be a `Response` of `fetch`. */
+const bodyOf = (answer) => {
+  if (typeof answer?.text !== "function") return answer
+  if (answer.ok) return answer.text()
+  throw answer.status === 401 ? new LoggedOut() : new Error(`HTTP ${answer.status}`)
+}
+
+/** Replace or remove what this tab has stored for a gateway, and return what it was. */
+const swapStored = (url, value) => {
+  const key = `presence-actors ${url}`
+  try {
+    const before = sessionStorage.getItem(key)
+    if (value) sessionStorage.setItem(key, JSON.stringify(value))
+    else sessionStorage.removeItem(key)
+    return JSON.parse(before)
+  } catch {
+    // Storage is blocked or full. Each page then has a session of its own.
+  }
+}
+
 /** Call the application's function for a permit, with a timeout. */
 const fetched = async (source) => {
   let timer
@@ -1067,7 +1234,7 @@ const fetched = async (source) => {
     timer = setTimeout(() => reject(new Error("timed out")), PERMIT_FETCH_MS)
   })
   try {
-    const text = await Promise.race([source(), timeout])
+    const text = await Promise.race([Promise.resolve(source()).then(bodyOf), timeout])
     if (text && typeof text === "string") return text
     throw new Error("the function returned no string")
   } catch (error) {

@@ -7,6 +7,7 @@
     │   ├── GatewayBusy                definite: refused at the limit
     │   └── ShardUnreachable           indefinite
     ├── SessionLost                    the lease expired or another connection took over
+    ├── LoggedOut                      raised by the application's token function
     └── ProtocolError                  abstract
         ├── LocalProtocolError         this side would have violated the protocol
         └── RemoteProtocolError        the peer violated it; .peer, .reason
@@ -106,6 +107,15 @@ class SessionLost(PresenceError):
 
     def __str__(self) -> str:
         return _sentence(f"session {self.session}: {self.reason}", "start a new session")
+
+
+class LoggedOut(PresenceError):
+    """Raise this in a token function to end the client. After other exceptions it retries."""
+
+    definite = True
+
+    def __init__(self, reason: str = "the user is logged out") -> None:
+        super().__init__(reason)
 
 
 class ProtocolError(PresenceError):

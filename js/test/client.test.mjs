@@ -22,7 +22,7 @@ test("hello names the token, and the room is joined and watched after the welcom
     type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
     caps: ["doubt", "statuses"],
   })
-  await peer.tell({ type: "welcome", session: "s1", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
+  await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)
   assert.deepEqual(said, [
     { type: "set", topic: LOBBY, meta: { mood: "curious" }, since: 5 },
@@ -177,7 +177,7 @@ test("each attempt to resume is counted, and restates the rooms", async () => {
   await peer.pass(60_000)
   const hello = await peer.open()
   assert.deepEqual([hello.session, hello.resume], ["s1", 2])
-  await peer.tell({ type: "welcome", session: "s1", resume: 2, heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1 })
+  await peer.tell({ type: "welcome", session: "s1", user: "alice", resume: 2, heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1 })
   const again = peer.said()
   assert.deepEqual(again[0], { type: "set", topic: LOBBY, meta: { b: { c: 2 } }, since: 77, id: again[0].id })
   await peer.tell({ type: "ok", id: again[0].id, since: 77 })
@@ -695,12 +695,31 @@ test("an expired token is replaced if the token option is a function", async () 
   const tokens = ["old", "new"]
   const peer = new Peer("ws://one", { token: () => tokens.shift() })
   assert.equal((await peer.open()).token, "old")
-  await peer.tell({ type: "welcome", session: "s1", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 15000 })
+  await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 15000 })
+  await peer.tell({ type: "err", code: "token_expired", message: "expired" })
   await peer.lose(4401)
-  await peer.pass(1000)
+  await peer.pass(250)
   assert.equal((await peer.open()).token, "new")
-  await peer.lose(4401)
-  assert.equal(peer.links.at(-1).state, "ended", "the refusal of a fresh token is final")
+})
+
+test("a token function may return a response, and its 401 ends the client", async () => {
+  const response = (status) => ({ status, ok: status === 200, text: async () => "body" })
+  const answers = [503, 200, 401].map(response)
+  const peer = new Peer("ws://one", { token: async () => answers.shift() })
+  await peer.open()
+  assert.equal(peer.links.at(-1).reason, "no token: HTTP 503")
+  await peer.pass(1000)
+  assert.equal((await peer.open()).token, "body")
+  await peer.tell({ ...WELCOME, token_ms: 600 })
+  await peer.pass(550)
+  assert.deepEqual([peer.said(), peer.client.ended.code], [[{ type: "bye" }], 4401])
+})
+
+test("an invalid hello ends the client with the cause", async () => {
+  const peer = new Peer("ws://one", { device: "x".repeat(99) })
+  await peer.open()
+  await peer.tell({ type: "err", code: "too_long", message: "device has 99 characters" })
+  assert.deepEqual(peer.client.ended, { code: 4400, message: "device has 99 characters" })
 })
 
 test("a token is refreshed before it expires, and a failed refresh is retried", async () => {
@@ -763,7 +782,7 @@ test("an unresponsive gateway makes the state stale, and another one is tried", 
   assert.equal(next.url, "ws://two/ws")
   assert.equal((await peer.open()).resume, 1)
   assert.equal(old.isClosed, false, "it is kept until the other one has welcomed the client")
-  await peer.tell({ type: "welcome", session: "s1", heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: 120_000 })
+  await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: 120_000 })
   assert.equal(old.isClosed, true)
   const sub = (await peer.grant()).find(({ topics }) => topics)
   assert.equal(sub.cursor, "c")

@@ -71,6 +71,7 @@ test("a function that hangs delays only its own room, and the refusal names it",
   const room = peer.client.observe("team", { permit: () => new Promise(() => {}) })
   peer.client.observe("lobby")
   assert.deepEqual(peer.said().map(({ topics }) => topics), [["room:lobby"]])
+  await settled()
   await peer.pass(10_000)
   await peer.tell(forbidden(TEAM, "watch", peer.said()[0].id))
   await assert.rejects(room.ready, { target: TEAM, action: "watch", message: "no (no permit: timed out)" })
@@ -103,15 +104,71 @@ test("a forbidden user is dropped, and the other users stay watched", async () =
   assert.deepEqual([peer.said()[0].users, [...watch.users]], [["dave"], ["dave"]])
 })
 
-test("a revoked token is replaced once, after the second of the revocation", async () => {
+test("refused tokens are replaced after growing waits, until the twelfth ends the client", async () => {
   const { peer } = await joined({ token: () => "a token" })
   const revoked = { type: "err", code: "unauthorized", message: "the token is revoked" }
-  await peer.tell(revoked)
-  await peer.lose(4401)
-  assert.ok(peer.links.at(-1).retryMs >= 1_000)
-  await peer.pass(2_000)
-  await peer.open()
-  await peer.tell(revoked)
-  await peer.lose(4401)
+  const waits = []
+  for (;;) {
+    await peer.tell(revoked)
+    await peer.lose(4401)
+    if (peer.client.ended || waits.length > 20) break
+    waits.push(peer.links.at(-1).retryMs / 1_000)
+    await peer.pass(peer.links.at(-1).retryMs)
+    await peer.open()
+  }
+  assert.deepEqual(waits, [1.25, 1.5, 2, 3, 5, 9, 17, 31, 31, 31, 31])
   assert.deepEqual(peer.client.ended, { code: 4401, message: revoked.message })
+})
+
+test("calls with one function share one permit", async () => {
+  const peer = new Peer()
+  await peer.stand(QUIET)
+  const permit = mock.fn(async () => permitFor(100))
+  const watch = peer.client.watch(["bob"], { permit })
+  for (let index = 0; index < 20; index += 1) {
+    watch.add([`friend ${index}`], { permit })
+    await settled()
+    assert.deepEqual(types(await accept(peer)), ["permit"])
+    await accept(peer)
+  }
+  assert.equal(permit.mock.callCount(), 20)
+  for (const calls of [21, 22]) {
+    await peer.pass(85_000)
+    assert.deepEqual([types(await accept(peer)), permit.mock.callCount()], [["permit"], calls])
+  }
+  assert.deepEqual(types(await accept(peer, await peer.returns(QUIET))), ["permit"])
+  assert.equal(peer.said()[0].users.length, 21)
+})
+
+test("a slow fetch does not replace a later one, and a user added offline gets a new permit", async () => {
+  const peer = new Peer()
+  await peer.stand(QUIET)
+  const answers = []
+  const permit = () => new Promise((resolve) => answers.push(resolve))
+  const watch = peer.client.watch(["bob"], { permit })
+  await settled()
+  watch.add(["carol"], { permit })
+  await settled()
+  const [earlier, later] = [permitFor(100), permitFor(101)]
+  answers[1](later)
+  answers[0](earlier)
+  await settled()
+  await accept(peer)
+  await accept(peer)
+  await peer.lose()
+  watch.add(["dave"], { permit })
+  await peer.pass(1_000)
+  const [shown] = await accept(peer, await peer.stand(QUIET))
+  assert.deepEqual([shown.permit, answers.length, peer.said()], [later, 3, []])
+})
+
+test("a removed user is unsubscribed unless another watch has it", async () => {
+  const peer = new Peer()
+  const [watch] = [["bob", "carol", "zoë"], ["carol"]].map((users) => peer.client.watch(users))
+  await accept(peer, await peer.stand(QUIET))
+  await peer.tell({ type: "statuses", offline: ["bob", "carol", "zoë"] })
+  watch.remove(["carol", "zoë".normalize("NFD"), "stranger"])
+  assert.deepEqual(peer.said(), [{ type: "unsub", users: ["zoë"] }])
+  assert.deepEqual([[...watch.users], [...watch.statuses.keys()]], [["bob"], ["bob"]])
+  assert.deepEqual((await peer.returns(QUIET))[0].users, ["bob", "carol"])
 })

@@ -9,10 +9,10 @@ import { minify } from "terser"
 
 const SOURCE = new URL("../presence.js", import.meta.url)
 
-test("the client is under 6.5 kB, minified and gzipped", async () => {
+test("the client is under 7.5 kB, minified and gzipped", async () => {
   const { code } = await minify(await readFile(SOURCE, "utf8"), { module: true, ecma: 2022 })
   const bytes = gzipSync(code, { level: 9 }).length
-  assert.ok(bytes < 6_500, `${bytes} bytes, minified and gzipped`)
+  assert.ok(bytes < 7_500, `${bytes} bytes, minified and gzipped`)
 })
 
 test("it imports nothing", async () => {

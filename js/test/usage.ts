@@ -1,5 +1,5 @@
 // Checks the types of typical application code. Compiled, but never run.
-import { connect, PresenceError, type Entry, type Status } from "presence-actors"
+import { connect, LoggedOut, PresenceError, type Entry, type Status } from "presence-actors"
 
 const client = connect(["wss://one.example", "wss://two.example"], {
   token: async () => "a token",
@@ -42,3 +42,7 @@ room.set({ when: new Date() })
 // @ts-expect-error there is no client without a token
 connect("wss://one.example", {})
 client.close()
+
+watch.remove(["carol"])
+connect("wss://one.example", { token: () => fetch("/token"), lifecycle: false })
+connect("wss://one.example", { token: () => Promise.reject(new LoggedOut()) })

@@ -23,7 +23,7 @@ import contextlib
 import datetime as dt
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from functools import partial
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
@@ -74,9 +74,21 @@ def connect(
     )
 
 
+@dataclass(frozen=True)
+class _InThread:
+    """Runs a function in a separate thread, where it may block without delaying heartbeats.
+
+    Two are equal if their functions are, so that they share one permit.
+    """
+
+    function: Callable[[], str]
+
+    async def __call__(self) -> str:
+        return await asyncio.to_thread(self.function)
+
+
 def _in_thread(source: str | Callable[[], str]) -> PermitSource:
-    """Make a function run in a separate thread, where it may block without delaying heartbeats."""
-    return partial(asyncio.to_thread, source) if callable(source) else source
+    return _InThread(source) if callable(source) else source
 
 
 def _source_of(permit: str | Callable[[], str] | None) -> PermitSource | None:
@@ -260,6 +272,11 @@ class Watch:
     def add(self, users: Iterable[str], *, permit: str | Callable[[], str] | None = None) -> Self:
         """Start watching additional users."""
         self._loop.run(self._watch.add(users, permit=_source_of(permit)))
+        return self
+
+    def remove(self, users: Iterable[str]) -> Self:
+        """Stop watching these users. Names that are not in this watch are ignored."""
+        self._loop.run(self._watch.remove(users))
         return self
 
     def close(self) -> None:

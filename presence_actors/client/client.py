@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime as dt
+import itertools
 import random
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Final, Self, assert_never
 
@@ -107,7 +108,7 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
             clients see no change.
         token: The client's identity: a signed token, or ``dev:NAME`` for an open gateway on
             loopback. A function is called for each connection, and again before a token expires; it
-            must be async if it waits for anything.
+            must be async if it waits for anything. It raises `LoggedOut` to end the client.
         device: The kind of device: ``desktop``, ``mobile``, ``web`` or a custom name.
         status: The initial status of the device: ``online``, ``away`` or ``dnd``.
         encoding: The frame encoding: ``json``, or ``msgpack``, which is a quarter smaller.
@@ -178,7 +179,7 @@ class PresenceClient:
         self._connector = Connector(self._host.post, encoding=encoding, get_token=get_token)
         self._renewals = PermitRenewals(self._host.post)
         self._pending: dict[RequestId, asyncio.Future[Ok | Err]] = {}
-        self._next_request = 1
+        self._request_ids = map(RequestId, itertools.count(1))
         #: Futures, each with the condition that resolves it. Checked after every event.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._rooms: dict[str, Room] = {}
@@ -194,6 +195,7 @@ class PresenceClient:
 
         Raises:
             UsageError: The token was refused, or the client is already closed.
+            LoggedOut: The token function raised it.
             Unavailable: No gateway accepted the client in time.
         """
         if self._is_closing:
@@ -206,6 +208,8 @@ class PresenceClient:
         except BaseException as error:
             failure = self._connector.failure
             await self.abandon()
+            if isinstance(error, Unavailable) and (refusal := self.machine.token_refusal):
+                raise _token_refused(", ".join(self.urls), refusal) from error
             if isinstance(error, Unavailable) and failure:
                 raise Unavailable(what=failure, where=", ".join(self.urls)) from error
             raise
@@ -384,30 +388,28 @@ class PresenceClient:
         """
         message = checked(message)
         what = type(message).__name__.lower()
-        return await self._request(what, lambda request: AppAsked(request=request, message=message))
+        return await self._request(what, AppAsked(next(self._request_ids), message))
 
     async def _offer(self, source: PermitSource | None, topics: list[str]) -> None:
         """Show a permit for these topics, and keep it valid while any of them is in use."""
         if source is None:
             return
+        # Number the offer before the fetch: the one that begins last covers the earlier topics.
+        request = next(self._request_ids)
         text = await text_of(source)
+        number = self._renewals.add(request, source, keep=self.machine.permit_offers)
+        offer = PermitOffered(request, topics, text, expiry_of(text), callable(source), number)
+        await self._request("permit", offer)
 
-        def offered(request: RequestId) -> PermitOffered:
-            self._renewals.add(request, source, keep=self.machine.permit_offers)
-            return PermitOffered(request, topics, text, expiry_of(text), callable(source))
-
-        await self._request("permit", offered)
-
-    async def _request(self, what: str, event_of: Callable[[RequestId], SessionEvent]) -> Ok:
+    async def _request(self, what: str, event: AppAsked | PermitOffered) -> Ok:
         if self._host.stopped:
             raise self._error or UsageError(
                 "the client is closed", remedy="use it within `async with connect(...)`"
             )
-        request, self._next_request = RequestId(self._next_request), self._next_request + 1
         future: asyncio.Future[Ok | Err] = asyncio.get_running_loop().create_future()
-        self._pending[request] = future
+        self._pending[event.request] = future
         try:
-            self._host.post(event_of(request))
+            self._host.post(event)
             async with asyncio.timeout(self._request_timeout_s):
                 answer = await future
         except TimeoutError as error:
@@ -416,7 +418,7 @@ class PresenceClient:
                 where=self.machine.inspect().url,
             ) from error
         finally:
-            self._pending.pop(request, None)
+            self._pending.pop(event.request, None)
         if isinstance(answer, Err):
             raise self._refusal(answer, what)
         return answer
@@ -425,7 +427,7 @@ class PresenceClient:
         self, watch: Watch, users: Iterable[str], permit: PermitSource | None = None
     ) -> None:
         """Add users to `watch`, and wait for the status of each."""
-        names = [user_of(user) for user in ([users] if isinstance(users, str) else users)]
+        names = _names_of(users)
         await self._offer(permit, [USER + name for name in names])
         fresh = [name for name in dict.fromkeys(names) if not watch.has(name)]
         # Add them before subscribing. Otherwise another watch that closes in the meantime would
@@ -435,7 +437,7 @@ class PresenceClient:
             for part in in_parts(names):
                 await self.ask(Sub(users=part))
             await self._until(
-                lambda: self.machine.statuses.keys() >= set(names),
+                lambda: self.machine.statuses.keys() >= set(filter(watch.has, names)),
                 self._request_timeout_s,
                 "the status of every watched user",
             )
@@ -443,6 +445,13 @@ class PresenceClient:
             watch.exclude(fresh)
             self._post(*self._unwatched(fresh))
             raise
+
+    async def watch_fewer(self, watch: Watch, users: Iterable[str]) -> None:
+        """Remove users from `watch`, and drop unshared subscriptions."""
+        names = [name for name in _names_of(users) if watch.has(name)]
+        watch.exclude(names)
+        self._wake_waiters()
+        await self._ask_together(self._unwatched(names))
 
     async def forget(self, held: Room | Watch) -> None:
         """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
@@ -457,6 +466,9 @@ class PresenceClient:
         elif held in self._watches:
             self._watches.remove(held)
             messages.extend(self._unwatched(held.users))
+        await self._ask_together(messages)
+
+    async def _ask_together(self, messages: Sequence[ClientMessage]) -> None:
         # Post all messages without yielding. Otherwise a late `Unsub` could cancel a subscription
         # that another task made in between.
         self._post(*messages[:-1])
@@ -551,6 +563,9 @@ class PresenceClient:
         for stream in list(self._streams):
             stream.put(event)
         self._route(event)
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
         for future, condition in list(self._waiters.items()):
             if not future.done() and condition():
                 future.set_result(None)
@@ -599,10 +614,7 @@ class PresenceClient:
         if view.session is not None:
             error = SessionLost(session=view.session, reason=reason)
         elif code == _UNAUTHORIZED:
-            error = UsageError(
-                f"{view.url} refused the token: {reason}",
-                remedy="`presence token NAME` creates one that is signed with the gateway's key",
-            )
+            error = self._connector.logout or _token_refused(view.url, reason)
         else:
             error = RemoteProtocolError(peer=view.url, code=str(code), reason=reason)
         self._finish(error)
@@ -628,3 +640,14 @@ class PresenceClient:
             room.stream.close(self._error)
         for watch in self._watches:
             watch.stream.close(self._error)
+
+
+def _names_of(users: Iterable[str]) -> list[str]:
+    return [user_of(user) for user in ([users] if isinstance(users, str) else users)]
+
+
+def _token_refused(where: str, reason: str) -> UsageError:
+    return UsageError(
+        f"{where} refused the token: {reason}",
+        remedy="`presence token NAME` creates one that is signed with the gateway's key",
+    )

@@ -22,11 +22,12 @@ from presence_actors.core.events import (
     ConnectFailed,
     ConnectionLost,
     ConnectionOpened,
+    LogoutReported,
     ServerSent,
     SessionEvent,
 )
 from presence_actors.core.vocabulary import ClientMessage, Hello, ServerMessage
-from presence_actors.errors import RemoteProtocolError, UsageError
+from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
 from presence_actors.wire import native, native_msgpack
 
 __all__ = ["ENCODINGS", "Connector", "gateway_url"]
@@ -220,6 +221,8 @@ class Connector:
         self._tasks: dict[_Connection, asyncio.Task[None]] = {}
         #: Why the latest attempt failed, for error messages.
         self.failure = ""
+        #: What the token function raised to end the session.
+        self.logout: LoggedOut | None = None
 
     def open(self, url: str) -> None:
         """Connect to a gateway. An already open connection stays open."""
@@ -236,8 +239,16 @@ class Connector:
         # Otherwise a round through dead gateways would ask the app server once for each of them.
         clock = asyncio.get_running_loop().time
         if clock() >= self._spare_token[1]:
-            self._spare_token = (await token_of(get_token), clock() + _SPARE_TOKEN_S)
+            self._spare_token = (await self._token_of(get_token), clock() + _SPARE_TOKEN_S)
         return self._spare_token[0]
+
+    async def _token_of(self, get_token: Callable[[], str | Awaitable[str]]) -> str:
+        try:
+            return await token_of(get_token)
+        except LoggedOut as logout:
+            self.logout = logout
+            self._post(LogoutReported(str(logout)))
+            raise
 
     def send(self, message: ClientMessage) -> None:
         """Send a frame on the newest open connection; never blocks."""
@@ -259,7 +270,7 @@ class Connector:
     ) -> None:
         # If fetching the token fails, the session retries the hello while the old token is valid.
         with contextlib.suppress(Exception):
-            hello = msgspec.structs.replace(hello, token=await token_of(get_token))
+            hello = msgspec.structs.replace(hello, token=await self._token_of(get_token))
             connection.outbox.put_nowait(self._encode(hello))
 
     def close(self, code: int, reason: str, *, fallback: bool = False) -> None:

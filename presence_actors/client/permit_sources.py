@@ -51,16 +51,20 @@ class PermitRenewals:
 
     def __init__(self, post: Callable[[PermitFetched], None]) -> None:
         self._post = post
-        self._sources: dict[RequestId, PermitSource] = {}
+        #: {offer: (its source, the number that equal sources share)}.
+        self._sources: dict[RequestId, tuple[PermitSource, int]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def add(self, offer: RequestId, source: PermitSource, *, keep: Iterable[RequestId]) -> None:
-        """Remember the source of an offer, and drop all sources but those to `keep`."""
-        self._sources = {**{key: self._sources[key] for key in keep}, offer: source}
+    def add(self, offer: RequestId, source: PermitSource, *, keep: Iterable[RequestId]) -> int:
+        """Remember the source of an offer and return its number. Drop all but those to `keep`."""
+        kept = {key: self._sources[key] for key in keep}
+        number = next((number for other, number in kept.values() if other == source), offer)
+        self._sources = {**kept, offer: (source, number)}
+        return number
 
     def fetch(self, offer: RequestId) -> None:
         """Call the function of an offer in the background."""
-        task = asyncio.create_task(self._fetch(offer, self._sources[offer]))
+        task = asyncio.create_task(self._fetch(offer, self._sources[offer][0]))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

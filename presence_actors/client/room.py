@@ -65,6 +65,10 @@ class Session(Protocol):
         """Add users to `watch`."""
         ...
 
+    async def watch_fewer(self, watch: Watch, users: Iterable[str]) -> None:
+        """Remove users from `watch`."""
+        ...
+
     async def forget(self, held: Room | Watch) -> None:
         """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
         ...
@@ -169,6 +173,11 @@ class Watch:
     async def add(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Self:
         """Start watching additional users."""
         await self._session.watch_more(self, users, permit)
+        return self
+
+    async def remove(self, users: Iterable[str]) -> Self:
+        """Stop watching these users. Names that are not in this watch are ignored."""
+        await self._session.watch_fewer(self, users)
         return self
 
     async def close(self) -> None:

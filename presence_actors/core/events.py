@@ -58,6 +58,7 @@ __all__ = [
     "GatewayEvent",
     "GuestConnected",
     "HeartbeatsReceived",
+    "LogoutReported",
     "MessagesReceived",
     "NoticeAnswered",
     "OpenRequested",
@@ -353,6 +354,12 @@ class ConnectionLost(msgspec.Struct, frozen=True, tag=True):
     fallback: bool = False
 
 
+class LogoutReported(msgspec.Struct, frozen=True, tag=True):
+    """The application has no further token, because its user is logged out."""
+
+    reason: str
+
+
 class ServerSent(msgspec.Struct, frozen=True, tag=True):
     """A frame from the gateway."""
 
@@ -384,6 +391,8 @@ class PermitOffered(msgspec.Struct, frozen=True, tag=True):
     expires: WallMs | None = None
     #: Whether the driver can perform `FetchPermit` for it.
     is_renewable: bool = False
+    #: Offers of one source share one permit: that of the greatest `request`.
+    source: int | None = None
 
 
 class PermitFetched(msgspec.Struct, frozen=True, tag=True):
@@ -423,6 +432,7 @@ SessionEvent = (
     ConnectionOpened
     | ConnectFailed
     | ConnectionLost
+    | LogoutReported
     | ServerSent
     | AppAsked
     | PermitOffered

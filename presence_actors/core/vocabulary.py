@@ -22,6 +22,7 @@ from presence_actors.core.values import Meta
 
 __all__ = [
     "DOUBT_CAP",
+    "OTHER_USER",
     "STATUSES_CAP",
     "Broadcast",
     "Bye",
@@ -66,6 +67,8 @@ __all__ = [
 DOUBT_CAP: Final = "doubt"
 #: In `Hello.caps`: the client takes `Statuses`.
 STATUSES_CAP: Final = "statuses"
+#: Why a session ends when its client's login has changed.
+OTHER_USER: Final = "the token is of another user than the session"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -300,8 +303,11 @@ class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit
     id: int | str | None = None
 
 
-class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True):
-    """End the session at once, without a grace period."""
+class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True, omit_defaults=True):
+    """End the session without a grace period."""
+
+    #: How long the session can still be resumed, for a page that may only be reloading.
+    linger_ms: int = 0
 
 
 ClientMessage = Hello | Sub | Unsub | Set | Patch | Unset | Intent | ShowPermit | Ping | Bye

@@ -231,6 +231,8 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
 def _checked(message: ClientMessage) -> ClientMessage:
     if isinstance(message, Set | Patch | Unset | Intent):
         message = msgspec.structs.replace(message, age_ms=_span(message.age_ms, "age_ms"))
+    elif isinstance(message, Bye):
+        message = Bye(linger_ms=_span(message.linger_ms, "linger_ms"))
     match message:
         case Hello():
             return _checked_hello(message)

@@ -96,6 +96,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "ping": Ping(t=1_764_000_060_000),
     "ping-quiet": Ping(quiet=True),
     "bye": Bye(),
+    "bye-lingering": Bye(linger_ms=1_800),
 }
 
 NATIVE_SERVER: Final[dict[str, ServerMessage]] = {

@@ -16,7 +16,13 @@ from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.sessions import Session, mint_session, session_start, welcome_of
+from presence_actors.core.gateway.sessions import (
+    Session,
+    is_foreign,
+    mint_session,
+    session_start,
+    welcome_of,
+)
 from presence_actors.core.gateway.user_quotas import account_of
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant
@@ -31,6 +37,7 @@ from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
+    OTHER_USER,
     STATUSES_CAP,
     CloseCode,
     ErrorCode,
@@ -119,7 +126,12 @@ class Admission:
             self._connections.close(connection_id, CloseCode.BAD, "bad hello")
             return
         identity = connection.identity
-        session_id = hello.session or mint_session(self._context.now.wall, self._rng)
+        if hello.session and is_foreign(hello.session, identity):
+            # Send no `err` first: released clients would retry after it.
+            self._note_refusal(identity, Cause.REFUSED, OTHER_USER)
+            self._connections.close(connection_id, CloseCode.KICKED, OTHER_USER)
+            return
+        session_id = hello.session or mint_session(identity, self._context.now.wall, self._rng)
         key = (str(identity.namespace), str(identity.user), str(session_id))
         session = self._registry.get(key)
         if session is None:

@@ -33,6 +33,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.shared.meta import merge_patch, meta_size
 from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus, LeaveReason
 from presence_actors.core.vocabulary import (
     Broadcast,
@@ -174,8 +175,13 @@ class ClientRequests:
                     connection_id, connection, message, self._context.now
                 )
                 self._context.effects.extend(effects)
-            case Bye():
+            case Bye(linger_ms=0):
                 self._connections.on_disconnected(connection_id, orderly=True)
+            case Bye():
+                session.linger_ms = min(message.linger_ms, self._knobs.grace_connection_ms)
+                self._connections.on_disconnected(
+                    connection_id, orderly=False, cause=Cause.LINGERING
+                )
             case Hello() | ShowPermit():
                 pass  # `on_frame` handles the first, and the driver turns the second into an event.
 

@@ -243,7 +243,7 @@ class SessionRegistry:
     def _adopt(self, session: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
         session.family = guest.family
         session.unconfirm_rooms()
-        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(now))
+        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
         self.resume(session, Hello(resume=resume, device=guest.device), session.status, now)
         return session
 
@@ -315,7 +315,8 @@ class SessionRegistry:
         self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
             session.unconfirm_rooms()
-            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(now))
+            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
+        session.linger_ms = 0
         before = (session.resume, session.effective_status, session.device)
         session.resume, session.status, session.device = hello.resume, status, hello.device
         self._note_hello(session, hello, now)
@@ -345,7 +346,7 @@ class SessionRegistry:
         """Start the grace period of a session that has lost its connection."""
         if session.state is not State.REPLACED:
             self.history.note(session, cause, now, detail)
-            self._table.enter(session, State.GRACE, self._grace_end(now))
+            self._table.enter(session, State.GRACE, self._grace_end(session, now))
 
     def end(
         self, session: Session, reason: LeaveReason, now: Now, cause: Cause | None = None
@@ -556,7 +557,7 @@ class SessionRegistry:
         if not session.entries or session.intent == IntentStatus.INVISIBLE:
             self._forget(session, now)
         elif session.state is not State.REPLACED:
-            self._table.enter(session, State.REPLACED, self._grace_end(now))
+            self._table.enter(session, State.REPLACED, self._grace_end(session, now))
         return moved or session
 
     # Deadlines.
@@ -569,6 +570,8 @@ class SessionRegistry:
         """Handle up to `DUE_AT_ONCE` due deadlines of each kind. The rest stay due."""
         for session, deadline in self._table.take_due(now.instant):
             match deadline:
+                case Deadline.GRACE if session.linger_ms and session.state is State.GRACE:
+                    self.end(session, LeaveReason.LEFT, now)
                 case Deadline.GRACE if self._timers.prolong_grace(session, now):
                     pass
                 case Deadline.GRACE | Deadline.HTTP_LEASE:
@@ -587,8 +590,8 @@ class SessionRegistry:
         """Raise `InvariantBroken` if a session is in an illegal state."""
         self._table.check()
 
-    def _grace_end(self, now: Now) -> Instant:
-        return self._in(self._knobs.grace_connection_ms, now)
+    def _grace_end(self, session: Session, now: Now) -> Instant:
+        return self._in(session.linger_ms or self._knobs.grace_connection_ms, now)
 
     def _in(self, span_ms: int, now: Now) -> Instant:
         return Instant(now.instant + span_ms)

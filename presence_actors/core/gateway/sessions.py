@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Final, Never, TypeVar
+from zlib import crc32
 
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
@@ -42,6 +44,7 @@ __all__ = [
     "Session",
     "SessionEntry",
     "SessionKey",
+    "is_foreign",
     "mint_session",
     "session_start",
     "welcome_of",
@@ -52,6 +55,8 @@ SessionKey = tuple[str, str, str]
 _NO_STAMP = Stamp(0)
 _NO_ORIGIN = Origin("")
 _START_DIGITS = 12
+#: An id from `mint_session`. Clients and earlier releases choose other forms, which name no user.
+_BOUND_ID = re.compile(r"[0-9a-f]{12}-[0-9a-f]{15}-[0-9a-f]{8}")
 V = TypeVar("V")
 #: A shared, immutable empty mapping for the fields that are empty in most sessions.
 NO_TOPICS: Final[Mapping[Topic, Never]] = MappingProxyType({})
@@ -72,9 +77,25 @@ def session_start(session: str) -> WallMs | None:
         return None
 
 
-def mint_session(wall: WallMs, rng: Rng) -> SessionId:
-    """Return a new session id: the start time, which any gateway can read, and 96 random bits."""
-    return SessionId(f"{wall:012x}-{rng.getrandbits(96):024x}")
+def mint_session(owner: Identity, wall: WallMs, rng: Rng) -> SessionId:
+    """Return a new session id, from which any gateway can read the start and check the user."""
+    return _bound(f"{wall:012x}-{rng.getrandbits(96):024x}", owner)
+
+
+def is_foreign(session: SessionId, identity: Identity) -> bool:
+    """Return whether a session id was minted for another user or namespace.
+
+    This catches a client whose login has changed. It need not resist forgery: sessions are keyed by
+    the token's user, so no id opens another user's session.
+    """
+    return _BOUND_ID.fullmatch(session) is not None and session != _bound(session, identity)
+
+
+def _bound(session: str, owner: Identity) -> SessionId:
+    """Replace the end of an id with a checksum of its beginning and its user."""
+    head = session[:-9]
+    checksum = crc32(f"{head}/{owner.namespace}/{owner.user}".encode())
+    return SessionId(f"{head}-{checksum:08x}")
 
 
 def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
@@ -117,6 +138,7 @@ class Session:
         "key",
         "last_frame_at",
         "leaving",
+        "linger_ms",
         "namespace",
         "overdue",
         "posted",
@@ -162,6 +184,8 @@ class Session:
         self.last_frame_at = Instant(0)
         #: When the connection was lost, if the session is kept past its grace period.
         self.overdue: Now | None = None
+        #: Replaces the grace period from a lingering `bye` until a resume; otherwise 0.
+        self.linger_ms = 0
         #: What the client last showed, while it has no connection. An app server shows nothing.
         self.credentials: Credentials | None = None
         self.entries: dict[Topic, SessionEntry] = {}

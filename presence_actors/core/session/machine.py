@@ -13,11 +13,10 @@ Rules:
 
 * Each attempt to resume carries a greater number than the last. If two gateways hold the session,
   the number decides which of them keeps it.
-* `core.session.reconnect` chooses the next gateway and the delay.
+* `core.session.reconnect` decides whether a close is final, and chooses the gateway and the delay.
 * After a drain (`goaway`, close 1012) the client reconnects at the given time, or at a random one.
-* Close codes 44xx are final; any other loss is retried. `retry_after_ms` is a minimum delay.
-* If the driver can get new tokens, the client refreshes its token before expiry. If the token
-  expires anyway, the client reconnects.
+* If the driver can get new tokens, the client refreshes its token before expiry.
+* A session belongs to one user. It ends when the tokens turn to another user, or to none.
 * Unanswered requests are sent again, after the permits. All of them are idempotent.
 """
 
@@ -43,6 +42,7 @@ from presence_actors.core.events import (
     ConnectionLost,
     ConnectionOpened,
     DeadlineReached,
+    LogoutReported,
     PermitFetched,
     PermitOffered,
     ServerSent,
@@ -56,12 +56,13 @@ from presence_actors.core.session.heartbeat import Heartbeat
 from presence_actors.core.session.permits import Permits
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.public_state import PublicState
-from presence_actors.core.session.reconnect import ReconnectPolicy
+from presence_actors.core.session.reconnect import Reaction, ReconnectPolicy
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
 from presence_actors.core.session.server_clock import ServerClock
 from presence_actors.core.session.token_refresh import TokenRefresh
 from presence_actors.core.views import Phase, SessionView
 from presence_actors.core.vocabulary import (
+    OTHER_USER,
     Bye,
     CloseCode,
     Count,
@@ -99,12 +100,11 @@ _RETRY_MS_MIN: Final = 1_000
 #: Close codes.
 _NORMAL: Final = 1000
 _TOO_BIG: Final = 1009
-_FINAL_FIRST: Final = 4400
-_FINAL_END: Final = 4500
 #: Sent when the client abandons a connection but keeps the session.
 _GIVEN_UP: Final = 4000
 
-_FATAL: Final = {
+#: The close code that follows each of these errors in reply to the first `hello`.
+_CLOSES: Final = {
     ErrorCode.BAD_VERSION: 4400,
     ErrorCode.UNAUTHORIZED: 4401,
     ErrorCode.TOKEN_EXPIRED: 4401,
@@ -174,6 +174,8 @@ class SessionMachine(PublicState):
                 return self._schedule_reconnect(now, reason)
             case ConnectionLost():
                 return self._on_lost(event, now)
+            case LogoutReported(reason=reason):
+                return self._leave(CloseCode.UNAUTHORIZED, reason)
             case ServerSent(message=message):
                 before = self._fall_back(now) if self._is_from_fallback(event) else []
                 return [*before, *self._on_message(message, now)]
@@ -239,6 +241,11 @@ class SessionMachine(PublicState):
         return self._handshake.session
 
     @property
+    def token_refusal(self) -> str | None:
+        """Why the last token was refused, unless a gateway has accepted one since."""
+        return next(reversed(self._gateways.refusals), None)
+
+    @property
     def permit_offers(self) -> list[RequestId]:
         """The offers for which the machine may still ask with `FetchPermit`."""
         return self._permits.offers
@@ -265,7 +272,10 @@ class SessionMachine(PublicState):
             return []
         code, error = lost.code, self._gateways.error
         reason = (lost.reason if error is None else error.message) or _closed(code)
-        if self._is_final(code, was_established=self._phase is Phase.STANDING):
+        reaction = self._reaction_to(code, was_established=self._phase is Phase.STANDING)
+        if reaction is Reaction.ASK_AGAIN:
+            return self._schedule_reconnect(now, reason, refused=True)
+        if reaction is Reaction.END:
             self._phase = Phase.WAITING
             return self._end(code, reason)
         effects: list[SessionEffect] = []
@@ -279,7 +289,7 @@ class SessionMachine(PublicState):
 
     def _on_fallback_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
         self._has_fallback = False
-        if self._is_final(lost.code, was_established=True):
+        if self._reaction_to(lost.code, was_established=True) is Reaction.END:
             return self._end(lost.code, lost.reason or _closed(lost.code))
         self._note_disconnected()
         if self._phase is Phase.WAITING:
@@ -287,31 +297,32 @@ class SessionMachine(PublicState):
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
         return []
 
-    def _is_final(self, code: int, *, was_established: bool) -> bool:
-        """Return whether a close code ends the session."""
-        # A later attempt of this client may have moved the session to another gateway.
-        is_moved = was_established and code == CloseCode.REPLACED and self._handshake.has_retried
-        is_renewable = (
-            was_established and code == CloseCode.UNAUTHORIZED and self._handshake.token is None
+    def _reaction_to(self, code: int, *, was_established: bool) -> Reaction:
+        return self._gateways.reaction_to(
+            code,
+            can_ask=self._handshake.token is None,
+            may_have_moved=was_established and self._handshake.has_retried,
         )
-        return _FINAL_FIRST <= code < _FINAL_END and not (is_moved or is_renewable)
 
     def _schedule_reconnect(
-        self, now: Now, reason: str, *, drained: bool = False
+        self, now: Now, reason: str, *, drained: bool = False, refused: bool = False
     ) -> list[SessionEffect]:
         """Schedule the next attempt after a lost connection or a failed attempt."""
         was_established = self._phase is Phase.STANDING
-        wait_ms = self._gateways.note_lost(now.instant, drained=drained)
+        if refused:
+            wait_ms = self._gateways.note_refused(reason)
+        else:
+            wait_ms = self._gateways.note_lost(now.instant, drained=drained)
         self._phase = Phase.WAITING
         self._next_at = Instant(now.instant + wait_ms)
         self._retry_at = None
         if self._has_fallback:
             return [Say(message=self._heartbeat.ask(now.instant))]
         self._note_disconnected()
-        if not was_established:
+        if not (was_established or refused):
             return []
         # Delay the events for stale state, so that users do not see a short interruption.
-        if self._presence.topics or self._presence.users:
+        if was_established and (self._presence.topics or self._presence.users):
             self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
@@ -359,12 +370,19 @@ class SessionMachine(PublicState):
         effects += self._advance_permits(now)
         return [*effects, *self._track_sent(self._requests.send_unsent(), now)]
 
-    def _give_up(self, now: Now, reason: str) -> list[SessionEffect]:
+    def _give_up(self, now: Now, reason: str, *, refused: bool = False) -> list[SessionEffect]:
         """Close an unusable connection and schedule the next attempt."""
         return [
             CloseConnection(code=_GIVEN_UP, reason=reason),
-            *self._schedule_reconnect(now, reason),
+            *self._schedule_reconnect(now, reason, refused=refused),
         ]
+
+    def _leave(self, code: int, reason: str, *answers: Resolve) -> list[SessionEffect]:
+        """End the session, and tell the gateway."""
+        # Also send it before the welcome, since the session may already be visible.
+        is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
+        bye: list[SessionEffect] = [Say(message=Bye())] if is_open else []
+        return [*bye, *answers, *self._end(code, reason, close_reason="bye")]
 
     def _end(self, code: int, reason: str, *, close_reason: str = "") -> list[SessionEffect]:
         """End the session: close its connections and fail its pending requests."""
@@ -474,6 +492,8 @@ class SessionMachine(PublicState):
         self._token_refresh.note(welcome.token_ms, now.instant)
         if self._phase is not Phase.GREETING:
             return []
+        if self._handshake.user not in (None, welcome.user):
+            return self._leave(CloseCode.KICKED, OTHER_USER)  # Earlier releases do not check.
         closed: list[SessionEffect] = []
         if self._has_fallback:
             self._has_fallback = False
@@ -517,24 +537,26 @@ class SessionMachine(PublicState):
             return self._on_answer(error, now)
         if error.topic is not None:
             return self._requests.lose_permission(error, error.topic, self._presence)
+        is_established = self._phase is Phase.STANDING
+        if error.code is ErrorCode.FORBIDDEN and is_established:
+            # Of the frames without an id, only the renewal of a token can be forbidden.
+            return self._leave(CloseCode.KICKED, OTHER_USER)
         self._gateways.error = error
-        code = _FATAL.get(error.code)
-        if code is not None and self._is_final(code, was_established=self._phase is Phase.STANDING):
+        code = _CLOSES.get(error.code, _GIVEN_UP)
+        reaction = self._reaction_to(code, was_established=is_established)
+        if reaction is Reaction.END:
             return self._end(code, error.message, close_reason=error.code)
-        if self._phase is Phase.GREETING:
-            return self._give_up(now, error.message)
-        return []
+        if is_established:
+            return []
+        return self._give_up(now, error.message, refused=reaction is Reaction.ASK_AGAIN)
 
     def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:
         if isinstance(asked.message, Set | Patch | Unset | Intent):
             self._used_at = now.instant
         match asked.message:
             case Bye():
-                # Also send it before the welcome, since the session may already be visible.
-                is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
-                bye: list[SessionEffect] = [Say(message=Bye())] if is_open else []
                 answered = Resolve(request=asked.request, answer=Ok(id=0))
-                return [*bye, answered, *self._end(_NORMAL, "the client left", close_reason="bye")]
+                return self._leave(_NORMAL, "the client left", answered)
             case Hello() | Ping() | ShowPermit():
                 error = Err(
                     code=ErrorCode.BAD_FRAME,

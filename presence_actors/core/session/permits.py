@@ -138,6 +138,7 @@ class Permits:
         if is_first:
             if isinstance(answer, Ok):
                 self._by_topic.update(dict.fromkeys(permit.offer.topics, key))
+                self._merge(permit.offer.source)
                 self._drop_outdated(now)
             else:
                 del self._permits[key]
@@ -158,6 +159,20 @@ class Permits:
         permit.is_fetching, permit.is_from_earlier_connection = True, False
         return [FetchPermit(offer=permit.offer.request)]
 
+    def _merge(self, source: int | None) -> None:
+        """Give all topics of a source to its newest permit, so that only one is renewed."""
+        if source is None:
+            return
+        topics = [
+            topic
+            for topic, key in self._by_topic.items()
+            if self._permits[key].offer.source == source
+        ]
+        newest = max(
+            key for key, one in self._permits.items() if one.accepted and one.offer.source == source
+        )
+        self._by_topic.update(dict.fromkeys(topics, newest))
+
     def _drop_outdated(self, now: Instant) -> None:
         """Drop replaced permits, and unused ones that have expired.
 
@@ -176,7 +191,7 @@ class Permits:
     def _drop_unused(self, offers: list[RequestId]) -> None:
         for key in offers:
             permit = self._permits[key]
-            topics = [topic for topic in permit.offer.topics if self._by_topic.get(topic) == key]
+            topics = [topic for topic, offer in self._by_topic.items() if offer == key]
             if permit.accepted is not None and not any(map(self._is_in_use, topics)):
                 del self._permits[key]
                 for topic in topics:

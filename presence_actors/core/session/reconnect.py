@@ -1,4 +1,4 @@
-"""Chooses which gateway a client dials next, and when.
+"""Decides whether a client dials again, which gateway, and when.
 
 A *round* tries each known gateway once. The first round fits into the grace period, so that
 subscribers do not notice the interruption. The backoff lies between rounds, so that a dead gateway
@@ -8,14 +8,15 @@ at the same moment.
 
 from __future__ import annotations
 
+import enum
 from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant
 from presence_actors.core.randomness import Rng
-from presence_actors.core.vocabulary import Err, ErrorCode, Goaway
+from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Goaway
 
-__all__ = ["ReconnectPolicy"]
+__all__ = ["Reaction", "ReconnectPolicy"]
 
 #: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
 _QUICK_MS_MAX: Final = 1_000
@@ -25,8 +26,21 @@ _GREETING_MS_MAX: Final = 5_000
 _GREETING_MS_LIMIT: Final = 20_000
 #: The maximum number of learnt gateways. Further ones are ignored.
 _GATEWAYS_MAX: Final = 64
-#: The minimum wait after a revocation, which also covers the tokens issued later in its second.
-_REVOKED_MS: Final = 1_000
+#: The minimum wait after a refused token. A revocation also covers the rest of its second.
+_REFUSED_MS: Final = 1_000
+#: The jitter on top of it, which doubles with each refusal.
+_REFUSED_JITTER_MS: Final = 250
+#: So many refused tokens in a row, over about three minutes, end the session.
+_REFUSALS_MAX: Final = 12
+_FINAL_CODES: Final = range(4400, 4500)
+
+
+class Reaction(enum.Enum):
+    """What a client does after a close; see "Retry, ask again or end" in docs/protocol.md."""
+
+    RETRY = enum.auto()
+    ASK_AGAIN = enum.auto()
+    END = enum.auto()
 
 
 class ReconnectPolicy:
@@ -49,6 +63,8 @@ class ReconnectPolicy:
         self.attempts = 0
         #: When the first of them began, and when the current round began.
         self._first_at = self._round_at = Instant(0)
+        #: Why gateways have refused tokens since the last established connection.
+        self.refusals: list[str] = []
         self.grace_ms = knobs.grace_connection_ms
         #: How long the current attempt may take until the welcome.
         self.greeting_ms = 0
@@ -76,7 +92,31 @@ class ReconnectPolicy:
 
     def note_connected(self, url: str) -> None:
         """Record an established connection to this gateway, and reset the backoff."""
-        self.url, self.attempts = url, 0
+        self.url, self.attempts, self.refusals = url, 0, []
+
+    def reaction_to(self, code: int, *, can_ask: bool, may_have_moved: bool) -> Reaction:
+        """Return the reaction to a close code.
+
+        Args:
+            code: The close code.
+            can_ask: Whether the application has a function for new tokens.
+            may_have_moved: Whether a later attempt of this client may have taken the session.
+        """
+        if code == CloseCode.UNAUTHORIZED and can_ask and len(self.refusals) + 1 < _REFUSALS_MAX:
+            return Reaction.ASK_AGAIN
+        if code == CloseCode.REPLACED and may_have_moved:
+            return Reaction.RETRY
+        return Reaction.END if code in _FINAL_CODES else Reaction.RETRY
+
+    def note_refused(self, reason: str) -> int:
+        """Move on after a refused token, and return the wait in ms before asking for another."""
+        has_expired = self.error is not None and self.error.code is ErrorCode.TOKEN_EXPIRED
+        min_ms = 0 if has_expired and not self.refusals else _REFUSED_MS
+        self.refusals.append(reason)
+        self.goaway = self.error = None
+        self.advance()
+        jitter_ms = min(_REFUSED_JITTER_MS << len(self.refusals), self._knobs.reconnect_ms_max)
+        return min_ms + int(self._rng.random() * jitter_ms)
 
     def begin(self, now: Instant) -> None:
         """Count an attempt, and set its `greeting_ms`."""
@@ -111,8 +151,6 @@ class ReconnectPolicy:
         count = len(self.urls)
         quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
         min_ms = (error.retry_after_ms or 0) if error is not None else 0
-        if error is not None and error.code is ErrorCode.UNAUTHORIZED:
-            min_ms = max(min_ms, _REVOKED_MS)
         rounds, tried = divmod(self.attempts, count)
         if drained:
             bound_ms = min(self._knobs.reconnect_jitter_ms, self.grace_ms * 2 // 3)

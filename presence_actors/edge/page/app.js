@@ -432,8 +432,6 @@ byId("token-form").addEventListener("submit", (event) => {
   client.close()
   start()
 })
-addEventListener("pagehide", () => client.close())
-addEventListener("pageshow", (event) => event.persisted && start())
 
 // --- numbers -------------------------------------------------------------------------------------
 

@@ -90,6 +90,31 @@ def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
     asyncio.run(story())
 
 
+def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
+    names = ["bob"]
+
+    def fetch() -> str:
+        return mint_permit(ALICE, key=KEY, users=names)
+
+    def program(url: str) -> None:
+        with blocking.connect(url, login()) as alice:
+            friends = alice.watch(names, permit=fetch)
+            for index in range(20):
+                names.append(f"friend {index}")
+                friends.add(names[-1:], permit=fetch)
+            assert len(alice._client.machine.permit_offers) == 1
+            other = alice.watch(["friend 0"])
+            friends.remove([*names[1:], "stranger"])
+            assert (list(friends.statuses), list(other.statuses)) == (["bob"], ["friend 0"])
+            assert alice.inspect().users == 2
+
+    async def story() -> None:
+        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+            await asyncio.to_thread(program, cluster.urls[0])
+
+    asyncio.run(story())
+
+
 def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder() -> None:
     async def story() -> None:
         async with (

@@ -27,7 +27,9 @@ def test_application_code_matches_the_type_declarations(js_package: None) -> Non
     _run("node", "node_modules/typescript/bin/tsc", "--project", "test")
 
 
-@pytest.mark.parametrize("name", ["client", "marks", "transcript", "size", "cluster", "texts"])
+@pytest.mark.parametrize(
+    "name", sorted(one.name.partition(".")[0] for one in JS_FOLDER.glob("test/*.test.mjs"))
+)
 def test_the_client_passes_its_own_tests(js_package: None, name: str) -> None:
     """Covers a virtual clock, a recorded transcript, the client's size and real gateways."""
     _run("node", "--test", f"test/{name}.test.mjs")

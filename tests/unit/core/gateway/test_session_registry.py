@@ -518,7 +518,7 @@ def test_a_session_starts_at_the_time_in_its_id_unless_that_is_in_the_future(
     """The start survives a change of gateway, but other clocks are trusted within limits."""
     stage = Stage()
     assert stage.at == 10
-    session = mint_session(WallMs(WALL + began), stage.rng)
+    session = mint_session(Identity("default", "alice"), WallMs(WALL + began), stage.rng)
     alice = stage.connects()
     welcome = only(stage.says(alice, Hello(session=session)), alice)
     assert isinstance(welcome, Welcome)

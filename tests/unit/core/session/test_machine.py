@@ -208,14 +208,15 @@ def test_a_heartbeat_is_sent_only_on_an_idle_connection() -> None:
 
 @pytest.mark.parametrize("can_renew", [False, True])
 def test_an_expired_token_ends_the_session_only_without_a_new_one(can_renew: bool) -> None:
-    """The client resumes with a new token. If that has expired too, the session ends."""
     client = Harness(can_renew=can_renew)
     client.connects()
     expired = Err(code=ErrorCode.TOKEN_EXPIRED, message="the token has expired")
     if can_renew:
         assert client.receives(expired) == []
-        client.happens(ConnectionLost(4401, "token expired"))
+        (interrupted,) = client.happens(ConnectionLost(4401, "token expired"))
+        assert interrupted.event.retry_ms < 1_000
         assert client.dials().resume == 1
+        return
     assert client.receives(expired) == [
         CloseConnection(4401, "token_expired"),
         Tell(SessionEnded(4401, "the token has expired")),

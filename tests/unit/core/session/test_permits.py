@@ -15,7 +15,17 @@ from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session import Phase
-from presence_actors.core.vocabulary import Bye, Err, ErrorCode, Ok, Set, ShowPermit, Sub, Unset
+from presence_actors.core.vocabulary import (
+    Bye,
+    Err,
+    ErrorCode,
+    Ok,
+    Set,
+    ShowPermit,
+    Sub,
+    Unset,
+    Unsub,
+)
 from tests.unit.core.session.test_machine import SINCE, Harness
 
 TEAM = "room:team"
@@ -142,11 +152,26 @@ def test_one_forbidden_user_does_not_end_the_rest_of_a_restated_sub() -> None:
     assert (told, again.message.users) == (refused("user:bob", Action.WATCH), ["carol"])
 
 
-def test_a_revoked_token_is_replaced_once_after_the_second_of_the_revocation() -> None:
+def test_refused_tokens_are_replaced_after_growing_waits_until_the_twelfth_ends_the_session():
     client, revoked = joined(), Err(code=ErrorCode.UNAUTHORIZED, message="revoked")
     client.receives(revoked)
-    (interrupted,) = client.happens(ConnectionLost(4401, ""))
-    assert interrupted.event.retry_ms >= 1_000
-    client.dials()
-    client.receives(revoked)
-    assert client.machine.phase is Phase.ENDED
+    effects = client.happens(ConnectionLost(4401, ""))
+    for wait_s in [1.25, 1.5, 2, 3, 5, 9, 17, 31, 31, 31, 31]:
+        assert effects[-1].event.retry_ms == wait_s * 1_000
+        client.dials()
+        effects = client.receives(revoked)
+    assert (client.machine.phase, client.machine.token_refusal) == (Phase.ENDED, "revoked")
+
+
+def test_offers_of_one_source_share_the_permit_whose_fetch_began_last() -> None:
+    client = Harness()
+    client.connects()
+    for number in (1, 3, 2):
+        user = f"friend {number}"
+        offer = PermitOffered(number, [f"user:{user}"], user, EXPIRES, is_renewable=True, source=1)
+        (shown,) = said(client.happens(offer))
+        client.receives(Ok(id=shown.id))
+        client.watches(10 + number, Sub(users=[user]))
+    client.asks(20, Unsub(users=["friend 3"]))
+    assert client.waits() == [FetchPermit(RequestId(3))]
+    assert [frame.permit for frame in returns(client)] == ["friend 3"]

@@ -1,0 +1,99 @@
+// The page's life cycle, with a fake window under a virtual clock.
+
+import assert from "node:assert/strict"
+import { beforeEach, mock, test } from "node:test"
+
+import { Peer } from "./peer.mjs"
+
+let window
+const fire = (type, fields) => window.dispatchEvent(Object.assign(new Event(type), fields))
+/** Return the client of a new page in the same tab. */
+const load = (options) => {
+  window = new EventTarget()
+  return new Peer(["ws://one", "ws://two"], options)
+}
+
+beforeEach(() => {
+  mock.timers.reset()
+  mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_000_000 })
+  mock.method(performance, "now", () => Date.now())
+  const stored = new Map()
+  Object.assign(globalThis, {
+    document: { hidden: false },
+    addEventListener: (...given) => window.addEventListener(...given),
+    removeEventListener: (...given) => window.removeEventListener(...given),
+    sessionStorage: {
+      getItem: (key) => stored.get(key) ?? null,
+      setItem: (key, text) => stored.set(key, text),
+      removeItem: (key) => stored.delete(key),
+    },
+  })
+})
+
+test("a cached page is silent, keeps its session, and returns with its rooms", async () => {
+  const peer = load()
+  const first = window
+  peer.client.join("lobby")
+  await peer.stand()
+  fire("pagehide", { persisted: true })
+  assert.deepEqual([peer.said(), peer.socket.isClosed], [[{ type: "bye", linger_ms: 1800 }], true])
+  assert.equal((await load().open()).session, undefined)
+  await peer.pass(600_000)
+  assert.equal(peer.sockets.length, 1)
+  window = first
+  fire("pageshow", { persisted: true })
+  await peer.pass(0)
+  assert.deepEqual((await peer.stand()).map(({ type }) => type), ["set", "sub"])
+  assert.equal(peer.socket.url, "ws://one/ws")
+})
+
+test("reloads pass the session on, also before a welcome, and only once and briefly", async () => {
+  await load().stand()
+  for (const resume of [2, 4]) {
+    fire("pagehide")
+    const hello = await load().open()
+    assert.deepEqual([hello.session, hello.resume], ["s1", resume])
+  }
+  assert.equal((await load().open()).session, undefined, "a duplicated tab")
+  await load().stand()
+  fire("pagehide")
+  mock.timers.tick(1_800)
+  assert.equal((await load().open()).session, undefined)
+})
+
+test("the page after a login as another user starts its own session", async () => {
+  await load().stand()
+  fire("pagehide")
+  const peer = load()
+  await peer.open()
+  await peer.lose(4403)
+  await peer.pass(0)
+  assert.deepEqual([(await peer.open()).session, peer.links], [undefined, []])
+})
+
+test("a waiting client dials at once when the tab or the network returns", async () => {
+  for (const type of ["visibilitychange", "online"]) {
+    const peer = load()
+    await peer.stand()
+    fire(type)
+    await peer.pass(0)
+    await peer.lose()
+    fire(type)
+    await peer.pass(0)
+    assert.equal(peer.sockets.length, 2)
+    peer.client.close()
+    fire(type)
+    await peer.pass(0)
+    assert.equal(peer.sockets.length, 2)
+  }
+})
+
+test("the client works without storage, and can ignore its page", async () => {
+  sessionStorage.getItem = () => assert.fail("blocked")
+  for (const lifecycle of [true, false]) {
+    const peer = load({ lifecycle })
+    await peer.stand()
+    fire("pagehide")
+    assert.equal(peer.socket.isClosed, lifecycle)
+  }
+})
