@@ -102,11 +102,15 @@ const byName = (Kind) =>
 const Names = byName(Set)
 const ByName = byName(Map)
 
+/** Normalise a gateway's URL. This avoids the class `URL`, which is incomplete in React Native. */
 const addressOf = (given) => {
-  const url = new URL(given.replace(/^http/, "ws"))
-  if (url.pathname === "/") url.pathname = "/ws"
-  return url.href
+  const url = given.trim().replace(/^\w+/, (scheme) => scheme.toLowerCase().replace("http", "ws"))
+  if (!/^wss?[:+]/.test(url)) throw new TypeError(`"${given}" is not a ws:// or wss:// URL`)
+  return url.replace(/^(\w+:\/\/[^/?]+)\/?(?=\?|$)/, "$1/ws")
 }
+
+/** Return where a gateway's socket may be: a path is a prefix, or a proxy's name for `/ws`. */
+const socketsOf = (url) => (/^[^?]*\/ws(\?|$)/.test(url) ? [url] : [url.replace(/\/?(?=\?|$)/, "/ws"), url])
 
 class Emitter {
   #listeners = new Set()
@@ -380,6 +384,8 @@ class Client extends Emitter {
   #given
   #urls
   #url
+  /** {a gateway's URL: the possible addresses of its socket, the next to try first} */
+  #addresses = {}
   #options
   /** The connection that was welcomed last, while it is open. */
   #socket
@@ -745,19 +751,34 @@ class Client extends Emitter {
   }
 
   #dial() {
-    const socket = (this.#attempt = new this.#options.WebSocket(this.#url, SUBPROTOCOL))
-    const ifActive = (handle) => (event) => {
-      if (socket === this.#attempt || socket === this.#socket) handle(event)
-    }
+    this.#open(this.#url)
     if (!this.#attempts) this.#firstAt = now()
     if (this.#attempts % this.#urls.length === 0) this.#roundAt = now()
     // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
     const greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
-    this.#timer = setTimeout(() => this.#lost(socket, "no welcome"), greetingMs)
-    socket.onopen = ifActive(() => this.#greet(ifActive, socket))
+    this.#timer = setTimeout(() => this.#lost(this.#attempt, "no welcome"), greetingMs)
+  }
+
+  /** Open a gateway's socket. Its possible addresses take turns until one has worked. */
+  #open(url, isLast) {
+    const addresses = (this.#addresses[url] ??= socketsOf(url))
+    const [address] = addresses
+    addresses.reverse()
+    const socket = (this.#attempt = new this.#options.WebSocket(address, SUBPROTOCOL))
+    socket._gateway = url
+    const ifActive = (handle) => (event) => {
+      if (socket === this.#attempt || socket === this.#socket) handle(event)
+    }
+    socket.onopen = ifActive(() => {
+      this.#addresses[url] = [address]
+      this.#greet(ifActive, socket)
+    })
     socket.onmessage = ifActive(({ data }) => this.#receive(JSON.parse(data), socket))
-    socket.onclose = ifActive(({ code, reason }) => this.#lost(socket, reason, code))
+    socket.onclose = ifActive(({ code, reason }) => {
+      if (isLast || this.#addresses[url].length === 1) this.#lost(socket, reason, code)
+      else this.#open(url, true)
+    })
     socket.onerror = () => {} // A close event follows.
   }
 
@@ -906,7 +927,7 @@ class Client extends Emitter {
     this.#attempt = null
     this.connected = true
     this.#attempts = this.#refusals = 0
-    this.#url = this.#socket.url
+    this.#url = this.#socket._gateway
     this.#beat()
     this.#staleSince = undefined
     for (const watch of this.#watches) watch._mark()

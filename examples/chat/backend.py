@@ -41,9 +41,9 @@ def room_of(request: web.Request) -> str:
 async def hidden_from(user: str, change: object = None) -> list[str]:
     """Return a user's blocks, or apply a change. The presence cluster stores them."""
     token = sign("chat", "presence", scope="presence:privacy")
-    async with ClientSession(GATEWAY, headers={"Authorization": f"Bearer {token}"}) as http:
+    async with ClientSession(f"{GATEWAY}/", headers={"Authorization": f"Bearer {token}"}) as http:
         method = "PATCH" if change else "GET"
-        response = await http.request(method, f"/v1/users/{user}/hidden-from", json=change)
+        response = await http.request(method, f"v1/users/{user}/hidden-from", json=change)
         if not response.ok:
             raise web.HTTPBadGateway(text=await response.text())
         return list((await response.json()).get("hidden_from", []))

@@ -51,6 +51,8 @@ _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 _CONNECT_S: Final = 3.0
 #: How long a command waits for a gateway that asks other processes in turn.
 _ANSWER_S: Final = 5.0
+#: The statuses of a path that leads nowhere, or to the socket.
+_WRONG_PATH: Final = (404, 426)
 
 Url = Annotated[
     list[str] | None,
@@ -245,16 +247,20 @@ async def _get(
     from presence_actors.client.connector import gateway_url
 
     socket = yarl.URL(gateway_url(url))
-    http_scheme = "https" if socket.scheme == "wss" else "http"
-    address = socket.with_scheme(http_scheme).with_path(path, encoded=True)
+    base = socket.with_scheme("https" if socket.scheme == "wss" else "http")
+    prefix = socket.raw_path.rstrip("/").removesuffix("/ws")
     headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
     timeout = aiohttp.ClientTimeout(total=timeout_s, connect=_CONNECT_S)
     try:
-        async with (
-            aiohttp.ClientSession(timeout=timeout) as http,
-            http.get(address, headers=headers, params=query) as response,
-        ):
-            body = await response.read()
+        async with aiohttp.ClientSession(timeout=timeout) as http:
+            # The path is a prefix, or a proxy's name for the socket beside an API at the root.
+            for full_path in dict.fromkeys([prefix + path, path]):
+                address = base.with_path(full_path, encoded=True)
+                async with http.get(address, headers=headers, params=query) as response:
+                    body = await response.read()
+                is_web_page = response.ok and response.content_type == "text/html"
+                if response.status not in _WRONG_PATH and not is_web_page:
+                    break
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
         raise _no_gateway([url], str(error) or "no answer in time") from error
     if response.status != 200:  # noqa: PLR2004  # OK

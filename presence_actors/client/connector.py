@@ -47,7 +47,7 @@ _SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
 
 
 def gateway_url(url: str) -> str:
-    """Return the URL of a gateway's WebSocket. The path defaults to ``/ws``.
+    """Normalise a gateway's URL. The path defaults to ``/ws``.
 
     Raises:
         UsageError: `url` is not a valid gateway address.
@@ -67,11 +67,27 @@ def gateway_url(url: str) -> str:
     return str(parsed.with_scheme(scheme))
 
 
+def _socket_addresses(url: str) -> list[yarl.URL]:
+    """Return where a gateway's socket may be: a path is a prefix, or a proxy's name for ``/ws``."""
+    given = yarl.URL(gateway_url(url))
+    return [given] if given.name == "ws" else [(given / "ws").with_query(given.query), given]
+
+
 class _Connection:
     """One WebSocket, from the connection attempt until it closes."""
 
-    def __init__(self, url: str, post: Callable[[SessionEvent], None], *, subprotocol: str) -> None:
+    def __init__(
+        self,
+        url: str,
+        post: Callable[[SessionEvent], None],
+        *,
+        subprotocol: str,
+        addresses: list[yarl.URL],
+    ) -> None:
         self.url = url
+        #: The possible addresses of the socket, the next to try first. Shared by all connections to
+        #: this gateway, and empty before the first.
+        self._addresses = addresses
         self.subprotocol = subprotocol
         #: The token for the first hello, if the session has no static token.
         self.token: str | None = None
@@ -98,29 +114,9 @@ class _Connection:
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
         # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
         async with aiohttp.ClientSession() as self.http:
-            try:
-                socket = await self.http.ws_connect(
-                    gateway_url(self.url),
-                    protocols=(self.subprotocol,),
-                    # No limit: one frame holds all changes of a tick, and a client that rejected it
-                    # would only receive it again.
-                    max_msg_size=0,
-                    timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
-                )
-            except aiohttp.WSServerHandshakeError as error:
-                reason = f"{self.url} refused the connection with HTTP {error.status}"
-                return self.report(ConnectFailed(self.url, reason))
-            except aiohttp.ClientConnectorError as error:
-                reason = f"{self.url}: {error.os_error.strerror or error}"
-                return self.report(ConnectFailed(self.url, reason))
-            except (aiohttp.ClientError, OSError, TimeoutError, UsageError) as error:
-                return self.report(ConnectFailed(self.url, str(error) or type(error).__name__))
-            if socket.protocol != self.subprotocol:
-                await socket.close()
-                reason = (
-                    f"{self.url} does not support {self.subprotocol}: is it a presence gateway?"
-                )
-                return self.report(ConnectFailed(self.url, reason))
+            socket = await self._dial(self.http)
+            if isinstance(socket, str):
+                return self.report(ConnectFailed(self.url, socket))
             writer = asyncio.create_task(self._write(socket))
             try:
                 self.is_open = True
@@ -135,6 +131,49 @@ class _Connection:
                     await writer
                 await socket.close()
             return self.report(ConnectionLost(code, reason))
+
+    async def _dial(self, http: aiohttp.ClientSession) -> aiohttp.ClientWebSocketResponse | str:
+        """Return the gateway's socket, or why its first address failed."""
+        try:
+            addresses = list(self._addresses) or _socket_addresses(self.url)
+        except UsageError as error:
+            return str(error)
+        reasons = []
+        for address in addresses:
+            if http.closed:
+                return "the connection was aborted"
+            # If this address never answers, the next attempt begins with the other.
+            self._addresses[:] = [*(one for one in addresses if one != address), address]
+            socket = await self._upgrade(http, address)
+            if not isinstance(socket, str):
+                self._addresses[:] = [address]
+                return socket
+            reasons.append(socket)
+        return reasons[0]
+
+    async def _upgrade(
+        self, http: aiohttp.ClientSession, address: yarl.URL
+    ) -> aiohttp.ClientWebSocketResponse | str:
+        """Return the socket at an address, or why there is none."""
+        try:
+            socket = await http.ws_connect(
+                address,
+                protocols=(self.subprotocol,),
+                # No limit: one frame holds all changes of a tick, and a client that rejected it
+                # would only receive it again.
+                max_msg_size=0,
+                timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
+            )
+        except aiohttp.WSServerHandshakeError as error:
+            return f"{address} refused the connection with HTTP {error.status}"
+        except aiohttp.ClientConnectorError as error:
+            return f"{address}: {error.os_error.strerror or error}"
+        except (aiohttp.ClientError, OSError, TimeoutError) as error:
+            return str(error) or type(error).__name__
+        if socket.protocol != self.subprotocol:
+            await socket.close()
+            return f"{address} does not support {self.subprotocol}: is it a presence gateway?"
+        return socket
 
     async def _read(self, socket: aiohttp.ClientWebSocketResponse) -> tuple[int, str]:
         """Report incoming frames until the socket closes; return the close code and reason."""
@@ -219,6 +258,7 @@ class Connector:
         #: Opening or open connections. The newest is last, and a fallback may precede it.
         self._connections: list[_Connection] = []
         self._tasks: dict[_Connection, asyncio.Task[None]] = {}
+        self._addresses: dict[str, list[yarl.URL]] = {}
         #: Why the latest attempt failed, for error messages.
         self.failure = ""
         #: What the token function raised to end the session.
@@ -226,7 +266,10 @@ class Connector:
 
     def open(self, url: str) -> None:
         """Connect to a gateway. An already open connection stays open."""
-        connection = _Connection(url, self._post, subprotocol=self._subprotocol)
+        addresses = self._addresses.setdefault(url, [])
+        connection = _Connection(
+            url, self._post, subprotocol=self._subprotocol, addresses=addresses
+        )
         connection.post = partial(self._report, connection)
         self._connections.append(connection)
         source = self._get_token

@@ -94,6 +94,7 @@ class SmallCluster:
         self.drivers: list[GatewayDriver] = []
         self.servers: list[EdgeServer] = []
         self.urls: list[str] = []
+        self._version = 0
         self._knobs = knobs
         self._limits = limits
         self._abuse = abuse
@@ -110,13 +111,7 @@ class SmallCluster:
     async def __aenter__(self) -> Self:
         for server in self.servers:
             self.urls.append(f"ws://127.0.0.1:{await server.start()}")
-        changed = ClusterChanged(
-            workers=[Worker(name, name, (name, 1)) for name in self._workers],
-            gateways={NodeName(f"a/g{index}"): url for index, url in enumerate(self.urls)},
-            version=1,
-        )
-        for _node, host in self._posts.values():
-            host.post(changed)
+        self.advertise(self.urls)
         async with asyncio.timeout(20):
             while not all(machine.ready for machine in self.machines):  # noqa: ASYNC110  # no event to await
                 await asyncio.sleep(0.02)
@@ -136,6 +131,17 @@ class SmallCluster:
     def gateway_urls(self) -> list[str]:
         """The gateway URLs, like `Cluster.gateway_urls`."""
         return self.urls
+
+    def advertise(self, urls: Sequence[str]) -> None:
+        """Set the URLs that the gateways tell their clients, like `--public-url`."""
+        self._version += 1
+        changed = ClusterChanged(
+            workers=[Worker(name, name, (name, 1)) for name in self._workers],
+            gateways={NodeName(f"a/g{index}"): url for index, url in enumerate(urls)},
+            version=self._version,
+        )
+        for _node, host in self._posts.values():
+            host.post(changed)
 
     async def kill(self, index: int) -> None:
         """Stop a gateway abruptly, without notifying its clients or workers."""

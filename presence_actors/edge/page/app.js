@@ -415,7 +415,7 @@ function askForToken(reason) {
 
 function start() {
   showLink("connecting")
-  client = connect(location.origin, { token })
+  client = connect(new URL("ws", location).href, { token })
   client.onLink(showLinkEvent)
   client.onRefused(showRefusal)
   friends = client.watch([])
@@ -440,7 +440,7 @@ let before = null
 async function poll() {
   const headers = token === "dev:viewer" ? {} : { Authorization: `Bearer ${token}` }
   try {
-    const response = await fetch("/v1/stats", { headers })
+    const response = await fetch("v1/stats", { headers })
     if (response.ok) showStats(await response.json())
   } catch {
     before = null

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
-import shutil
 import ssl
-import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,6 +12,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from presence_actors.cli import app
+from presence_actors.client import connect
 from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected
 from presence_actors.core.ids import UserId
@@ -23,47 +22,17 @@ from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway
-from tests.integration.free_ports import first_of_free_ports
+from tests.integration.nginx import below_prefix, run_nginx, self_signed
+from tests.integration.small_cluster import SmallCluster
 
 pytestmark = pytest.mark.sockets
-
-DOCUMENT = Path(__file__).parents[3] / "docs" / "operating.md"
-#: The rest of the nginx configuration, with writable paths.
-AROUND = """
-daemon off;
-master_process off;
-pid {folder}/nginx.pid;
-error_log {folder}/error.log;
-events {{}}
-http {{
-    access_log off;
-    client_body_temp_path {folder}/body;
-    proxy_temp_path {folder}/proxy;
-    fastcgi_temp_path {folder}/fastcgi;
-    uwsgi_temp_path {folder}/uwsgi;
-    scgi_temp_path {folder}/scgi;
-{documented}
-}}
-"""
-
-
-@pytest.fixture(scope="module")
-def nginx() -> str:
-    """Return the path of nginx. If it is missing, fail in CI and skip elsewhere."""
-    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    if program is None:
-        trouble = "needs nginx (nginx-light of Debian)"
-        if os.environ.get("CI") == "true":
-            pytest.fail(trouble)
-        pytest.skip(trouble)
-    return program
 
 
 class Outside:
     """Makes requests through the proxy."""
 
-    def __init__(self, port: int, certificate: Path, http: aiohttp.ClientSession) -> None:
-        self.url = f"https://localhost:{port}"
+    def __init__(self, url: str, certificate: Path, http: aiohttp.ClientSession) -> None:
+        self.url = url
         self.http = http
         self._trust = ssl.create_default_context(cafile=certificate)
 
@@ -83,56 +52,15 @@ class Outside:
         return self.http.get(self.url + path, ssl=self._trust, headers=headers)
 
 
-def _signed_by_itself(folder: Path) -> tuple[Path, Path]:
-    """Create a self-signed certificate for localhost, and its key."""
-    certificate, key = folder / "presence.pem", folder / "presence.key"
-    words = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1"
-    names = "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
-    command = [*words.split(), *names.split(), "-keyout", str(key), "-out", str(certificate)]
-    subprocess.run(command, check=True, capture_output=True)
-    return certificate, key
-
-
 @asynccontextmanager
-async def proxied(nginx: str, folder: Path, *gateways: Gateway) -> AsyncIterator[Outside]:
+async def proxied(folder: Path, *gateways: Gateway) -> AsyncIterator[Outside]:
     """Run the documented proxy in front of two gateways."""
-    certificate, key = _signed_by_itself(folder)
-    port = first_of_free_ports(1)
-    (documented,) = re.findall(r"```nginx\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)
-    for old, new in {
-        "listen 443 ssl": f"listen 127.0.0.1:{port} ssl",
-        "presence.example;": "localhost;",
-        "/etc/ssl/presence.example.pem": str(certificate),
-        "/etc/ssl/presence.example.key": str(key),
-        **{f"10.0.0.11:400{n}": f"127.0.0.1:{one.port}" for n, one in enumerate(gateways)},
-    }.items():
-        assert old in documented
-        documented = documented.replace(old, new)
-    (folder / "nginx.conf").write_text(AROUND.format(folder=folder, documented=documented))
-    process = await asyncio.create_subprocess_exec(
-        nginx, "-p", str(folder), "-c", str(folder / "nginx.conf"), "-e", str(folder / "error.log")
-    )
-    try:
-        async with aiohttp.ClientSession() as http:
-            outside = Outside(port, certificate, http)
-            await _until_it_answers(outside)
-            yield outside
-    finally:
-        process.terminate()
-        await process.wait()
+    tls, urls = self_signed(folder), [f"ws://127.0.0.1:{one.port}" for one in gateways]
+    async with run_nginx(folder, urls, tls=tls) as url, aiohttp.ClientSession() as http:
+        yield Outside(url, tls[0], http)
 
 
-async def _until_it_answers(outside: Outside) -> None:
-    async with asyncio.timeout(STEP_SECONDS):
-        while True:
-            try:
-                async with outside.get("/healthz"):
-                    return
-            except aiohttp.ClientConnectorError:
-                await asyncio.sleep(0.02)
-
-
-def test_clients_find_a_gateway_behind_nginx(nginx: str, tmp_path: Path) -> None:
+def test_clients_find_a_gateway_behind_nginx(tmp_path: Path) -> None:
     """Same-origin clients connect over TLS, and nginx skips a draining gateway.
 
     Event streams pass through without buffering.
@@ -142,7 +70,7 @@ def test_clients_find_a_gateway_behind_nginx(nginx: str, tmp_path: Path) -> None
         async with (
             Gateway(key=KEY) as emptied,
             Gateway(key=KEY) as gateway,
-            proxied(nginx, tmp_path, emptied, gateway) as outside,
+            proxied(tmp_path, emptied, gateway) as outside,
         ):
             emptied.driver.drain("as the story has it")
             for _ in range(4):
@@ -162,7 +90,7 @@ def test_clients_find_a_gateway_behind_nginx(nginx: str, tmp_path: Path) -> None
     asyncio.run(story())
 
 
-def test_clients_behind_a_proxy_are_limited_per_address(nginx: str, tmp_path: Path) -> None:
+def test_clients_behind_a_proxy_are_limited_per_address(tmp_path: Path) -> None:
     """Too many silent connections from one address do not lock out other addresses."""
 
     async def story() -> None:
@@ -170,7 +98,7 @@ def test_clients_behind_a_proxy_are_limited_per_address(nginx: str, tmp_path: Pa
         async with (
             Gateway(key=KEY, limits=limits) as gateway,
             Gateway(key=KEY, limits=limits) as other,
-            proxied(nginx, tmp_path, gateway, other) as outside,
+            proxied(tmp_path, gateway, other) as outside,
         ):
             # Two at each gateway.
             silent = [await outside.connect(forwarded_for="192.0.2.7") for _ in range(4)]
@@ -178,5 +106,43 @@ def test_clients_behind_a_proxy_are_limited_per_address(nginx: str, tmp_path: Pa
                 await outside.connect(forwarded_for="1.1.1.1, 192.0.2.7")
             await outside.connect(forwarded_for="192.0.2.8")
             assert not any(client.socket.closed for client in silent)
+
+    asyncio.run(story())
+
+
+async def _join_and_ask(url: str, room: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Check that a client joins a room at this URL, and that `who` and `explain` find it."""
+    async with connect(url, "dev:ann") as ann:
+        await ann.join(room)
+        for command in (["who", room], ["explain", "ann"]):
+            await asyncio.to_thread(app, [*command, "--url", url], standalone_mode=False)
+            assert "online" in capsys.readouterr().out
+
+
+def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
+    async def story():
+        async with SmallCluster(workers=1) as cluster, below_prefix(tmp_path, cluster) as url:
+            for ending in ("", "/", "/ws", "?via=a"):
+                await _join_and_ask(url + ending, "a//b? 100%", capsys)
+
+    asyncio.run(story())
+    assert set(re.findall(r'" (\d+) ', (tmp_path / "access.log").read_text())) == {"101", "200"}
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [
+        {"location / ": "location /live/ ", "http://presence;": "http://presence/;"},
+        {"location / {": "location / { rewrite ^/live$ /ws break;"},
+    ],
+    ids=["the usual prefix", "another name for the socket"],
+)
+def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
+    async def story():
+        async with (
+            SmallCluster(workers=1) as cluster,
+            run_nginx(tmp_path, cluster.urls, edits=edits) as url,
+        ):
+            await _join_and_ask(f"{url}/live", "lobby", capsys)
 
     asyncio.run(story())
