@@ -86,7 +86,7 @@ class Chromium:
             reading = asyncio.create_task(self._read())
             self._stack.callback(reading.cancel)
             # Runs first on exit, while the reply can still be read.
-            self._stack.push_async_callback(self._close)
+            self._stack.push_async_callback(self._close, process)
             for domain in ("Page", "Runtime", "Log"):
                 await self.say(f"{domain}.enable")
         except BaseException:
@@ -177,10 +177,14 @@ class Chromium:
             if answer is not None and not answer.done():
                 answer.set_result(told)
 
-    async def _close(self) -> None:
+    async def _close(self, process: asyncio.subprocess.Process) -> None:
         """Shut down all browser processes cleanly."""
         with contextlib.suppress(AssertionError, TimeoutError, ConnectionError):
             await self.say("Browser.close")
+            return
+        # The test has closed the page, and with it the connection.
+        with contextlib.suppress(ProcessLookupError):
+            process.terminate()
 
     async def _end(self, process: asyncio.subprocess.Process) -> None:
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -19,6 +20,7 @@ from presence_actors.edge.webhooks import webhook_keys
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
 from tests.integration.free_ports import first_of_free_ports
+from tests.integration.nginx import below_prefix
 from tests.integration.small_cluster import QUICK, SmallCluster
 from tests.project_files import ROOT, text_of
 
@@ -125,14 +127,7 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
             tutorial = await stack.enter_async_context(followed(tmp_path))
             http = await stack.enter_async_context(_browser())
             page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
-            await page.open(tutorial.url)
-            await page.until(
-                "the form is shown", "document.querySelector('#login:not([hidden])') !== null"
-            )
-            await page.look(
-                "[login.name.value, login.password.value] = ['ann', 'apple']; login.submit()"
-            )
-            await page.until("friends are shown", _shows("ben is offline", "cho is offline"))
+            await _log_in(page, tutorial)
             await tutorial.prints("ann is online")
             token = await tutorial.token(http, "ben", "banana")
             async with connect(tutorial.cluster.urls, token):
@@ -148,6 +143,69 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
             await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
 
     asyncio.run(scenario())
+
+
+@pytest.mark.browser
+def test_the_page_survives_back_and_reloads_behind_nginx(
+    browser_program: str,  # noqa: F811  # as above
+    tmp_path: Path,
+) -> None:
+    async def scenario() -> None:
+        async with AsyncExitStack() as stack:
+            tutorial = await stack.enter_async_context(followed(tmp_path))
+            proxy = await stack.enter_async_context(below_prefix(tmp_path, tutorial.cluster))
+            html = tmp_path / "index.html"
+            html.write_text(re.sub(r"\w+://127.0.0.1:\d+", proxy, html.read_text()))
+            http = await stack.enter_async_context(_browser())
+            page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+            await _log_in(page, tutorial)
+            token = await tutorial.token(http, "ben", "banana")
+            ben = await stack.enter_async_context(connect(proxy, token))
+            watch = await ben.watch(["ann"])
+
+            async def ben_sees(status: str, reason: str | None = None) -> None:
+                event = await asyncio.wait_for(anext(watch.stream), 20)
+                assert (event.status, event.reason or None) == (status, reason)
+
+            await page.look("window.wasHere = true; location.href = '/friends'")
+            await ben_sees("offline", "left")
+            await ben.set_status("away")
+            await page.look("history.back()")
+            await ben_sees("online")
+            is_live = _shows("ben is away", "cho is offline")
+            await page.until("the cached page is live", f"window.wasHere && {is_live}")
+
+            quick = 0
+            async with asyncio.timeout(120):
+                while quick < 8:
+                    began = time.monotonic()
+                    await page.look("window.wasHere = true; location.reload()")
+                    await page.until("the new page is live", f"!window.wasHere && {is_live}")
+                    if time.monotonic() - began < 1.8:
+                        quick += 1
+                        assert watch.stream.take() is None
+                        assert len(_sessions(tutorial.cluster, "ann")) == 1
+                    else:  # On a busy machine a reload may outlast the session.
+                        await asyncio.sleep(2)
+                        watch.stream.clear()
+
+            await page.say("Target.createTarget", url="about:blank")
+            await page.say("Page.close")
+            await ben_sees("offline", "left")
+
+    asyncio.run(scenario())
+
+
+async def _log_in(page: Chromium, tutorial: Tutorial) -> None:
+    await page.open(tutorial.url)
+    await page.until("the form is shown", "document.querySelector('#login:not([hidden])') !== null")
+    await page.look("[login.name.value, login.password.value] = ['ann', 'apple']; login.submit()")
+    await page.until("friends are shown", _shows("ben is offline", "cho is offline"))
+
+
+def _sessions(cluster: SmallCluster, user: str) -> set[str]:
+    held = (session for gateway in cluster.machines for session in gateway._registry)
+    return {session.session for session in held if session.user == user}
 
 
 def _shows(*lines: str) -> str:
