@@ -22,6 +22,7 @@ import typer
 from presence_actors.cli.key_files import read_secret
 from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.errors import PresenceError, Unavailable, UsageError
+from presence_actors.runtime.http_proxy import bypass_proxy, via_proxy
 
 if TYPE_CHECKING:
     from presence_actors.actors.state_folder import StateFolder
@@ -97,7 +98,9 @@ def find_gateways(
     state = _state_folder(zone).read()
     if state is None:
         return Gateways([_DEFAULT_URL], key)
-    return Gateways(state.gateway_urls() or _query_urls(state.config.zone), key)
+    urls = state.gateway_urls() or _query_urls(state.config.zone)
+    bypass_proxy(urls)
+    return Gateways(urls, key)
 
 
 def find_key(
@@ -252,7 +255,7 @@ async def _get(
     headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
     timeout = aiohttp.ClientTimeout(total=timeout_s, connect=_CONNECT_S)
     try:
-        async with aiohttp.ClientSession(timeout=timeout) as http:
+        async with aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy]) as http:
             # The path is a prefix, or a proxy's name for the socket beside an API at the root.
             for full_path in dict.fromkeys([prefix + path, path]):
                 address = base.with_path(full_path, encoded=True)

@@ -21,6 +21,7 @@ from presence_actors.cli.checks import Check, Level
 from presence_actors.cli.survey_client import connection_to
 from presence_actors.core.views import GatewayView
 from presence_actors.edge.auth.origins import is_loopback
+from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.wire.native import SUBPROTOCOL
 
 __all__ = ["check_ports", "check_socket"]
@@ -85,6 +86,7 @@ def _private_probes(survey: Survey) -> Iterator[Probe]:
     ray_addresses: dict[str, None] = {}
     for seat, inspection in survey.answers().items():
         described, name = inspection.description, seat_of(seat).actor_name
+        bypass_proxy(filter(None, (described.url, described.metrics_url)))
         is_here = described.host in own or is_loopback(described.host)
         reaches = partial(_is_reachable, is_here=is_here)
         if described.url and reaches(urlsplit(described.url).hostname):

@@ -5,6 +5,7 @@ connecting to it takes seconds.
 """
 
 import asyncio
+import base64
 import http.client
 import queue
 import threading
@@ -12,11 +13,12 @@ import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 
 from presence_actors.actors import local_ray
+from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import seats_of
 from presence_actors.actors.health.clock_offsets import least_offset_ms
 from presence_actors.actors.health.ray_contact import ray_answers
@@ -36,6 +38,7 @@ from presence_actors.edge.auth.operators import operator_token
 from presence_actors.errors import ConfigError, Unavailable, UsageError
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.http_proxy import bypass_proxy, proxy_for
 
 __all__ = ["connection_to", "find_survey", "merge"]
 
@@ -100,6 +103,7 @@ def find_survey(
             remedy=f"clean up with: {command_for(zone, 'down')}",
         )
     known = folder.gateway_urls(state)
+    bypass_proxy(known)
     surveys, reasons = [], "none is known"
     if known and (secret_file or (folder.path / LINK_SECRET_FILE).exists()):
         token, wait_s = _token(folder, secret_file), timeout_s + _MARGIN_SECONDS
@@ -129,6 +133,7 @@ def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnec
 
     Raises:
         ConfigError: The URL is invalid.
+        UsageError: The proxy in the environment is invalid.
     """
     try:
         parts = urlsplit(url)
@@ -138,9 +143,41 @@ def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnec
         is_tls = parts.scheme in ("wss", "https")
         kind = http.client.HTTPSConnection if is_tls else http.client.HTTPConnection
         connection = kind(host, port or kind.default_port, timeout=timeout_s)
+        if proxy := proxy_for(url):
+            connection = _through(proxy, connection)
+    except ConnectionError as error:
+        raise UsageError(str(error)) from error
     except (ValueError, http.client.InvalidURL) as error:
         raise ConfigError("url", url, "must look like ws://HOST:PORT or wss://HOST") from error
     return connection, parts.path.rstrip("/").removesuffix("/ws")
+
+
+class _ForwardedConnection(http.client.HTTPConnection):
+    """A connection to a proxy that forwards plain HTTP. Most proxies tunnel only to port 443."""
+
+    origin: str
+    login: dict[str, str]
+
+    def putrequest(self, method: str, url: str, *args: bool, **options: bool) -> None:
+        super().putrequest(method, self.origin + url, *args, **options)
+        for header in self.login.items():
+            self.putheader(*header)
+
+
+def _through(proxy: str, direct: http.client.HTTPConnection) -> http.client.HTTPConnection:
+    """Return a connection that reaches the server of `direct` through a proxy."""
+    parts, login = urlsplit(proxy), {}
+    address = (parts.hostname or "", parts.port or http.client.HTTP_PORT)
+    if parts.username:
+        pair = unquote(f"{parts.username}:{parts.password or ''}").encode()
+        login["Proxy-Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
+    if isinstance(direct, http.client.HTTPSConnection):
+        tunnel = http.client.HTTPSConnection(*address, timeout=direct.timeout)
+        tunnel.set_tunnel(direct.host, direct.port, login)
+        return tunnel
+    plain = _ForwardedConnection(*address, timeout=direct.timeout)
+    plain.origin, plain.login = f"http://{bracketed(direct.host)}:{direct.port}", login
+    return plain
 
 
 def _token(folder: StateFolder, secret_file: Path | None) -> str:

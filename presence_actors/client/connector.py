@@ -28,6 +28,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.vocabulary import ClientMessage, Hello, ServerMessage
 from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
+from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
 
 __all__ = ["ENCODINGS", "Connector", "gateway_url"]
@@ -113,7 +114,7 @@ class _Connection:
             except Exception as error:  # noqa: BLE001  # application code may raise anything
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
         # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
-        async with aiohttp.ClientSession() as self.http:
+        async with aiohttp.ClientSession(middlewares=[via_proxy]) as self.http:
             socket = await self._dial(self.http)
             if isinstance(socket, str):
                 return self.report(ConnectFailed(self.url, socket))

@@ -29,6 +29,7 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.runtime.saved_text import plain_key
 
 __all__ = ["KEY_ADVICE", "WebhookSender", "body_of", "signature", "webhook_keys"]
@@ -215,7 +216,7 @@ class WebhookSender:
         }
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=_TIMEOUT_S)
-            self._session = aiohttp.ClientSession(timeout=timeout)
+            self._session = aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy])
         try:
             # Do not follow redirects: the signed body must go to the configured URL only.
             async with self._session.post(

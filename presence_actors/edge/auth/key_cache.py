@@ -16,6 +16,7 @@ import aiohttp
 from presence_actors.edge.auth.keys import KEY_RULE, Key, public_keys
 from presence_actors.edge.auth.origins import is_loopback
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.http_proxy import via_proxy
 
 __all__ = ["KeyCache", "is_address"]
 
@@ -133,7 +134,7 @@ class KeyCache:
     async def _fetch(self) -> bytes:
         # A redirect could leave https, and a compressed body could grow without bound.
         async with (
-            aiohttp.ClientSession(auto_decompress=False) as session,
+            aiohttp.ClientSession(auto_decompress=False, middlewares=[via_proxy]) as session,
             session.get(
                 self._source, allow_redirects=False, headers={"Accept-Encoding": "identity"}
             ) as response,
