@@ -71,6 +71,9 @@ class EventConn(FlushOnlyConn):
 
     def close(self, code: int, reason: str) -> None:
         """Send the close code and reason, and end the stream."""
+        if code == CloseCode.DRAIN:
+            # Otherwise up to 6 s would pass between two heartbeats, and the reader would doubt.
+            self.write(BEAT)
         self.write(close_event(code, reason))
         self.flush()
         self.ended.set()

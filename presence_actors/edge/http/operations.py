@@ -354,13 +354,14 @@ def _explanation() -> Operation:
 def _long_polling() -> list[Operation]:
     """Return the operations of Phoenix's long-poll transport."""
     path, foreign = "/socket/longpoll", (_FOREIGN, Failure)
+    full = ("The gateway is full or draining, and does not hold the session.", Polled)
     return [
         Operation(
             method="get",
             path=path,
             summary="Start a Phoenix long-poll session, or poll for frames.",
             query=(("vsn", "1.0.0 or 2.0.0.", False), ("token", "Session or user token.", False)),
-            answers=_answers(s200=("The status and any frames.", Polled), s403=foreign),
+            answers=_answers(s200=("The status and any frames.", Polled), s403=foreign, s503=full),
         ),
         Operation(
             method="post",
@@ -368,7 +369,9 @@ def _long_polling() -> list[Operation]:
             summary="Send frames in a Phoenix long-poll session, one per line.",
             query=(("token", "The session token.", False),),
             takes="application/x-ndjson",
-            answers=_answers(413, s200=("Whether the frames were accepted.", Polled), s403=foreign),
+            answers=_answers(
+                413, s200=("Whether the frames were accepted.", Polled), s403=foreign, s503=full
+            ),
         ),
         _preflight(path),
     ]

@@ -6,8 +6,8 @@
     GET  with one            {"status": 200, "messages": [frames]} or, after a timeout, 204
     POST frames              {"status": 200}, or 410 without a session
 
-The HTTP status is 200 in every case. A session exists on one gateway only, so a load balancer must
-route all requests of a client to the same gateway.
+The HTTP status is 200, except in `_elsewhere`. A session exists on one gateway only, so a load
+balancer must route all requests of a client to the same gateway.
 
 A GET for an ended session gets 500, where a stock server starts a new session. Clients before
 phoenix 1.8.16 mistake a new session for the old one, and never rejoin their channels. After 500 all
@@ -53,6 +53,7 @@ _NO_CONTENT: Final = 204
 _FORBIDDEN: Final = 403
 _GONE: Final = 410
 _SERVER_ERROR: Final = 500
+_UNAVAILABLE: Final = 503
 
 #: The best available identification of a client: its namespace, user and family
 #: (core/gateway/guest_slots.py).
@@ -176,9 +177,10 @@ class LongPoll:
         session = self._sessions.get(token)
         if not token:
             status, new_token = await self._begin(request)
-            return answer({"status": status, "token": new_token, "messages": []})
+            begun = {"status": status, "token": new_token, "messages": ()}
+            return answer(begun) if new_token else self._elsewhere(begun)
         if session is None:
-            return answer({"status": _SERVER_ERROR, "messages": []})
+            return self._elsewhere({"status": _SERVER_ERROR, "messages": []})
         # Long-poll clients send no heartbeats, so each poll counts as one.
         self._driver.host.post(ClientSent(session.connection, Ping(quiet=True)))
         self._extend(token, session, self._driver.limits.poll_ms)
@@ -207,13 +209,21 @@ class LongPoll:
         async with body_in_time():
             body = await request.read()
         if session is None or session.is_over:
-            return answer({"status": _GONE})
+            return self._elsewhere({"status": _GONE})
         self._end_replaced(session)
         # Some clients batch all their frames into one body.
         lines = body.splitlines() if request.content_type == _LINES else [body]
         # Shielded, because a client may disconnect right after sending the body.
         await asyncio.shield(self._handle_lines(session, lines))
         return answer({"status": _OK})
+
+    def _elsewhere(self, body: object) -> web.Response:
+        """Answer a client that has no session here.
+
+        A full or draining gateway uses 503, so that a proxy with sticky sessions tries the next
+        gateway. Clients read only the body.
+        """
+        return answer(body, status=_OK if self._driver.refusal("") is None else _UNAVAILABLE)
 
     async def _handle_lines(self, session: _Session, lines: list[bytes]) -> None:
         for index, line in enumerate(lines, 1):

@@ -146,3 +146,57 @@ def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
             await _join_and_ask(f"{url}/live", "lobby", capsys)
 
     asyncio.run(story())
+
+
+def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path):
+    async def story():
+        headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
+        door = {"session": "door", "rooms": {"lobby": {}}}
+        async with (
+            SmallCluster(workers=1) as cluster,
+            run_nginx(tmp_path, cluster.urls) as url,
+            aiohttp.ClientSession(headers=headers, raise_for_status=True) as http,
+            asyncio.timeout(STEP_SECONDS),
+        ):
+            leaving = cluster.urls[0].replace("ws", "http")
+            await http.post(f"{leaving}/v1/heartbeat", json=door)
+            old = await http.get(f"{leaving}/v1/events?topics=lobby")
+            await old.content.readuntil(b"event: snap")
+            cluster.drivers[0].drain("as the story has it")
+            assert re.findall("event: (.*)", await old.text())[-2:] == ["beat", "close"]
+            # Once a stream is open, nginx prefers the draining gateway: it has fewer connections.
+            streams = [await http.get(f"{url}/v1/events?topics=lobby") for _ in range(2)]
+            await http.post(f"{url}/v1/heartbeat", json=door)
+            async with connect(url, "dev:bob") as bob:
+                await bob.join("lobby")
+                for stream in streams:
+                    events = await stream.content.readuntil(b'"bob"')
+                    assert events.count(b'"ann"') == 1
+                    assert b"leaves" not in events
+
+    asyncio.run(story())
+
+
+def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
+    async def story():
+        async with (
+            SmallCluster(workers=1) as cluster,
+            run_nginx(tmp_path, cluster.urls, edits={"least_conn": "ip_hash"}) as url,
+            aiohttp.ClientSession(url) as http,
+        ):
+
+            async def poll(method, token, frame=None):
+                query = {"vsn": "2.0.0", "token": token}
+                response = await http.request(method, "/socket/longpoll", params=query, json=frame)
+                return await response.json()
+
+            for driver in cluster.drivers:
+                driver.drain("as the story has it")
+                begun = await poll("GET", "dev:ann")
+                assert begun["status"] == 410
+                beat = [None, "1", "phoenix", "heartbeat", {}]
+                assert await poll("POST", begun["token"], beat) == {"status": 200}
+                assert "phx_reply" in (await poll("GET", begun["token"]))["messages"][0]
+                driver.end_drain()
+
+    asyncio.run(story())
