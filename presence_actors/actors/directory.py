@@ -23,7 +23,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
 from presence_actors.core.roster import Roster
 from presence_actors.core.shared.moves import Progress
-from presence_actors.core.views import GatewayView, WorkerView
+from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import LinkInfo, SeedInfo
@@ -268,6 +268,8 @@ class Inspection(Portable, frozen=True):
     #: None if an earlier release runs at the seat.
     signals: Signals | None = None
     usage: Usage | None = None
+    #: Draining gateways: the sessions that only their next request can move.
+    http_sessions: HttpSessionsView | None = None
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:

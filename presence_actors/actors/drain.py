@@ -10,7 +10,7 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Inspection, Seat, find_seat, seats_of
 from presence_actors.actors.state_folder import command_for
 from presence_actors.config import ClusterConfig
-from presence_actors.core.views import GatewayView
+from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.errors import Unavailable, UsageError
 
 __all__ = ["drain", "end_drain", "require_another", "wait_until_empty"]
@@ -79,17 +79,26 @@ def end_drain(cluster: Cluster, gateway: str) -> str:
     return seat.node_name
 
 
-def wait_until_empty(cluster: Cluster, gateway: str, *, spread_ms: int) -> None:
-    """Wait until a gateway has no connections.
+def wait_until_empty(cluster: Cluster, gateway: str, *, spread_ms: int) -> HttpSessionsView | None:
+    """Wait until a gateway has no connections, and its HTTP sessions were due for a renewal.
+
+    Returns:
+        The HTTP sessions that have not moved.
 
     Raises:
         Unavailable: Clients are still connected long after the last one was asked to move.
     """
     seat = _gateway(cluster, gateway)
     deadline = time.monotonic() + spread_ms / 1_000 + _DISCONNECT_SECONDS
+    renewed = time.monotonic() + cluster.config.knobs.heartbeat_ms / 1_000 + _DISCONNECT_SECONDS
     while left := _connections(cluster.ask(seat, "inspect")):
         if time.monotonic() > deadline:
             raise Unavailable(what=f"{left} clients are still connected", where=seat.node_name)
+        time.sleep(_POLL_SECONDS)
+    while True:
+        inspection: Inspection = cluster.ask(seat, "inspect")
+        if inspection.http_sessions is None or time.monotonic() > renewed:
+            return inspection.http_sessions
         time.sleep(_POLL_SECONDS)
 
 

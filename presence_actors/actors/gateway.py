@@ -24,6 +24,7 @@ from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.status import StatusApi
 from presence_actors.edge.server import EdgeServer
 from presence_actors.links.cluster_secret import ClusterSecret
+from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.pseudonyms import Pseudonyms
 from presence_actors.runtime.ticker import Ticker
 
@@ -124,7 +125,8 @@ class HostedGateway(HostedSeat):
             refusing=driver.refusal(""),
             connections_max=driver.limits.connections_max,
         )
-        return msgspec.structs.replace(inspection, signals=signals)
+        awaited = self._machine.awaited_sessions(SystemClock().now())
+        return msgspec.structs.replace(inspection, signals=signals, http_sessions=awaited)
 
     def edge_readings(self) -> Iterator[Reading]:
         """Yield the metrics that the inspection lacks."""
@@ -154,6 +156,7 @@ class HostedGateway(HostedSeat):
             is_draining=view.draining is not None,
             connections=view.connections,
             sessions=view.sessions,
+            http_sessions=self._machine.awaited_sessions(SystemClock().now()),
         )
 
     def _refusals(self) -> dict[str, int]:

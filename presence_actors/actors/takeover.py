@@ -69,6 +69,7 @@ class Zones(NamedTuple):
         waits = self.silent() + [f"{name} accepts clients" for name in self.undrained()]
         return waits + [
             f"{name} is not empty (connections: {seat.connections}, sessions: {seat.sessions})"
+            + (f" and has {seat.http_sessions}" if seat.http_sessions else "")
             for name, seat in self.old.seats.items()
             if seat is not None and (seat.connections or seat.sessions)
         ]

@@ -10,6 +10,7 @@ from presence_actors.actors.process import Process
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeName
 from presence_actors.core.replica.coverage import Coverage
+from presence_actors.core.views import HttpSessionsView
 from presence_actors.links.cluster_secret import fingerprint_of
 
 __all__ = ["SeatState", "ZoneState", "ask_zone", "serve_seat", "serve_zone"]
@@ -33,6 +34,7 @@ class SeatState(Portable, frozen=True, kw_only=True):
     is_draining: bool = False
     connections: int = 0
     sessions: int = 0
+    http_sessions: HttpSessionsView | None = None
 
 
 class ZoneState(Portable, frozen=True, kw_only=True):

@@ -41,9 +41,10 @@ def drain(
         return
     name = drain_module.drain(cluster, gateway, spread_ms=spread_ms)
     say(f"{name} is moving its clients to other gateways over {over}, and refuses new ones")
-    drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
+    left = drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
     again = command_for(zone, f"drain {gateway} --undo")
-    say(f"{name} is empty; to accept clients again: {again}")
+    state = "is empty" if left is None else f"still has {left}"
+    say(f"{name} {state}; to accept clients again: {again}")
 
 
 def down(*, zone: Zone = "a", address: Address = None) -> None:

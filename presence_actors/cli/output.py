@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Annotated, Final
 
 import typer
+from rich.text import Text
 
 from presence_actors.cli.terminal import console
 
@@ -43,7 +44,8 @@ def stages(first: str) -> Iterator[Callable[[str], None]]:
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     try:
-        yield lambda stage: line.update(f"{stage} ({time.monotonic() - began:.0f} s)")
+        # A stage may contain a user's name, which must not be read as markup.
+        yield lambda stage: line.update(Text(f"{stage} ({time.monotonic() - began:.0f} s)"))
     finally:
         line.stop()
 

@@ -30,6 +30,7 @@ __all__ = [
     "ShareLastSeen",
     "Withdraw",
     "http_session_id",
+    "http_session_name",
 ]
 
 _HTTP_SESSION_PREFIX = "beat-"
@@ -42,6 +43,11 @@ def http_session_id(name: str) -> SessionId:
     'beat-door-3'
     """
     return SessionId(_HTTP_SESSION_PREFIX + name)
+
+
+def http_session_name(session: str) -> str:
+    """Return the name of the HTTP session with this id."""
+    return session.removeprefix(_HTTP_SESSION_PREFIX)
 
 
 class Kick(msgspec.Struct, frozen=True, tag=True):

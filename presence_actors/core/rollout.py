@@ -19,6 +19,7 @@ from collections.abc import Sequence
 import msgspec
 
 from presence_actors.core.ids import NodeName
+from presence_actors.core.views import HttpSessionsView
 
 __all__ = [
     "Actor",
@@ -68,6 +69,7 @@ class Running(msgspec.Struct, frozen=True):
     is_draining: bool = False
     #: The connections or the sessions of its gateway, whichever are more.
     clients: int = 0
+    http_sessions: HttpSessionsView | None = None
     has_shards: bool = False
     is_resting: bool = False
     #: Whether its worker rests, and has nothing that the other replicas lack.
@@ -210,7 +212,9 @@ def _take_out(
             alone = Wait(f"no gateway other than {one.actor.gateway} accepts clients")
             return Drain(one.actor, to) if to else alone
         if one.clients:
-            return Wait(f"{one.actor.gateway} still has {one.clients} sessions", is_bounded=True)
+            http = one.http_sessions
+            left = http if http and http.count == one.clients else f"{one.clients} sessions"
+            return Wait(f"{one.actor.gateway} still has {left}", is_bounded=True)
     for one in storing:
         if not one.is_released:
             return Rest(one.actor)

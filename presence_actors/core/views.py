@@ -15,6 +15,7 @@ __all__ = [
     "AttachmentView",
     "DeadNotice",
     "GatewayView",
+    "HttpSessionsView",
     "NoticesView",
     "PeerLag",
     "Phase",
@@ -144,6 +145,29 @@ class GatewayView(msgspec.Struct, frozen=True):
     lags: dict[str, int] = {}
     #: How many broadcasts originated here, came from elsewhere, were refused, or were not relayed.
     broadcasts: dict[str, int] = {}
+
+
+class HttpSessionsView(msgspec.Struct, frozen=True):
+    """The number of a gateway's HTTP sessions, and the one whose lease ends last.
+
+    It names a user, so it belongs neither in the log nor in `GatewayView`, which users can read.
+    """
+
+    count: int
+    namespace: str
+    user: str
+    name: str
+    until: WallMs
+
+    def __str__(self) -> str:
+        minutes, seconds = divmod(self.until // 1_000, 60)
+        time = f"{minutes // 60 % 24:02}:{minutes % 60:02}:{seconds:02} UTC"
+        which = f"HTTP session {self.name!r} of {self.user!r} in namespace {self.namespace}"
+        if self.count == 1:
+            return f"{which}, until it is renewed elsewhere or ends at {time}"
+        return (
+            f"{which} and {self.count - 1} more, until they are renewed elsewhere or end by {time}"
+        )
 
 
 def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, int | None]:

@@ -11,11 +11,12 @@ import pytest
 
 from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import CommandResult, SessionEnded
-from presence_actors.core.events import ActRequested
+from presence_actors.core.events import ActRequested, DrainRequested
 from presence_actors.core.ids import Namespace, RequestId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.values import Meta
+from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, UserStatus
 from presence_actors.sim.world import Client, World
 from tests.simulation.phoenix_clients import Guest, GuestWorld
@@ -363,6 +364,23 @@ def test_an_http_session_survives_its_gateway_without_a_leave() -> None:
     assert joins(watcher) == ["alice"]
     assert leaves(watcher) == []
     assert statuses(watcher, "alice")[1:] == ["online", "unreachable", "online"]
+
+
+def test_a_draining_gateway_names_the_longest_lease_until_its_session_moves() -> None:
+    world = small_world()
+
+    def awaited() -> HttpSessionsView | None:
+        return world.gateway(0).awaited_sessions(world.now_at(G[0]))
+
+    done(world, 0, Publish(ALICE, http_session_id("window"), "online", "window", {}, LEASE_MS))
+    since = done(world, 0, posted(lease_ms=3_600_000))
+    assert awaited() is None
+    world.tell(G[0], DrainRequested("a restart"))
+    world.run(100)
+    assert awaited() == HttpSessionsView(2, "default", "alice", "door", since + 3_600_000)
+    done(world, 1, posted())
+    world.run(LEASE_MS)
+    assert awaited() is None
 
 
 def test_every_gateway_refuses_the_posts_of_a_kicked_session() -> None:

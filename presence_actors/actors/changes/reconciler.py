@@ -142,6 +142,7 @@ class Reconciler:
             accepts=view is not None and view.draining is None,
             is_draining=view is not None and view.draining == DRAIN_REASON,
             clients=0 if view is None else max(view.connections, view.sessions),
+            http_sessions=inspection.http_sessions if inspection else None,
             has_shards=worker is not None and not is_free_to_stop(worker, layout, progress),
             is_resting=worker in layout.resting,
             is_released=worker is not None

@@ -95,7 +95,7 @@ from presence_actors.core.randomness import Rng
 from presence_actors.core.shared.lease import earliest_deadline
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import FOR_ALL
-from presence_actors.core.views import GatewayView, ZoneView
+from presence_actors.core.views import GatewayView, HttpSessionsView, ZoneView
 from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
@@ -431,6 +431,10 @@ class GatewayMachine:
             unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
             delays=self._subscriptions.delays.by_zone,
         )
+
+    def awaited_sessions(self, now: Now) -> HttpSessionsView | None:
+        """Return the HTTP sessions that a drain waits for, because it cannot send them away."""
+        return None if self._admission.drain.reason is None else self._registry.http_sessions(now)
 
     def report_on(self, topic: Topic, now: Now) -> SeatReport:
         """Return what this gateway holds and has recorded of the user with this topic."""

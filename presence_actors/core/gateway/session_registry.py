@@ -63,6 +63,7 @@ from presence_actors.core.values import (
     LeaveReason,
     Meta,
 )
+from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Hello, Identity, Intent
 
 __all__ = ["SessionRegistry"]
@@ -235,6 +236,10 @@ class SessionRegistry:
         if session.ephemeral != token.ephemeral and session.user == token.user:
             session.ephemeral = token.ephemeral
             self.rewrite(session)
+
+    def http_sessions(self, now: Now) -> HttpSessionsView | None:
+        """Summarise the HTTP sessions, if there are any."""
+        return self._table.http_sessions(now)
 
     def count_http(self, topic: Topic) -> int:
         """Return the number of a user's HTTP sessions at this gateway."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from presence_actors.core.commands import http_session_name
 from presence_actors.core.gateway.session_states import (
     EXPIRES_BY,
     TRANSITIONS,
@@ -13,9 +14,10 @@ from presence_actors.core.gateway.session_states import (
 )
 from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.ids import NodeId, Topic
-from presence_actors.core.instants import Instant
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.views import HttpSessionsView
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["SessionTable"]
@@ -58,6 +60,15 @@ class SessionTable:
         """Return the sessions of the user with this topic, oldest first."""
         sessions = self._by_user.get(topic)
         return [] if sessions is None else list(sessions.values())
+
+    def http_sessions(self, now: Now) -> HttpSessionsView | None:
+        """Summarise the sessions in `POSTING`, if there are any."""
+        leases = self._deadlines[Deadline.HTTP_LEASE]
+        if not leases:
+            return None
+        (namespace, user, session), end = leases.latest()
+        until = WallMs(now.wall + end - now.instant)
+        return HttpSessionsView(len(leases), namespace, user, http_session_name(session), until)
 
     def add(self, session: Session) -> None:
         """Add a session in the state `OPENING`."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import heapq
 import sys
 from collections.abc import Iterable
+from operator import itemgetter
 from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
@@ -68,6 +69,10 @@ class LeaseTable(Generic[K]):
     def expiry_of(self, key: K) -> Instant | None:
         """Return when the lease of `key` expires, or None if it has none."""
         return self._ends.get(key)
+
+    def latest(self) -> tuple[K, Instant]:
+        """Return the key whose lease expires last, and when. The table must not be empty."""
+        return max(self._ends.items(), key=itemgetter(1))
 
     def renew(self, key: K, until: Instant) -> None:
         """Grant a lease, or change its expiry."""

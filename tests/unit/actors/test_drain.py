@@ -1,12 +1,16 @@
 """When a gateway may be drained."""
 
-import pytest
+from types import SimpleNamespace
 
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.actors import drain
 from presence_actors.actors.directory import Description, Inspection, Seat
 from presence_actors.actors.drain import require_another
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
-from presence_actors.core.views import GatewayView
+from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.errors import UsageError
 
 LEAVING = Seat("b", "gateway", 1)
@@ -79,3 +83,17 @@ def test_the_last_gateway_that_accepts_clients_cannot_be_drained(
     """Its clients would have nowhere to go."""
     why = "no gateway other than b/g1 accepts clients" if others else "b/g0 is the only gateway"
     assert refusal_of(*others) == f"{why}; {says}"
+
+
+@pytest.mark.parametrize(("renewal_s", "waited_s"), [(25, 25), (3_600, 35)])
+def test_a_drain_waits_one_heartbeat_for_http_sessions(renewal_s, waited_s, monkeypatch) -> None:
+    door, pauses = HttpSessionsView(1, "default", "ann", "door", 0), []
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    monkeypatch.setattr(drain, "time", clock)
+
+    def ask(_seat, _method):
+        return replace(gateway(), http_sessions=door if sum(pauses) < renewal_s else None)
+
+    cluster = SimpleNamespace(config=ClusterConfig(), ask=ask)
+    left = drain.wait_until_empty(cluster, "g0", spread_ms=0)
+    assert (left, int(sum(pauses))) == (door if renewal_s > waited_s else None, waited_s)

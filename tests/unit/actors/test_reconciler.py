@@ -15,7 +15,7 @@ from presence_actors.actors.supervision import Supervision
 from presence_actors.config import ClusterConfig
 from presence_actors.core.rollout import Drain, Rest, Start, Stop, Undrain, Wait
 from presence_actors.core.shared.moves import Progress
-from presence_actors.core.views import GatewayView
+from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.links.connection import LinkInfo
 
 CONFIG = ClusterConfig(nodes=2, shards=1)
@@ -34,7 +34,7 @@ class Node:
         self.generation, self.host = generation, host
         self.answers, self.trouble = True, None
         self.syncing, self.released = (), ()
-        self.draining, self.sessions = None, 0
+        self.draining, self.sessions, self.http_sessions = None, 0, None
 
 
 class Stage:
@@ -102,7 +102,10 @@ class Stage:
                 *(gateway.node, True, 0, node.sessions, 0, 0, 0, [], [], 0, 0, 0, 0),
                 draining=node.draining,
             )
-            inspections.append(Inspection(gateway, view, [*map(open_link, ("a/w0", "a/w1"))], []))
+            links = [*map(open_link, ("a/w0", "a/w1"))]
+            inspections.append(
+                Inspection(gateway, view, links, [], http_sessions=node.http_sessions)
+            )
         return inspections
 
 
@@ -134,6 +137,21 @@ def test_sessions_are_waited_for_however_long_and_a_stalled_handover_halts() -> 
     assert not stage.directory.change.is_halted
     stage.round()
     assert stage.directory.change.is_halted
+
+
+def test_the_wait_for_an_http_session_says_which_and_until_when() -> None:
+    stage = Stage()
+    stage.order("new")
+    node = stage.nodes["node-0"]
+    node.draining, node.sessions = DRAIN_REASON, 1
+    node.http_sessions = HttpSessionsView(1, "default", "ann", "door", 1_764_000_065_000)
+    assert stage.round().is_bounded
+    assert stage.directory.change.step == (
+        "a/g0 still has HTTP session 'door' of 'ann' in namespace default, "
+        "until it is renewed elsewhere or ends at 16:01:05 UTC"
+    )
+    node.sessions, node.http_sessions = 3, replace(node.http_sessions, count=3)
+    assert "and 2 more, until they" in stage.round().reason
 
 
 def test_a_lasting_start_error_halts_the_change_until_it_is_mended() -> None:
