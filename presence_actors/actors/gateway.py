@@ -88,6 +88,7 @@ class HostedGateway(HostedSeat):
             lease_ms=config.knobs.client_lease_ms,
             sockets=config.sockets,
             ask_seats=lambda question: ask_seats(process, question),
+            gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
         )
         self._machine, self._ticker = machine, ticker

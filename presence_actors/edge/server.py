@@ -8,7 +8,7 @@ import logging
 import math
 import resource
 import socket
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import Final
 from urllib.parse import unquote
@@ -24,7 +24,6 @@ from presence_actors.edge.auth.origins import (
     check_origins,
     is_loopback,
     is_loopback_host,
-    origin_allowed,
 )
 from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.connection import Adapter
@@ -110,6 +109,7 @@ class EdgeServer:
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
         ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
+        gateway_urls: Returns the public URLs of the zone's gateways.
 
     Raises:
         ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
@@ -130,6 +130,7 @@ class EdgeServer:
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
         ask_seats: AskSeats | None = None,
+        gateway_urls: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         if driver.verifier.is_open and not is_loopback(host):
             raise ConfigError(
@@ -147,7 +148,7 @@ class EdgeServer:
         rooms = Rooms()
         self._phoenix = PhoenixEndpoint(driver, PhoenixDialect(rooms))
         self._supabase = PhoenixEndpoint(driver, SupabaseDialect(rooms, driver.verifier))
-        self._cors = origins = CorsPolicy(self._origins)
+        self._cors = origins = CorsPolicy(self._origins, gateway_urls)
         self._supabase_api = SupabaseApi(driver, origins)
         self._longpoll = LongPoll(driver, self._phoenix, origins)
         authorizer = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
@@ -194,7 +195,7 @@ class EdgeServer:
                 ),
                 *self._supabase_api.routes(),
                 *self._longpoll.routes(),
-                *page_routes(),
+                *page_routes(self._cors.gateway_origins),
             ]
         )
         application.add_routes(
@@ -370,7 +371,7 @@ class EdgeServer:
         if self._driver.verifier.is_open and not is_loopback_host(host):
             return _FOREIGN_HOST
         origin = request.headers.get("Origin")
-        if not origin_allowed(origin, host=host, allowed=self._origins):
+        if not self._cors.allows(origin, host):
             return Refused(
                 403,
                 "forbidden_origin",

@@ -94,6 +94,7 @@ class SmallCluster:
         self.drivers: list[GatewayDriver] = []
         self.servers: list[EdgeServer] = []
         self.urls: list[str] = []
+        self._advertised: Sequence[str] = ()
         self._version = 0
         self._knobs = knobs
         self._limits = limits
@@ -134,6 +135,7 @@ class SmallCluster:
 
     def advertise(self, urls: Sequence[str]) -> None:
         """Set the URLs that the gateways tell their clients, like `--public-url`."""
+        self._advertised = urls
         self._version += 1
         changed = ClusterChanged(
             workers=[Worker(name, name, (name, 1)) for name in self._workers],
@@ -218,6 +220,7 @@ class SmallCluster:
                 gateway_name=name,
                 allowed_origins=self._origins,
                 ask_seats=self._ask_seats,
+                gateway_urls=lambda: self._advertised,
             )
         )
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 
+import yarl
 from aiohttp import web
 
 from presence_actors.edge.auth.origins import origin_allowed
@@ -20,15 +22,36 @@ class CorsPolicy:
 
     Args:
         allowed: The allowed origins, besides the server's own.
+        gateway_urls: Returns the public URLs of the zone's gateways. Their origins are allowed too,
+            so that a gateway's page can fail over to another gateway.
     """
 
-    def __init__(self, allowed: Collection[str]) -> None:
+    def __init__(self, allowed: Collection[str], gateway_urls: Callable[[], Iterable[str]]) -> None:
         self._allowed = allowed
+        self._gateway_urls = gateway_urls
+
+    def gateway_origins(self) -> set[str]:
+        """Return the origins of the pages of the zone's gateways."""
+        origins = set()
+        for url in self._gateway_urls():
+            with suppress(ValueError):  # A public URL may be invalid.
+                origin = yarl.URL(url.replace("ws", "http", 1)).origin()
+                origins.add(str(origin))
+                if origin.host == "127.0.0.1":
+                    origins.add(str(origin.with_host("localhost")))
+        return origins
+
+    def allows(self, origin: str | None, host: str | None) -> bool:
+        """Return whether a request with these values of Origin and Host is allowed."""
+        return (
+            origin_allowed(origin, host=host, allowed=self._allowed)
+            or origin in self.gateway_origins()
+        )
 
     def refusal(self, request: web.Request) -> web.Response | None:
         """Return a 403 response if the request's origin is not allowed, or None."""
         origin = request.headers.get("Origin")
-        if origin_allowed(origin, host=request.headers.get("Host"), allowed=self._allowed):
+        if self.allows(origin, request.headers.get("Host")):
             return None
         return failure(
             403,

@@ -21,12 +21,12 @@ _TYPES: Final = {
     "style.css": "text/css",
 }
 _CLIENT: Final = {"presence.js": "text/javascript", "presence.d.ts": "text/plain"}
+#: Allows only this server's files, and connections to the zone's gateways.
+_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'{gateways}; "
+    "img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
 _HEADERS: Final = {
-    # Allow only this server's files and socket.
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-        "img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    ),
     "Cache-Control": "no-cache",
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
@@ -40,14 +40,18 @@ _CLIENT_HEADERS: Final = {
 }
 
 
-def page_routes() -> list[web.RouteDef]:
+def page_routes(gateway_origins: Callable[[], set[str]]) -> list[web.RouteDef]:
     """Return the routes of the web page and the JavaScript client."""
     folder = files("presence_actors.edge") / "page"
     contents = {name: (folder / name).read_bytes() for name in _TYPES}
 
     def send(name: str) -> web.Response:
+        gateways = "".join(
+            f" {one} ws{one.removeprefix('http')}" for one in sorted(gateway_origins())
+        )
+        headers = {**_HEADERS, "Content-Security-Policy": _POLICY.format(gateways=gateways)}
         return web.Response(
-            body=contents[name], content_type=_TYPES[name], charset="utf-8", headers=_HEADERS
+            body=contents[name], content_type=_TYPES[name], charset="utf-8", headers=headers
         )
 
     async def index(_request: web.Request) -> web.Response:

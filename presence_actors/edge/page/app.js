@@ -7,8 +7,10 @@ const PEOPLE_MAX = 300
 const FACES_MAX = 12
 const OFFLINE_MAX = 12
 const STATS_MS = 1_000
+const STATS_TIMEOUT_MS = 5_000
 const CLOSED_BY_US = 1000
-const ORDER = ["dnd", "online", "away", "unreachable", "unknown", "offline"]
+// Users in doubt come first, so that a long list cannot hide them.
+const ORDER = ["unreachable", "unknown", "dnd", "online", "away", "offline"]
 const LEAVE_WORDS = {
   left: "left",
   timeout: "lost the connection",
@@ -237,7 +239,8 @@ function drawRooms() {
     head.append(userText("b", roomName(topic)), make("span", "count", String(entries.size)))
     if (view.quality !== "complete") head.append(make("span", "doubt", view.quality))
     const faces = make("p", "faces")
-    const sorted = [...entries.values()].sort((left, right) => left.key.localeCompare(right.key))
+    const sorted = [...entries.values()].sort((left, right) =>
+      inDoubt.has(right.ref) - inDoubt.has(left.ref) || left.key.localeCompare(right.key))
     for (const entry of sorted.slice(0, FACES_MAX)) {
       const status = inDoubt.has(entry.ref) ? "unreachable" : statusOf(entry)
       faces.append(face(entry.key, status, entry.device))
@@ -413,9 +416,20 @@ function askForToken(reason) {
   byId("token").focus()
 }
 
+/** The numbers come from the gateway in use, which after a failover is not the page's own. */
+let statsUrl = "v1/stats"
+
+class TrackedSocket extends WebSocket {
+  constructor(url, protocol) {
+    super(url, protocol)
+    const stats = new URL("v1/stats", url.replace("ws", "http"))
+    this.addEventListener("message", () => (statsUrl = stats))
+  }
+}
+
 function start() {
   showLink("connecting")
-  client = connect(new URL("ws", location).href, { token })
+  client = connect(new URL("ws", location).href, { token, WebSocket: TrackedSocket })
   client.onLink(showLinkEvent)
   client.onRefused(showRefusal)
   friends = client.watch([])
@@ -440,7 +454,7 @@ let before = null
 async function poll() {
   const headers = token === "dev:viewer" ? {} : { Authorization: `Bearer ${token}` }
   try {
-    const response = await fetch("v1/stats", { headers })
+    const response = await fetch(statsUrl, { headers, signal: AbortSignal.timeout(STATS_TIMEOUT_MS) })
     if (response.ok) showStats(await response.json())
   } catch {
     before = null
@@ -451,7 +465,7 @@ async function poll() {
 function showStats({ machine }) {
   const now = performance.now()
   const rate = (name) => {
-    if (!before || machine[name] === undefined) return "–"
+    if (before?.machine.node !== machine.node || machine[name] === undefined) return "–"
     const perSecond = (machine[name] - before.machine[name]) / ((now - before.now) / 1000)
     return perSecond < 0 ? "–" : perSecond.toFixed(perSecond < 10 ? 1 : 0)
   }

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 import zipfile
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from tests.integration.edge.scripted import Gateway, Play
+from tests.integration.small_cluster import SmallCluster
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.sockets
@@ -31,6 +34,24 @@ def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(play: Pla
                 assert answer.headers["Access-Control-Allow-Origin"] == "*"
 
     play(story)
+
+
+def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones() -> None:
+    async def story() -> None:
+        async with SmallCluster(workers=1) as cluster, aiohttp.ClientSession() as http:
+            cluster.advertise(["wss://G0.example:443/presence", "ws://g1.example:none"])
+            url = cluster.urls[1].replace("ws", "http")
+            policy = (await http.head(url)).headers["Content-Security-Policy"]
+            assert "connect-src 'self' https://g0.example wss://g0.example;" in policy
+            for origin, status in {
+                "https://g0.example": 204,
+                "http://g0.example": 403,
+                "https://g0.example:8443": 403,
+            }.items():
+                async with http.options(f"{url}/v1/stats", headers={"Origin": origin}) as answer:
+                    assert answer.status == status
+
+    asyncio.run(story())
 
 
 def test_the_client_is_in_the_wheel(tmp_path: Path) -> None:
