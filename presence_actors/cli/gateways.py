@@ -254,16 +254,21 @@ async def _get(
     prefix = socket.raw_path.rstrip("/").removesuffix("/ws")
     headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
     timeout = aiohttp.ClientTimeout(total=timeout_s, connect=_CONNECT_S)
+
+    async def get(full_path: str) -> tuple[aiohttp.ClientResponse, bytes]:
+        address = base.with_path(full_path, encoded=True)
+        async with (
+            aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy]) as http,
+            http.get(address, headers=headers, params=query) as response,
+        ):
+            return response, await response.read()
+
     try:
-        async with aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy]) as http:
-            # The path is a prefix, or a proxy's name for the socket beside an API at the root.
-            for full_path in dict.fromkeys([prefix + path, path]):
-                address = base.with_path(full_path, encoded=True)
-                async with http.get(address, headers=headers, params=query) as response:
-                    body = await response.read()
-                is_web_page = response.ok and response.content_type == "text/html"
-                if response.status not in _WRONG_PATH and not is_web_page:
-                    break
+        response, body = await get(prefix + path)
+        is_web_page = response.ok and response.content_type == "text/html"
+        if prefix and (response.status in _WRONG_PATH or is_web_page):
+            # The URL's path may be a proxy's name for the socket, beside an API at the root.
+            response, body = await get(path)
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
         raise _no_gateway([url], str(error) or "no answer in time") from error
     if response.status != 200:  # noqa: PLR2004  # OK

@@ -227,6 +227,7 @@ def test_a_gateway_that_stops_sends_its_readers_elsewhere(play: Play) -> None:
             await watcher(gateway)
             stopping = asyncio.ensure_future(gateway.server.stop("restart"))
             assert (await events.event())[0] == "goaway"
+            assert (await events.event())[0] == "beat"
             assert await events.event() == ("close", {"code": 1012, "reason": "restart"})
             assert await events.response.content.read() == b""
             await stopping
@@ -313,7 +314,7 @@ def test_an_old_reader_gets_its_events_without_chunks(play: Play) -> None:
             async with asyncio.timeout(STEP_SECONDS):
                 _, _, body = (await reader.read()).partition(b"\r\n\r\n")
             end = b'event: close\ndata: {"code":1012,"reason":"restart"}\n\n'
-            assert body == b"retry: 2000\n\n" + end
+            assert body == b"retry: 2000\n\nevent: beat\ndata: {}\n\n" + end
             writer.close()
 
     play(story)

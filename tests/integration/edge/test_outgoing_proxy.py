@@ -16,6 +16,7 @@ import pytest
 from presence_actors.cli.gateways import get_topic
 from presence_actors.cli.port_checks import check_socket
 from presence_actors.client import connect
+from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.errors import PresenceError
@@ -99,7 +100,11 @@ def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
             proxy(scheme),
             WebhookReceiver(KEY) as receiver,
             SmallCluster(
-                workers=1, gateways=1, token_key=KEY, webhook=(far(receiver.url, scheme), KEY)
+                workers=1,
+                gateways=1,
+                knobs=Knobs(webhook_debounce_ms=100),
+                token_key=KEY,
+                webhook=(far(receiver.url, scheme), KEY),
             ) as cluster,
         ):
             url, token = far(cluster.urls[0], scheme), mint("ann", key=KEY)
