@@ -19,10 +19,11 @@ from presence_actors.wire.dialog_output import Turn
 from presence_actors.wire.phoenix import PhoenixDialog
 from presence_actors.wire.phoenix_frames import Version
 from presence_actors.wire.phoenix_presence import Rooms
+from tests import supabase_wire
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import ROOM, G
 
-__all__ = ["Guest", "GuestWorld"]
+__all__ = ["Guest", "GuestWorld", "SupabaseTab"]
 
 _NAMESPACE: Final = Namespace("default")
 #: The reconnect delay of a stock client on its first attempts.
@@ -124,11 +125,14 @@ class Guest:
         gateway = next(name for name in self.gateways if self._world.processes[name].alive)
         self.gateway = gateway
         self._process, self.connection = self._world.enter(self, gateway)
+        self._join(self._world.rooms.setdefault(gateway, Rooms()))
+
+    def _join(self, rooms: Rooms) -> None:
         self.dialog = PhoenixDialog(
             version=Version.V2,
             namespace=_NAMESPACE,
             params=self._params,
-            rooms=self._world.rooms.setdefault(gateway, Rooms()),
+            rooms=rooms,
         )
         for room in self.channels:
             self.say(room, "phx_join", {"meta": self.meta})
@@ -224,6 +228,21 @@ class Guest:
             for _, kind, key, meta in self.heard[since:]
             if kind != "sync"
         ]
+
+
+class SupabaseTab(Guest):
+    """A Supabase client without `presence.key`. It tracks after each join, if it has a meta."""
+
+    def _join(self, rooms: Rooms) -> None:
+        self.dialog = supabase_wire.line(rooms=rooms).dialog
+        for room in self.channels:
+            self.say(f"realtime:{room}", "phx_join", supabase_wire.join_params())
+
+    def _take(self, room: str, event: str, payload: Any) -> None:
+        super()._take(room.removeprefix("realtime:"), event, payload)
+        if event == "phx_reply" and payload["response"] and self.meta:
+            track = {"event": "track", "payload": self.meta}
+            self._world.after(20, lambda: self.say(room, "presence", track))
 
 
 def _difference(these: dict[str, Metas], those: dict[str, Metas]) -> dict[str, Metas]:

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from tests.simulation.phoenix_clients import Guest, GuestWorld
+from tests.simulation.phoenix_clients import Guest, GuestWorld, SupabaseTab
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, in_room, joins, leaves, watch
 
@@ -102,6 +102,48 @@ def test_tabs_of_one_user_find_their_own_sessions_again() -> None:
     world.run(ALL_OVER_MS)
     assert other.there() == {"olga": 1, "paul": 3}
     assert other.news(before) == []
+
+
+#: The meta and the rooms of each tab.
+TABS = {
+    "different_metas": [({"from": tab}, [ROOM]) for tab in "abc"],
+    "equal_metas": [({"from": "a"}, [ROOM])] * 3,
+    "different_rooms": [({"from": "a"}, [ROOM, f"room:{tab}"]) for tab in "abc"],
+    "one_without_a_meta": [({}, [ROOM]), ({"from": "b"}, [ROOM]), ({"from": "c"}, [ROOM])],
+}
+
+
+def _restart_under_tabs(client: type[Guest], kind: str, seed: int) -> None:
+    """Drain and replace three gateways in turn. Each tab returns to any other, in any order."""
+    world, rng = GuestWorld(gateways=4, seed=seed), Random(seed)
+    other = Guest(world, "olga", [3], rooms=[ROOM, "room:a", "room:b", "room:c"])
+    tabs = [client(world, "paul", [0], meta=meta, rooms=rooms) for meta, rooms in TABS[kind]]
+    world.run(500)
+    before = len(other.heard)
+    for name in G[:3]:
+        for tab in tabs:
+            tab.gateways = [rng.choice([one for one in G[:3] if one != name])]
+            tab.back_ms = rng.randrange(50, 100)
+        world.drain(name)
+        world.run(1_000)
+        world.kill(name, restart_after_ms=100)
+        world.run(500)
+    world.run(KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms)
+    assert other.news(before) == []
+    assert sum(world.gateway(index).inspect().sessions for index in range(3)) == len(tabs)
+
+
+@pytest.mark.parametrize("kind", TABS)
+def test_supabase_tabs_without_a_key_pass_a_rolling_restart_without_an_event(kind: str) -> None:
+    _restart_under_tabs(SupabaseTab, kind, seed=1)
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("seed", range(2, 12))
+@pytest.mark.parametrize("kind", TABS)
+@pytest.mark.parametrize("client", [Guest, SupabaseTab])
+def test_tabs_pass_many_rolling_restarts(client: type[Guest], kind: str, seed: int) -> None:
+    _restart_under_tabs(client, kind, seed)
 
 
 def test_equal_tabs_are_distinguished_by_their_number() -> None:

@@ -12,6 +12,7 @@ from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.drain import RECONNECT_STEP_MS, Drain, reconnect_groups
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.guest_arrivals import GuestArrivals
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.restart_grace import RestartGrace
@@ -61,6 +62,7 @@ class Admission:
         heartbeats: Heartbeats,
         registry: SessionRegistry,
         permissions: Permissions,
+        guests: GuestArrivals,
         restart_grace: RestartGrace,
         knobs: Knobs,
         rng: Rng,
@@ -71,6 +73,7 @@ class Admission:
         self._heartbeats = heartbeats
         self._registry = registry
         self._permissions = permissions
+        self._guests = guests
         self._restart_grace = restart_grace
         self._knobs = knobs
         self._rng = rng
@@ -106,10 +109,7 @@ class Admission:
                 credentials, lease_ms=lease_ms, supports_counts=False, account=account
             )
             self._connections.open(event.connection, connection)
-            session = self._registry.admit_guest(event, self._context.now)
-            connection.session = session.key
-            self._permissions.resume(connection, session)
-            self._connections.close_kicked(session.topic)
+            self._guests.admit(event)
 
     def _note_refusal(self, identity: Identity, cause: Cause, detail: str = "") -> None:
         self._registry.history.note_refusal(identity, cause, self._context.now, detail)

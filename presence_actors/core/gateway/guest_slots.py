@@ -8,11 +8,11 @@ its entries, and subscribers see no interruption.
 Three rules keep this correct without coordination between gateways:
 
 * A guest takes a slot that is free at *this* gateway, with a resume number from the wall clock. It
-  prefers a slot with an equal meta in the local view of the room, and falls back to the lowest. If
-  the slot's previous holder is dead or silent, nothing more happens.
+  prefers a slot with equal metas, then a *vacant* one, whose connection is lost; see
+  `guest_arrivals`. If the slot's previous holder is dead or silent, nothing more happens.
 * If the slot is in use (two tabs at two gateways), the other gateway's row is superseded. That
-  gateway *moves* its guest to a free slot. No connection closes, and subscribers correctly see one
-  more device.
+  gateway *moves* its guest to a vacant or free slot. No connection closes, and subscribers see
+  each device once.
 * Two guests that take a slot in the same quarter of a second have equal resume numbers. The gateway
   with the lower name then moves its guest, and the other gateway refutes. Otherwise both could
   refute forever, or both could give up the slot.
@@ -21,12 +21,12 @@ Three rules keep this correct without coordination between gateways:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import count, islice
+from itertools import chain, count, islice
 from typing import Final
 
 from crdt import Row, epoch_resume
 from presence_actors.core.gateway.session_states import State
-from presence_actors.core.gateway.sessions import Session
+from presence_actors.core.gateway.sessions import VACANT, Session
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import NodeId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
@@ -36,10 +36,13 @@ from presence_actors.core.shared.end_requests import end_requests_in, matching_e
 from presence_actors.core.values import Device, EntryValue, Meta, decode_entry
 
 __all__ = [
+    "SLOTS_SEARCHED",
     "adoptable",
     "free_slot",
     "guest_resume",
     "guest_session",
+    "has_siblings",
+    "is_vacant",
     "left_in",
     "row_in",
     "since_in",
@@ -130,6 +133,20 @@ def row_in(view: TopicView | None, user: UserId, name: SessionId) -> Row | None:
     return None if view is None else view.rows[PRESENCE].get((view.topic, user, name))
 
 
+def is_vacant(row: Row | None) -> bool:
+    """Return whether a row of a user's topic is that of a guest that has lost its connection."""
+    return row is not None and row.live and decode_entry(row.value).meta == VACANT
+
+
+def has_siblings(view: TopicView | None, session: Session) -> bool:
+    """Return whether the view of a user's topic shows another slot of a guest's family."""
+    prefix = f"{_GUEST}-{session.family}-"
+    rows = () if view is None else view.rows[PRESENCE].values()
+    return any(
+        row.live and row.key[2].startswith(prefix) and row.key[2] != session.session for row in rows
+    )
+
+
 def left_in(view: TopicView | None, session: Session, node: NodeId) -> EntryValue | None:
     """Return the live entry that the session left behind at another gateway, if any."""
     row = row_in(view, session.user, session.session)
@@ -152,9 +169,10 @@ def slot_to_move_to(
     view: TopicView | None,
     *,
     is_free: Callable[[SessionId], bool],
-) -> tuple[SessionId, int | None]:
-    """Return a new slot for a displaced guest, and the last resume number of that slot.
+) -> SessionId:
+    """Return a new slot for a displaced guest.
 
+    A vacant slot goes first: it is probably that of the tab that has displaced this one.
     Skips the slots of kicked tabs. Otherwise the kick would apply to this guest.
 
     Args:
@@ -166,10 +184,13 @@ def slot_to_move_to(
     rows = [] if view is None else view.rows[PRESENCE].values()
     kicks = [kick for kick in end_requests_in(rows) if kick.ref is not None]
     topics = [session.topic, *rooms]
+    family = session.family or ""
+    searched = islice(slots(family), SLOTS_SEARCHED)
+    vacant = [name for name in searched if is_vacant(row_in(view, session.user, name))]
     return next(
-        (name, None if row is None else epoch_resume(row.epoch))
-        for name in slots(session.family or "")
+        name
+        for name in chain(vacant, slots(family))
         if is_free(name)
-        and ((row := row_in(view, session.user, name)) is None or not row.live)
+        and ((row := row_in(view, session.user, name)) is None or not row.live or name in vacant)
         and matching_end_request(kicks, topics, session.user, name, since=session.since) is None
     )

@@ -63,6 +63,7 @@ from presence_actors.core.gateway.explanations import Explanations
 from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.forgotten_users import ForgottenUsers
 from presence_actors.core.gateway.friend_lists import FriendLists
+from presence_actors.core.gateway.guest_arrivals import GuestArrivals
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.measures import GatewayMeasures
 from presence_actors.core.gateway.pending_acks import PendingAcks
@@ -96,7 +97,7 @@ from presence_actors.core.shared.lease import earliest_deadline
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import FOR_ALL
 from presence_actors.core.views import GatewayView, HttpSessionsView, ZoneView
-from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Sub, Talk
+from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Set, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]
@@ -197,6 +198,15 @@ class GatewayMachine:
             subscription_requests=self._subscription_requests,
             broadcaster=self._broadcaster,
         )
+        self._guests = GuestArrivals(
+            self._context,
+            connections=self._connections,
+            registry=self._registry,
+            subscriptions=self._subscriptions,
+            permissions=self._permissions,
+            # A join is answered within the first half, and then a Supabase client tracks.
+            wait_ms=2 * self._knobs.snapshot_wait_ms,
+        )
         self._forgotten = ForgottenUsers(
             self._context,
             subscriptions=self._subscriptions,
@@ -237,6 +247,7 @@ class GatewayMachine:
             heartbeats=self._heartbeats,
             registry=self._registry,
             permissions=self._permissions,
+            guests=self._guests,
             restart_grace=self._upstreams.restart_grace,
             knobs=self._knobs,
             rng=rng,
@@ -338,6 +349,8 @@ class GatewayMachine:
         elif isinstance(message, Talk):
             self._context.agenda.wake()
         self._requests.on_frame(connection, message)
+        if connection in self._guests.parked and isinstance(message, Set):
+            self._guests.review(connection)
 
     def deadline(self) -> Instant | None:
         """Return when the next tick is due: at once after input, or for the next periodic work."""
@@ -368,6 +381,7 @@ class GatewayMachine:
             self._registry.history.ring,
             self._subscription_requests,
             self._doubts,
+            self._guests.parked,
         )
         for part in parts:
             instant = part.deadline()
@@ -496,6 +510,7 @@ class GatewayMachine:
         for view in self._subscriptions.merge(upstream, changed, self._context.now):
             self._apply_records(view)
         self._lists.note_loaded(changed.loaded)
+        self._guests.note_loaded(changed.loaded)
         for row in changed.superseding:
             upstream.note_superseded(row)
             session = self._registry.note_superseded(row, self._context.now)
@@ -510,6 +525,7 @@ class GatewayMachine:
     def _apply_records(self, view: UserView) -> None:
         self._watchers.note_records(view, self._context.now)
         if view.pins:
+            self._guests.note_user(view.topic)
             self._registry.note_intent(view, self._context.now)
             self._connections.close_kicked(view.topic)
 
@@ -573,6 +589,7 @@ class GatewayMachine:
             self._connections.close_expired()
             self._registry.run_due(now)
         self._forgotten.run_due()
+        self._guests.run_due()
         self._registry.history.ring.run_due(now)
         outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
         # Otherwise each connection would cause a tick once in its lease.

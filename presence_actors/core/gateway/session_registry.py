@@ -12,11 +12,9 @@ from collections.abc import Collection, Iterator
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.epochs import refuting_epoch
-from presence_actors.core.events import GuestConnected
 from presence_actors.core.gateway.guest_slots import (
-    adoptable,
-    free_slot,
     guest_resume,
+    has_siblings,
     row_in,
     since_in,
     slot_to_move_to,
@@ -146,11 +144,13 @@ class SessionRegistry:
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
         session.forgotten_at = self._forgotten_at(session)
         self._table.add(session)
-        self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED, now)
         view = self._subscriptions.want(session.topic)
         view.pins += 1
-        self._note_hello(session, hello, now)
         self.set_entry(session, session.topic, session.since, {})
+        if session.is_parked:
+            return session
+        self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED, now)
+        self._note_hello(session, hello, now)
         if self._subscriptions.is_authoritative(view):
             self.note_intent(view, now)
         else:
@@ -159,41 +159,40 @@ class SessionRegistry:
             )
         return session
 
-    def admit_guest(self, guest: GuestConnected, now: Now) -> Session:
-        """Resume a guest's session from its grace period, or start one in a free slot."""
-        identity = guest.identity
+    def admit_guest(
+        self, identity: Identity, slot: SessionId, family: str, device: Device, now: Now
+    ) -> Session:
+        """Resume the session in a slot from its grace period, or start one there."""
         own = user_topic(identity.namespace, identity.user)
-        room = Topic(f"{identity.namespace}/{guest.topic}")
-        here = {session.session: session for session in self._table.of_user(own)}
-        existing = adoptable(
-            here.values(), family=guest.family, device=guest.device, topic=room, meta=guest.meta
-        )
-        if existing is None:
-            # A replaced session does not occupy its slot. Otherwise a client that returns from
-            # another gateway within the grace period would get a second slot and appear twice.
-            taken = {name for name, session in here.items() if session.state is not State.REPLACED}
-            name = free_slot(
-                self._subscriptions.get(room),
-                user=identity.user,
-                family=guest.family,
-                meta=guest.meta,
-                is_free=lambda name: name not in taken,
-            )
-            existing = here.get(name)
-        else:
-            name = existing.session
-        row = row_in(self._subscriptions.get(own), identity.user, name)
+        row = row_in(self._subscriptions.get(own), identity.user, slot)
         previous = None if row is None else epoch_resume(row.epoch)
-        if existing is None:
+        session = self.get((identity.namespace, identity.user, slot))
+        if session is None:
             resume = guest_resume(now.wall, previous=previous)
-            session = self._begin_guest(
-                identity, name, family=guest.family, device=guest.device, resume=resume, now=now
-            )
-        else:
-            resume = guest_resume(now.wall, previous=max(existing.resume, previous or 0))
-            session = self._adopt(existing, guest, resume, now)
-        self.connect(session, guest.connection)
+            return self._begin(_guest(identity, slot, family, device, resume, now), Hello(), now)
+        resume = guest_resume(now.wall, previous=max(session.resume, previous or 0))
+        session.family = family
+        session.unconfirm_rooms()
+        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
+        self.resume(session, Hello(resume=resume, device=device), session.status, now)
         return session
+
+    def park_guest(
+        self, identity: Identity, name: SessionId, family: str, device: Device, now: Now
+    ) -> Session:
+        """Start a session that collects a guest's entries and never announces them."""
+        session = _guest(identity, name, family, device, 0, now)
+        session.announcement = Announcement.PARKED
+        return self._begin(session, Hello(), now)
+
+    def hand_over(self, unannounced: Session, session: Session, now: Now) -> None:
+        """Move the entries of an unannounced session to another one, and drop it."""
+        session.since = min(session.since, unannounced.since)
+        for topic in unannounced.rooms():
+            entry = unannounced.entries[topic]
+            self.make_space(session, topic)
+            self.set_entry(session, topic, entry.since, entry.meta)
+        self._forget(unannounced, now)
 
     def admit_http(
         self,
@@ -245,52 +244,17 @@ class SessionRegistry:
         """Return the number of a user's HTTP sessions at this gateway."""
         return sum(session.is_http for session in self._table.of_user(topic))
 
-    def _adopt(self, session: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
-        session.family = guest.family
-        session.unconfirm_rooms()
-        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
-        self.resume(session, Hello(resume=resume, device=guest.device), session.status, now)
-        return session
-
-    def _begin_guest(
-        self,
-        identity: Identity,
-        name: SessionId,
-        *,
-        family: str,
-        device: Device,
-        resume: int,
-        now: Now,
-    ) -> Session:
-        session = Session(
-            identity,
-            name,
-            resume=resume,
-            status=EntryStatus.ONLINE,
-            device=device,
-            since=now.wall,
-            family=family,
-        )
-        return self._begin(session, Hello(), now)
-
     def _move(self, session: Session, connection: ConnectionId, now: Now) -> Session:
         """Move a guest to a free slot, after another gateway has taken its slot."""
         rooms = {topic: session.entries[topic] for topic in session.rooms()}
         identity = Identity(session.namespace, session.user, ephemeral=session.ephemeral)
-        name, previous = slot_to_move_to(
+        name = slot_to_move_to(
             session,
             rooms,
             self._subscriptions.get(session.topic),
             is_free=lambda name: self.get((session.namespace, session.user, name)) is None,
         )
-        moved = self._begin_guest(
-            identity,
-            name,
-            family=session.family or "",
-            device=session.device,
-            resume=guest_resume(now.wall, previous=previous),
-            now=now,
-        )
+        moved = self.admit_guest(identity, name, session.family or "", session.device, now)
         moved.since = session.since
         moved.status = session.status
         for topic, entry in rooms.items():
@@ -349,9 +313,15 @@ class SessionRegistry:
         self, session: Session, now: Now, cause: Cause = Cause.CONNECTION_LOST, detail: str = ""
     ) -> None:
         """Start the grace period of a session that has lost its connection."""
-        if session.state is not State.REPLACED:
+        if session.is_parked:
+            self._forget(session, now)
+        elif session.state is not State.REPLACED:
             self.history.note(session, cause, now, detail)
             self._table.enter(session, State.GRACE, self._grace_end(session, now))
+            own = session.topic
+            is_guest = session.family is not None and own in session.entries
+            if is_guest and has_siblings(self._subscriptions.get(own), session):
+                self._write(session, own)  # The row now marks the slot as vacant.
 
     def end(
         self, session: Session, reason: LeaveReason, now: Now, cause: Cause | None = None
@@ -367,7 +337,7 @@ class SessionRegistry:
 
     def end_forgotten(self, topic: Topic, now: Now) -> list[Session]:
         """End and return the sessions that began before their user's marker arrived."""
-        ended = [*filter(self._is_forgotten, self._table.of_user(topic))]
+        ended = [*filter(self.is_forgotten, self._table.of_user(topic))]
         for session in ended:
             self.end(session, LeaveReason.ERASED, now)
         return ended
@@ -375,7 +345,8 @@ class SessionRegistry:
     def _forgotten_at(self, session: Session) -> int:
         return self._subscriptions.markers.forgotten_at(session.topic, session.user) or 0
 
-    def _is_forgotten(self, session: Session) -> bool:
+    def is_forgotten(self, session: Session) -> bool:
+        """Return whether the session began before its user's marker arrived."""
         return session.forgotten_at < self._forgotten_at(session)
 
     def _forget(self, session: Session, now: Now) -> None:
@@ -472,7 +443,7 @@ class SessionRegistry:
         now: Now,
     ) -> None:
         """Write an intent and apply it here at once. `request` waits for a replica's answer."""
-        if not any(map(self._is_forgotten, self._table.of_user(topic))):
+        if not any(map(self.is_forgotten, self._table.of_user(topic))):
             self._intents.write(topic, user, intent, made, now)
         if request is not None:
             self._upstreams.of(topic).confirm(request)
@@ -483,13 +454,13 @@ class SessionRegistry:
         if self._subscriptions.is_authoritative(view):
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
-                if restated is not None and not self._is_forgotten(session):
+                if restated is not None and not self.is_forgotten(session):
                     self._intents.write(view.topic, session.user, *restated, now, restated=True)
             self.apply_intent(view.topic, now)
 
     def apply_intent(self, own: Topic, now: Now) -> None:
         """Write the intent into the user's entries. An invisible user leaves all rooms."""
-        sessions = self._table.of_user(own)
+        sessions = [one for one in self._table.of_user(own) if not one.is_parked]
         if not sessions:
             return
         intent = self._intents.status(own, sessions[0].user, now)
@@ -600,3 +571,12 @@ class SessionRegistry:
 
     def _in(self, span_ms: int, now: Now) -> Instant:
         return Instant(now.instant + span_ms)
+
+
+def _guest(
+    identity: Identity, name: SessionId, family: str, device: Device, resume: int, now: Now
+) -> Session:
+    online = EntryStatus.ONLINE
+    return Session(
+        identity, name, resume=resume, status=online, device=device, since=now.wall, family=family
+    )

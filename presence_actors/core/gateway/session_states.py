@@ -39,6 +39,8 @@ TRANSITIONS: Final[Mapping[State, tuple[State, ...]]] = {
 class Announcement(enum.Enum):
     """How a session's entries go to replicas. Only moves forward, and in any `State`."""
 
+    #: Never sent: the session stands in until its guest has a slot. See `guest_arrivals`.
+    PARKED = enum.auto()
     #: Withheld until the user's intent has loaded, because the user may be invisible.
     PENDING = enum.auto()
     #: The intent did not load in time. Replicas take the entries only in place of live ones.

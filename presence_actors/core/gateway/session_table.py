@@ -169,6 +169,7 @@ def _rules(session: Session, deadlines: list[Deadline]) -> list[tuple[bool, str]
             session.overdue is None or Deadline.GRACE in deadlines,
             "only sessions with a grace period are overdue",
         ),
+        (state is State.CONNECTED or not session.is_parked, "a parked session has a connection"),
         (is_pending or not session.leaving, "only unannounced sessions withhold leaves"),
         (
             Deadline.CONFIRM_ROOMS in deadlines or not session.unconfirmed,

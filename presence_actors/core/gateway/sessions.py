@@ -41,6 +41,7 @@ from presence_actors.core.vocabulary import Identity, Intent, Welcome
 
 __all__ = [
     "NO_TOPICS",
+    "VACANT",
     "Session",
     "SessionEntry",
     "SessionKey",
@@ -60,6 +61,8 @@ _BOUND_ID = re.compile(r"[0-9a-f]{12}-[0-9a-f]{15}-[0-9a-f]{8}")
 V = TypeVar("V")
 #: A shared, immutable empty mapping for the fields that are empty in most sessions.
 NO_TOPICS: Final[Mapping[Topic, Never]] = MappingProxyType({})
+#: The meta in the user's own topic while a guest has no connection. Clients never see it.
+VACANT: Final[Meta] = {"vacant": True}
 
 
 def session_start(session: str) -> WallMs | None:
@@ -221,7 +224,12 @@ class Session:
     @property
     def is_announced(self) -> bool:
         """Whether the session's entries go to replicas."""
-        return self.announcement is not Announcement.PENDING
+        return self.announcement is Announcement.SURE or self.announcement is Announcement.UNSURE
+
+    @property
+    def is_parked(self) -> bool:
+        """Whether the session only stands in until its guest has a slot."""
+        return self.announcement is Announcement.PARKED
 
     def set_entry(
         self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
@@ -279,7 +287,8 @@ class Session:
         """Return the entry as an unstamped row."""
         entry = self.entries[topic]
         since = WallMs(max(entry.since, self.forgotten_at + 1))
-        value = EntryValue(since, self.device, entry.meta, self.ephemeral)
+        is_vacant = self.family is not None and self.state is State.GRACE and topic == self.topic
+        value = EntryValue(since, self.device, VACANT if is_vacant else entry.meta, self.ephemeral)
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
         return Row(

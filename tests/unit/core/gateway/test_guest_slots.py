@@ -15,13 +15,14 @@ from presence_actors.core.gateway.guest_slots import (
     free_slot,
     guest_resume,
     guest_session,
+    is_vacant,
     row_in,
     since_in,
     slots,
 )
 from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.session_states import State
-from presence_actors.core.gateway.sessions import Session, session_start
+from presence_actors.core.gateway.sessions import VACANT, Session, session_start
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -249,6 +250,62 @@ def test_a_returning_guest_resumes_its_session() -> None:
     stage.loses(back, orderly=True)
     stage.ticks()
     assert stage.live() == {}
+
+
+def parked(*moods: str, vacant: int | None = None) -> tuple[GuestStage, ConnectionId]:
+    """Connect a guest without a meta, while another gateway holds a slot for each mood."""
+    stage = GuestStage()
+    for slot, mood in enumerate(moods):
+        for topic, meta in ((LOBBY, {"mood": mood}), (OWN, VACANT if slot == vacant else {})):
+            name = guest_session("family", slot)
+            stage.replica.stamped(entry("paul", topic=topic, session=name, holder=G1, meta=meta))
+    return stage, stage.seats("paul")
+
+
+def slots_held(stage: GuestStage) -> list[int]:
+    """Return the slots that the replica has from this gateway."""
+    stage.ticks()
+    return [int(name[-1]) for name, row in stage.live(OWN).items() if row.holder == G0]
+
+
+def test_a_parked_guest_takes_the_slot_with_its_meta_or_else_a_vacant_one() -> None:
+    for mood, slot in (("b", 1), ("a", 2), ("changed", 2)):
+        stage, guest = parked("a", "b", "a", vacant=2)
+        stage.says(guest, Set(topic="room:lobby", meta={"mood": mood}))
+        assert slots_held(stage) == []
+        stage.says(guest, Sub(topics=["room:lobby"]))
+        assert slots_held(stage) == [slot]
+
+
+def test_a_parked_guest_that_never_tracks_gets_a_slot_after_the_wait() -> None:
+    stage, _ = parked("a", "b", vacant=1)
+    assert slots_held(stage) == []
+    stage.passes(2 * KNOBS.snapshot_wait_ms)
+    assert slots_held(stage) == [1]
+
+
+def test_a_parked_guest_that_disconnects_ends_no_other_tab() -> None:
+    for orderly in (False, True):
+        stage, guest = parked("a", "b")
+        stage.loses(guest, orderly=orderly)
+        stage.passes(2 * KNOBS.snapshot_wait_ms)
+        assert (stage.replica.written, stage.machine.inspect().sessions) == ([], 0)
+
+
+def test_a_slot_is_marked_as_vacant_only_among_siblings_and_until_its_guest_returns() -> None:
+    stage = GuestStage()
+
+    def marks() -> list[bool]:
+        stage.ticks()
+        return [is_vacant(row) for row in stage.live(OWN).values()]
+
+    stage.loses(stage.comes())
+    assert marks() == [False]
+    for tab in [stage.comes(mood="a"), stage.comes(mood="b")]:
+        stage.loses(tab)
+    assert marks() == [True, True]
+    stage.says(stage.comes(mood="b"), Sub(topics=["room:lobby"]))
+    assert marks() == [True, False]
 
 
 def test_a_room_that_is_not_joined_again_ends_after_the_grace() -> None:
