@@ -9,6 +9,7 @@ from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.wire.phoenix_frames import Version
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase import SupabaseDialog
 from presence_actors.wire.supabase_broadcasts import BroadcastCache
@@ -36,7 +37,7 @@ def line(
     rooms: Rooms | None = None,
     broadcasts: BroadcastCache | None = None,
     identity: Identity | None = ALICE,
-    python: bool = False,
+    quirks: Quirks = NO_QUIRKS,
     **params: str,
 ) -> Line:
     """Return a new connection, by default alice's."""
@@ -48,7 +49,7 @@ def line(
             rooms=Rooms() if rooms is None else rooms,
             broadcasts=BroadcastCache() if broadcasts is None else broadcasts,
             verify=verify,
-            small_frames=python,
+            quirks=quirks,
         )
     )
 

@@ -403,6 +403,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     binary: bool = False
     #: The user who sent it. Watchers from which this user is hidden do not receive it.
     sender: str | None = None
+    #: The sender's whole JSON message, if it has data outside `payload`.
+    whole: bytes = b""
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

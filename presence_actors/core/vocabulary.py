@@ -298,6 +298,8 @@ class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit
     #: JSON, or any bytes if `binary`.
     payload: bytes
     binary: bool = False
+    #: The sender's whole JSON message, if it has data outside `payload`.
+    whole: bytes = b""
     #: Whether the sender's own connection receives the message too.
     echo: bool = False
     id: int | str | None = None

@@ -29,6 +29,10 @@ class Turn(msgspec.Struct, kw_only=True):
     frames: list[bytes] = []
     #: Whether the frames are binary.
     binary: bool = False
+    #: The reason to close the connection, so that the client reconnects and joins again.
+    reconnect: str | None = None
+    #: Whether the user has signed out. The session ends, and the connection awaits a token.
+    signed_out: bool = False
     #: The client's identity, if it has presented a newer token.
     identity: Identity | None = None
     #: Precedes the first message of a connection, and the first after a change of user.

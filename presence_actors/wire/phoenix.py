@@ -51,6 +51,7 @@ from presence_actors.wire.phoenix_channels import (
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import JOIN, Frame, Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["PhoenixDialog"]
@@ -67,7 +68,7 @@ class PhoenixDialog:
         namespace: The namespace of the client's token.
         params: The query parameters of the socket URL.
         rooms: Room state shared by all connections of this gateway.
-        small_frames: Whether the client rejects frames above 1 MiB.
+        quirks: How the client differs from the JavaScript one.
         verify_permit: Verifies the permits of this connection.
 
     Raises:
@@ -81,16 +82,14 @@ class PhoenixDialog:
         namespace: Namespace,
         params: Mapping[str, str],
         rooms: Rooms,
-        small_frames: bool = False,
+        quirks: Quirks = NO_QUIRKS,
         verify_permit: VerifyPermit = no_permits,
     ) -> None:
         self._verify_permit = verify_permit
         self._version = version
         self._claims = Claims.of(params)
         self._introduced = False
-        self._channels = Channels(
-            version=version, namespace=namespace, rooms=rooms, small_frames=small_frames
-        )
+        self._channels = Channels(version=version, namespace=namespace, rooms=rooms, quirks=quirks)
 
     # Frames from the client.
 
@@ -126,6 +125,10 @@ class PhoenixDialog:
                 return self._channels.show_permit(frame, channel, self._verify_permit)
             case _:
                 return self._channels.refuse(frame, f"unknown event {frame.event[:40]!r}", channel)
+
+    def close_code(self, code: int) -> int:
+        """Keep the code. After 1013, the Python client would wait beyond its grace period."""
+        return code
 
     def closed(self) -> None:
         """Release all channels after the connection has closed."""

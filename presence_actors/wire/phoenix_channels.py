@@ -19,7 +19,6 @@ from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,
     Listen,
-    Set,
     Snap,
     Sub,
     Talk,
@@ -42,6 +41,7 @@ from presence_actors.wire.phoenix_frames import (
     tail,
 )
 from presence_actors.wire.phoenix_presence import STATE, Rooms, Subscriber
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = [
@@ -120,14 +120,14 @@ class Channels:
         version: The frame format.
         namespace: The namespace of the client's token.
         rooms: Room state shared by all connections of this gateway.
-        small_frames: Whether the client rejects frames above 1 MiB.
+        quirks: How the client differs from the JavaScript one.
     """
 
     def __init__(
-        self, *, version: Version, namespace: Namespace, rooms: Rooms, small_frames: bool = False
+        self, *, version: Version, namespace: Namespace, rooms: Rooms, quirks: Quirks = NO_QUIRKS
     ) -> None:
         self.version = version
-        self._small_frames = small_frames
+        self._quirks = quirks
         self.namespace = namespace
         self._rooms = rooms
         #: By room: all and only channels that are joined, or are being joined.
@@ -204,6 +204,15 @@ class Channels:
         frames = self._reply(join, "error", {"reason": reason}) if is_joining else [notice]
         return Turn(frames=[*frames, self.encode_close(channel)], messages=self.close(channel))
 
+    def force_rejoin(self, channel: Channel, reason: str) -> Turn:
+        """End a channel in such a way that the client joins it again."""
+        if self._quirks.stalls_on_error:
+            return Turn(reconnect=reason)
+        frame = error_frame(
+            self.version, join_ref=channel.join_ref, topic=channel.topic, reason=reason
+        )
+        return Turn(frames=[frame], messages=self.close(channel))
+
     def lose_access(self, refusal: Err, notice: Callable[[Channel], bytes]) -> Turn:
         """Handle a revoked token or an ended permission.
 
@@ -228,8 +237,15 @@ class Channels:
         for channel in list(self._channels.values()):
             self.forget(channel)
 
+    def empty_all(self) -> list[bytes]:
+        """Return the frames that empty the client's lists, which no diff will keep current."""
+        rooms = [channel.room for channel in self._channels.values() if channel.is_synced]
+        return [
+            frame for room in rooms for frame in self.publish(Snap(topic=room, state=[])).frames
+        ]
+
     def restore_all(self) -> list[ClientMessage | Talk]:
-        """Return the messages that restore all channels in the machine after a change of user."""
+        """Return the messages that restore all channels for another user, without their metas."""
         messages: list[ClientMessage | Talk] = []
         for channel in self._channels.values():
             is_joining = self._cancel_join(channel)
@@ -239,8 +255,7 @@ class Channels:
             if channel.is_subscribed:
                 request = self.ask("join", channel, channel.ref) if is_joining else None
                 messages.append(Sub(id=request, topics=[channel.room]))
-            if channel.tracked is not None:
-                messages.append(Set(topic=channel.room, meta=channel.tracked))
+            channel.tracked = None
         return messages
 
     def _cancel_join(self, channel: Channel) -> bool:
@@ -324,16 +339,13 @@ class Channels:
         if channel is None or channel.subscriber is None:
             return Turn()
         pushes = channel.subscriber.push(
-            message, version=self.version, topic=channel.topic, small=self._small_frames
+            message, version=self.version, topic=channel.topic, quirks=self._quirks
         )
         if pushes and pushes[0][0] == STATE:
             channel.is_synced = True
         elif pushes and not channel.is_synced:
             # The client lacks the state for this diff. Make it rejoin to get one.
-            frame = error_frame(
-                self.version, join_ref=channel.join_ref, topic=channel.topic, reason="out of step"
-            )
-            return Turn(frames=[frame], messages=self.close(channel))
+            return self.force_rejoin(channel, "out of step")
         return Turn(
             frames=[push_frame(self.version, channel.join_ref, shared) for _, shared in pushes]
         )

@@ -25,7 +25,6 @@ __all__ = [
     "checked_meta",
     "fields_of",
     "is_orderly_close",
-    "takes_small_frames_only",
 ]
 
 #: The subprotocol that the server selects, and the prefix of the one that carries a token.
@@ -134,17 +133,6 @@ def is_orderly_close(code: int, reason: str) -> bool:
     (True, False, False)
     """
     return code in _CLOSE_NONE or (code == _CLOSE_NORMAL and reason not in _HEARTBEAT_TIMEOUTS)
-
-
-def takes_small_frames_only(agent: str) -> bool:
-    """Return whether this user agent closes the connection on a frame above 1 MiB.
-
-    The `websockets` library does, and the stock Python clients use it.
-
-    >>> takes_small_frames_only("Python/3.11 websockets/15.0.1"), takes_small_frames_only("Mozilla")
-    (True, False)
-    """
-    return " websockets/" in f" {agent}"
 
 
 def fields_of(value: object, what: str) -> dict[str, object]:

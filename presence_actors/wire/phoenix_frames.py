@@ -106,6 +106,8 @@ class BroadcastPayload(msgspec.Struct, frozen=True):
     binary: bool
     #: The client's options for the server, as JSON.
     metadata: str = ""
+    #: As in `Broadcast`.
+    whole: bytes = b""
 
 
 class Frame(msgspec.Struct, frozen=True, kw_only=True):
@@ -251,7 +253,7 @@ def _decode_binary(version: Version, data: bytes) -> Frame:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME, "the encoding of a broadcast must be 0 (bytes) or 1 (JSON)"
             )
-        payload = BroadcastPayload(event, data[start:], encoding == _RAW, *rest)
+        payload = BroadcastPayload(event, data[start:], encoding == _RAW, rest[0])
         event = BROADCAST
     return _frame(join_ref or None, ref or None, topic, event, payload)
 
@@ -342,11 +344,12 @@ def push_frame(version: Version, join_ref: Ref, shared: bytes) -> bytes:
     return shared
 
 
-def broadcast_frame(*, topic: str, event: str, payload: bytes) -> bytes:
+def broadcast_frame(*, topic: str, event: str, payload: bytes, is_json: bool = False) -> bytes:
     """Encode a binary broadcast in version 2. Topic and event have at most 255 bytes each."""
     texts = (topic.encode(), event.encode(), b"")
     sizes = bytes(len(text) for text in texts)
-    return b"".join((bytes((_USER_BROADCAST,)), sizes, bytes((_RAW,)), *texts, payload))
+    head = bytes((_USER_BROADCAST, *sizes, _JSON if is_json else _RAW))
+    return b"".join((head, *texts, payload))
 
 
 def _encode_frame(

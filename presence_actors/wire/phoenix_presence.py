@@ -24,6 +24,7 @@ from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import Diff, Entry, Snap
 from presence_actors.wire.phoenix_frames import Version, tail
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 
 __all__ = [
     "DIFF",
@@ -45,6 +46,8 @@ _CHANGE_BYTES: Final = 32
 
 _REF_PREFIX: Final = "phx_ref"
 _ESCAPE: Final = "~"
+#: supabase-kt reads this key of any payload as a reply's status, and disconnects on an object.
+_STATUS: Final = "status"
 #: Properties of every JavaScript object. As keys they make the handlers of older clients throw.
 _PROTOTYPE_NAMES: Final = frozenset(
     {
@@ -135,13 +138,15 @@ class _Update(msgspec.Struct, frozen=True):
     is_state: bool
     changes: list[_Change]
 
-    def pushes(self, *, small: bool) -> list[tuple[str, bytes]]:
-        """Return the (event, payload) pairs: only one, unless frames must be `small`.
+    def pushes(self, quirks: Quirks) -> list[tuple[str, bytes]]:
+        """Return the (event, payload) pairs: only one, unless the client has quirks.
 
         A large state is split into a state with the first metas and diffs that add the rest. A
         client that already has a state sees the rest leave and rejoin.
         """
-        parts = _parts(self.changes) if small else [self.changes]
+        parts = _parts(self.changes) if quirks.small_frames else [self.changes]
+        if quirks.one_meta and self.is_state and any(one.key == _STATUS for one in parts[0]):
+            parts.insert(0, [])
         found = [(DIFF, _diff_of(part)) for part in parts]
         if self.is_state:
             found[0] = (STATE, _presences((one.key, one.added) for one in parts[0]))
@@ -187,6 +192,25 @@ class _View:
             return self.state()
         return _Update(is_state=False, changes=changes) if changes else None
 
+    def by_key(self, changes: list[_Change]) -> list[_Change]:
+        """Return one change per key for the diff that led to this view.
+
+        A client with one meta per key drops the key on any leave, so a remaining meta joins again.
+        """
+        added = {one.key: one.added for one in changes if one.added}
+        removed = {one.key: one.removed for one in changes if one.removed}
+        if removed.keys() - added.keys():
+            for one in self.published.values():
+                if one.key in removed and one.key not in added:
+                    added[one.key] = one.encode()
+        return [_Change(key, added.get(key), removed.get(key)) for key in added | removed]
+
+    def departures(self, before: list[_Published]) -> _Update | None:
+        """Return a diff with a leave for each key of `before` that this view lacks, if any."""
+        keys = {one.key for one in self.published.values()}
+        changes = [_Change(one.key, removed=one.encode()) for one in before if one.key not in keys]
+        return _Update(is_state=False, changes=changes) if changes else None
+
     def state(self) -> _Update:
         """Return all entries, oldest first."""
         published = sorted(self.published.values(), key=lambda one: (one.since, one.ref))
@@ -201,17 +225,20 @@ class _Step:
 
     view: _View
     update: _Update | None
-    _tails: dict[tuple[Version, str, bool], list[tuple[str, bytes]]] = field(default_factory=dict)
+    _tails: dict[tuple[Version, str, Quirks], list[tuple[str, bytes]]] = field(default_factory=dict)
 
-    def tails(self, version: Version, topic: str, *, small: bool) -> list[tuple[str, bytes]]:
+    def tails(self, version: Version, topic: str, quirks: Quirks) -> list[tuple[str, bytes]]:
         """Return the update's events and shared frame parts for this spelling of the topic."""
         if self.update is None:
             return []
-        shared = self._tails.get((version, topic, small))
+        shared = self._tails.get((version, topic, quirks))
         if shared is None:
-            shared = self._tails[version, topic, small] = [
+            update = self.update
+            if quirks.one_meta and not update.is_state:
+                update = _Update(is_state=False, changes=self.view.by_key(update.changes))
+            shared = self._tails[version, topic, quirks] = [
                 (event, tail(version, topic=topic, event=event, payload=payload))
-                for event, payload in self.update.pushes(small=small)
+                for event, payload in update.pushes(quirks)
             ]
         return shared
 
@@ -291,12 +318,16 @@ class Subscriber:
         self._parts: list[Snap] = []
 
     def push(
-        self, message: Snap | Diff, *, version: Version, topic: str, small: bool = False
+        self, message: Snap | Diff, *, version: Version, topic: str, quirks: Quirks = NO_QUIRKS
     ) -> list[tuple[str, bytes]]:
         """Apply a message and return the resulting events with their shared frame parts.
 
-        With `small`, each payload has at most `SMALL_FRAME_BYTES_MAX` bytes.
+        A client that reads a state as joins first gets the leaves since its previous state.
         """
+        before: list[_Published] = []
+        gives_state = message.resumed if isinstance(message, Diff) else message.last
+        if quirks.one_meta and gives_state and self._view is not None:
+            before = list(self._view.published.values())
         if isinstance(message, Diff):
             step = self._room.after_diff(self._view or _View({}), message)
         else:
@@ -307,7 +338,11 @@ class Subscriber:
             step = self._room.after_snapshot(parts)
         self._room.move(self._view, step.view)
         self._view = step.view
-        return step.tails(version, topic, small=small)
+        pushes = step.tails(version, topic, quirks)
+        if before:
+            leaves = _Step(step.view, step.view.departures(before))
+            return leaves.tails(version, topic, quirks) + pushes
+        return pushes
 
     def leave(self) -> None:
         """Give up the view."""

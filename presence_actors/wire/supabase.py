@@ -5,7 +5,7 @@
     phx_join      params.config: presence, broadcast, postgres_changes
     presence      track (Set), untrack (Unset)
     broadcast     sent to all listeners in the room (Broadcast)
-    access_token  a newer token, or a permit
+    access_token  a newer token or a permit; the project's key or null signs the user out
     permit        a newer permit
 
 A joined channel receives broadcasts, and also presence unless it opts out. The client appears in
@@ -22,7 +22,7 @@ on a reconnect (core/gateway/guest_slots.py).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, Protocol, cast
+from typing import Final, Protocol, TypeGuard, cast
 
 import msgspec
 
@@ -31,6 +31,7 @@ from presence_actors.core.ids import Namespace
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import (
     Broadcast,
+    CloseCode,
     Diff,
     Err,
     ErrorCode,
@@ -62,16 +63,17 @@ from presence_actors.wire.phoenix_frames import (
     Frame,
     Version,
     decode_frame,
-    error_frame,
     push_frame,
 )
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase_broadcasts import (
     PREFIX,
     BroadcastCache,
     channel_room,
     checked_broadcast,
+    goes_binary,
 )
 
 __all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]
@@ -80,6 +82,8 @@ _KEY_PREFIXES: Final = ("sb_publishable_", "sb_secret_")
 _CONTROL_TOPIC: Final = "phoenix"
 _UNMATCHED: Final = "unmatched topic"
 _GRANTED: Final[dict[str, list[object]]] = {"postgres_changes": []}
+_RETRY_CODES: Final = (CloseCode.IDLE, CloseCode.TOO_SLOW, CloseCode.TOO_MANY)
+_SIGNED_OUT: Final = "the user has signed out: send an access_token"
 _EXPIRED: Final = "the token has expired: join with a newer one"
 _NO_USER: Final = "the apikey does not identify a user: join with an access_token"
 #: The golden frames contain this text, so it must not change.
@@ -137,7 +141,7 @@ class SupabaseDialog:
         rooms: Room state shared by all Supabase and Phoenix connections of this gateway.
         broadcasts: Encoded broadcasts shared by all connections of this gateway.
         verify: Verifies tokens that the client sends later.
-        small_frames: Whether this is Supabase's Python client, which rejects frames above 1 MiB.
+        quirks: How the client differs from the JavaScript one.
         verify_permit: Verifies the permits of this connection.
 
     Raises:
@@ -153,18 +157,19 @@ class SupabaseDialog:
         rooms: Rooms,
         broadcasts: BroadcastCache,
         verify: Verify,
-        small_frames: bool = False,
+        quirks: Quirks = NO_QUIRKS,
         verify_permit: VerifyPermit = no_permits,
     ) -> None:
         self._verify_permit = verify_permit
         self._version = version
         self._identity = identity
         self._key_user = None if identity is None else identity.user
-        self._token = params.get("apikey", "")
+        #: The URL's token, and the newest login token. They are equal unless a user has signed in.
+        self._apikey = self._token = params.get("apikey", "")
         self._claims = Claims.of(params)
         self._broadcasts = broadcasts
         self._verify = verify
-        self._is_python = small_frames
+        self._quirks = quirks
         #: Identifies the client across connections. Set by the first join.
         self._family: str | None = None
         self._introduced = False
@@ -172,7 +177,7 @@ class SupabaseDialog:
             version=version,
             namespace=Namespace("") if identity is None else identity.namespace,
             rooms=rooms,
-            small_frames=small_frames,
+            quirks=quirks,
         )
 
     # Frames from the client.
@@ -186,7 +191,24 @@ class SupabaseDialog:
         frame = decode_frame(self._version, data)
         if frame.refusal is not None:
             return self._channels.refuse(frame, frame.refusal)
-        return self._on_frame(frame)
+        if not self._signs_out(frame):
+            return self._on_frame(frame)
+        self._identity, self._token, self._introduced = None, self._apikey, False
+        emptied = self._channels.empty_all()
+        turn = self._on_frame(frame)
+        return msgspec.structs.replace(turn, frames=emptied + turn.frames, signed_out=True)
+
+    def _signs_out(self, frame: Frame) -> bool:
+        """Return whether a client that has signed in sends a key or null in place of its token."""
+        if frame.event not in (JOIN, "access_token") or self._token == self._apikey:
+            return False
+        token = frame.payload.get("access_token", "") if isinstance(frame.payload, dict) else ""
+        if token is None:
+            return frame.event != JOIN
+        if token == self._apikey:
+            # A user's own older token is no sign-out.
+            return self._identity is not None and self._identity.user != self._key_user
+        return isinstance(token, str) and is_key(token)
 
     def _on_frame(self, frame: Frame) -> Turn:
         if frame.topic == _CONTROL_TOPIC:
@@ -210,6 +232,10 @@ class SupabaseDialog:
         except FrameRefused as refused:
             return self._channels.refuse(frame, refused, channel)
 
+    def close_code(self, code: int) -> int:
+        """Return 1013 where the client should retry. The Swift client gives up from 4000 on."""
+        return CloseCode.BUSY if code in _RETRY_CODES else code
+
     def closed(self) -> None:
         """Release all channels after the connection has closed."""
         self._channels.forget_all()
@@ -219,6 +245,8 @@ class SupabaseDialog:
         return self._channels.accept(frame)
 
     def _push(self, frame: Frame, channel: Channel) -> Turn:
+        if self._identity is None and frame.event != "access_token":
+            raise FrameRefused(ErrorCode.UNAUTHORIZED, _SIGNED_OUT)
         match frame.event:
             case "presence":
                 return self._presence(frame, channel)
@@ -275,7 +303,7 @@ class SupabaseDialog:
         if is_stale(frame, channel):
             return Turn()
         turn = self._channels.accept(frame, channel)
-        if not self._is_python or self._version is not Version.V1:
+        if not self._quirks.misreads_close or self._version is not Version.V1:
             # The Swift and Kotlin clients wait for `phx_close`. The Python client would apply it to
             # a rejoined channel, because version 1 has no `join_ref` in this frame.
             turn.frames.append(self._channels.encode_close(channel))
@@ -314,6 +342,7 @@ class SupabaseDialog:
             event=broadcast.event,
             payload=broadcast.payload,
             binary=broadcast.binary,
+            whole=broadcast.whole,
             echo=channel.wants_echoes,
             id=request,
         )
@@ -327,21 +356,16 @@ class SupabaseDialog:
             permit = self._permit_of(token)
             self._adopt_identity(self._identify(token, needs_grants=channel.needs_grants), turn)
         except FrameRefused as refused:
-            turn.refused = refused.code
+            if self._identity is None and not (self._is_new_login(token) or channel.needs_grants):
+                return turn  # The channel waits for the next user.
             if refused.code is ErrorCode.UNAVAILABLE:
                 # The client rejoins with the new token.
-                turn.frames.append(
-                    error_frame(
-                        self._version,
-                        join_ref=channel.join_ref,
-                        topic=channel.topic,
-                        reason=refused.message,
-                    )
-                )
+                turn = self._channels.force_rejoin(channel, refused.message)
             else:
                 notice = self._system_error(channel, refused.message)
                 turn.frames += [notice, self._channels.encode_close(channel)]
-            turn.messages += self._channels.close(channel)
+                turn.messages += self._channels.close(channel)
+            turn.refused = refused.code
         else:
             turn.introduction = self._introduction(channel.room)
             turn.permits = [] if permit is None else [(permit, None)]
@@ -351,26 +375,34 @@ class SupabaseDialog:
         """Return the verified permit if an access token is one. Raise `FrameRefused` if invalid."""
         return self._verify_permit(token) if token is not None and is_permit(token) else None
 
+    def _is_new_login(self, token: str | None) -> TypeGuard[str]:
+        return not (token is None or token == self._token or is_key(token) or is_permit(token))
+
     def _identify(self, token: str | None, *, needs_grants: bool) -> Identity | None:
-        """Return the identity of a new login token, or None for any other access token.
+        """Return the identity that an access token leads to, or None if it stays the same.
 
         Raises:
             FrameRefused: The token is invalid, is for another namespace or lacks permissions that
                 are needed, or the connection would be left without an identity.
         """
-        if token is None or token == self._token or is_key(token) or is_permit(token):
-            if self._identity is None:
-                if is_key(self._token):
-                    raise FrameRefused(ErrorCode.UNAUTHORIZED, _NO_USER)
-                raise FrameRefused(ErrorCode.TOKEN_EXPIRED, _EXPIRED)
-            # A client sends the project's key after its user has signed out.
-            if needs_grants and (self._identity.grants is None or is_key(token or "")):
+        if self._is_new_login(token):
+            identity = self._verify(token)
+        elif needs_grants and is_key(token or ""):
+            raise FrameRefused(ErrorCode.FORBIDDEN, _NO_PERMISSION)
+        elif self._identity is not None:
+            if needs_grants and self._identity.grants is None:
                 raise FrameRefused(ErrorCode.FORBIDDEN, _NO_PERMISSION)
             return None
-        identity = self._verify(token)
+        elif self._key_user is not None:
+            # After a sign-out, the URL's token applies again.
+            identity, token = self._verify(self._apikey), self._apikey
+        elif is_key(self._apikey):
+            raise FrameRefused(ErrorCode.UNAUTHORIZED, _NO_USER)
+        else:
+            raise FrameRefused(ErrorCode.TOKEN_EXPIRED, _EXPIRED)
         if needs_grants and identity.grants is None:
             raise FrameRefused(ErrorCode.FORBIDDEN, _NO_PERMISSION)
-        if self._introduced and identity.namespace != self._channels.namespace:
+        if self._family is not None and identity.namespace != self._channels.namespace:
             raise FrameRefused(
                 ErrorCode.FORBIDDEN,
                 f"this connection is in namespace {self._channels.namespace!r}: open another one",
@@ -379,14 +411,11 @@ class SupabaseDialog:
         return identity
 
     def _adopt_identity(self, identity: Identity | None, turn: Turn) -> None:
-        """Adopt the identity of a newer token. If the user changes, the channels carry over.
-
-        This happens when a client connects with a shared key and a user signs in later.
-        """
+        """Adopt the identity of a newer token. Another user gets the channels, but no meta."""
         if identity is None:
             return
         turn.identity = identity
-        if self._introduced and self._identity is not None and identity.user != self._identity.user:
+        if self._identity is None or identity.user != self._identity.user:
             self._introduced = False
             # The previous user's session ends, along with its entries and subscriptions.
             turn.messages = self._channels.restore_all()
@@ -417,6 +446,8 @@ class SupabaseDialog:
                 return self._channels.denied(request, message)
             case Err(code=ErrorCode.KICKED):
                 return Turn(frames=self._channels.close_all())
+            case Err(code=ErrorCode.TOKEN_EXPIRED):
+                return Turn(reconnect=_EXPIRED)
             case Err(message=reason):
                 return self._channels.lose_access(
                     message, lambda channel: self._system_error(channel, reason)
@@ -432,10 +463,12 @@ class SupabaseDialog:
         channel = self._channels.get(broadcast.topic.partition("/")[2])
         if channel is None or channel.missing:
             return Turn()
-        encoded = self._broadcasts.frame(broadcast, version=self._version, topic=channel.topic)
+        encoded = self._broadcasts.frame(
+            broadcast, version=self._version, topic=channel.topic, quirks=self._quirks
+        )
         if encoded is None:
             return Turn()
-        if broadcast.binary:
+        if goes_binary(broadcast, self._quirks):
             return Turn(frames=[encoded], binary=True)
         return Turn(frames=[push_frame(self._version, channel.join_ref, encoded)])
 

@@ -1,7 +1,8 @@
 """Validates Supabase broadcasts and encodes them for their recipients.
 
 A JSON payload is delivered in text frames. A binary payload is delivered in binary frames, and only
-to version 2 clients, because version 1 has no binary frames.
+to version 2 clients, because version 1 has no binary frames. So is JSON that a client cannot read
+as text.
 
 Each broadcast is encoded once: only the `join_ref` at the start of a text frame differs between
 subscribers.
@@ -27,6 +28,7 @@ from presence_actors.wire.phoenix_frames import (
     encode_json,
     tail,
 )
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
 from presence_actors.wire.refusals import FrameRefused, json_error_reason
 
 __all__ = [
@@ -37,6 +39,7 @@ __all__ = [
     "channel_room",
     "checked_broadcast",
     "decode_broadcasts",
+    "goes_binary",
 ]
 
 PREFIX: Final = "realtime:"
@@ -44,6 +47,7 @@ PREFIX: Final = "realtime:"
 POSTED_MAX: Final = BROADCASTS_PER_SECOND_MAX
 
 _DECODER: Final = msgspec.json.Decoder()
+_ENVELOPE: Final = ("type", "event")
 _NO_PERSIST: Final = "persist is not supported: broadcasts are not stored"
 
 
@@ -68,7 +72,12 @@ def checked_broadcast(payload: object, *, topic: str) -> BroadcastPayload:
         event = fields.get("event")
         if not isinstance(event, str):
             raise FrameRefused(ErrorCode.BAD_FRAME, "the event of a broadcast must be a string")
-        broadcast = _json(event, fields.get("payload", {}))
+        # The Flutter client puts the app's data beside `event`, and expects it there.
+        data = {name: value for name, value in fields.items() if name not in _ENVELOPE}
+        broadcast = _json(event, data.get("payload", data))
+        if data.keys() - {"payload"}:
+            whole = _json(event, {**fields, "type": BROADCAST}).payload
+            broadcast = msgspec.structs.replace(broadcast, whole=whole)
     if len(broadcast.event.encode()) > TEXT_BYTES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_LONG, f"the event of a broadcast may have at most {TEXT_BYTES_MAX} bytes"
@@ -98,7 +107,9 @@ def decode_broadcasts(body: bytes) -> list[Broadcast]:
         topic = fields.get("topic")
         if not isinstance(topic, str):
             raise FrameRefused(ErrorCode.BAD_FRAME, "the topic of a message must be a string")
-        broadcasts.append(broadcast_of(topic, fields))
+        sent = {name: fields[name] for name in ("event", "payload") if name in fields}
+        _check_options(fields)
+        broadcasts.append(broadcast_of(topic, sent))
     return broadcasts
 
 
@@ -162,29 +173,44 @@ class BroadcastCache:
 
     def __init__(self) -> None:
         self._last: Said | None = None
-        self._encoded: dict[tuple[Version, str], bytes] = {}
+        self._encoded: dict[tuple[Version, str, Quirks], bytes] = {}
 
-    def frame(self, broadcast: Said, *, version: Version, topic: str) -> bytes | None:
+    def frame(
+        self, broadcast: Said, *, version: Version, topic: str, quirks: Quirks = NO_QUIRKS
+    ) -> bytes | None:
         """Encode a broadcast for this version and topic spelling. Return None if impossible.
 
-        A binary broadcast gives a whole frame. A JSON broadcast gives the shared part, which
-        `push_frame` completes.
+        The result is a whole frame if `goes_binary`, and else the shared part, which `push_frame`
+        completes.
         """
-        if broadcast.binary and (version is Version.V1 or len(topic.encode()) > TEXT_BYTES_MAX):
+        if goes_binary(broadcast, quirks) and (
+            version is Version.V1 or len(topic.encode()) > TEXT_BYTES_MAX
+        ):
             return None  # The sender may use a shorter spelling of the topic.
         if broadcast is not self._last:
             self._last, self._encoded = broadcast, {}
-        encoded = self._encoded.get((version, topic))
+        key = (version, topic, quirks)
+        encoded = self._encoded.get(key)
         if encoded is None:
-            encoded = self._encoded[version, topic] = _encode(
-                broadcast, version=version, topic=topic
-            )
+            encoded = self._encoded[key] = _encode(broadcast, *key)
         return encoded
 
 
-def _encode(broadcast: Said, *, version: Version, topic: str) -> bytes:
-    if broadcast.binary:
-        return broadcast_frame(topic=topic, event=broadcast.event, payload=broadcast.payload)
+def goes_binary(broadcast: Said, quirks: Quirks) -> bool:
+    """Return whether a client needs this broadcast in a binary frame."""
+    return broadcast.binary or (quirks.objects_only and not broadcast.payload.startswith(b"{"))
+
+
+def _encode(broadcast: Said, version: Version, topic: str, quirks: Quirks) -> bytes:
+    if goes_binary(broadcast, quirks):
+        return broadcast_frame(
+            topic=topic,
+            event=broadcast.event,
+            payload=broadcast.payload,
+            is_json=not broadcast.binary,
+        )
+    if broadcast.whole and not quirks.payload_only:
+        return tail(version, topic=topic, event=BROADCAST, payload=broadcast.whole)
     pieces = (
         b'{"type":"broadcast","event":',
         encode_json(broadcast.event),

@@ -263,4 +263,4 @@ class Broadcaster:
 
 
 def _to_broadcast(topic: Topic, message: Broadcast, sender: str | None) -> Said:
-    return Said(topic, message.event, message.payload, message.binary, sender)
+    return Said(topic, message.event, message.payload, message.binary, sender, message.whole)

@@ -20,7 +20,8 @@ _OVERHEAD_BYTES = 32
 def size_of(broadcasts: Iterable[Said]) -> int:
     """Return the approximate size of these broadcasts on a link, in bytes."""
     return sum(
-        _OVERHEAD_BYTES + len(one.topic) + len(one.event) + len(one.payload) for one in broadcasts
+        _OVERHEAD_BYTES + len(one.topic) + len(one.event) + len(one.payload) + len(one.whole)
+        for one in broadcasts
     )
 
 

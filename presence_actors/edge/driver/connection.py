@@ -117,6 +117,10 @@ class Dialog(Protocol):
         """Handle a broadcast in a room."""
         ...
 
+    def close_code(self, code: int) -> int:
+        """Return the code that this client gets for a `CloseCode`."""
+        ...
+
     def closed(self) -> None:
         """Record that the connection has closed."""
         ...

@@ -528,8 +528,14 @@ class GatewayDriver:
     def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
         """Send the frames of a dialog's turn, and post its events."""
         self._delivery.write_turn(client, turn)
-        if client.closing:
-            return
+        if turn.reconnect is not None:
+            self._disconnect(client, CloseCode.BUSY, turn.reconnect)
+        if not client.closing:
+            self._post_turn(client, turn, from_client=from_client)
+
+    def _post_turn(self, client: Client, turn: Turn, *, from_client: bool) -> None:
+        if turn.signed_out:
+            self._sign_out(client)
         if turn.introduction is not None:
             # A new introduction replaces the connection's earlier registration, if any.
             self._report_disconnect(client, orderly=True)
@@ -562,6 +568,13 @@ class GatewayDriver:
         if is_shared:
             guest = msgspec.structs.replace(guest, shared_at=client.limited_address)
         self.host.post(guest)
+
+    def _sign_out(self, client: Client) -> None:
+        """End a guest's session, and count its connection as unauthenticated again."""
+        self._report_disconnect(client, orderly=True)
+        client.pending, client.address = True, client.limited_address
+        self._unauthenticated.note(client)
+        self._await_introduction(client)
 
     def _await_introduction(self, client: Client) -> None:
         self._unauthenticated.expect(client, self.limits.idle_ms, self._idle_timed_out)
@@ -642,7 +655,7 @@ class GatewayDriver:
         if code == CloseCode.TOO_SLOW:
             self.refusals.log("too_slow")
         client.closing = True
-        client.conn.close(code, reason)
+        client.conn.close(code if client.dialog is None else client.dialog.close_code(code), reason)
 
 
 def _may_be_ping(frame: str | bytes) -> bool:

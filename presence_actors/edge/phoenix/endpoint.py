@@ -23,14 +23,10 @@ from presence_actors.edge.sockets.upgrade import (
 )
 from presence_actors.wire.phoenix import PhoenixDialog
 from presence_actors.wire.phoenix_channels import VerifyPermit
-from presence_actors.wire.phoenix_claims import (
-    PROTOCOL,
-    bearer_in,
-    is_orderly_close,
-    takes_small_frames_only,
-)
+from presence_actors.wire.phoenix_claims import PROTOCOL, bearer_in, is_orderly_close
 from presence_actors.wire.phoenix_frames import Version, version_of
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import Quirks, quirks_of
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["Dialect", "PhoenixDialect", "PhoenixEndpoint"]
@@ -54,7 +50,7 @@ class Dialect(Protocol):
         identity: Identity | None,
         params: Mapping[str, str],
         *,
-        small_frames: bool,
+        quirks: Quirks,
         verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog. `identity` is None if it has no valid token yet.
@@ -87,7 +83,7 @@ class PhoenixDialect:
         identity: Identity | None,
         params: Mapping[str, str],
         *,
-        small_frames: bool,
+        quirks: Quirks,
         verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog."""
@@ -98,7 +94,7 @@ class PhoenixDialect:
             namespace=identity.namespace,
             params=params,
             rooms=self._rooms,
-            small_frames=small_frames,
+            quirks=quirks,
             verify_permit=verify_permit,
         )
 
@@ -125,7 +121,7 @@ class PhoenixEndpoint:
             or request.query.get(self._dialect.token_param)
             or bearer(request.headers.get("Authorization"))
         )
-        result = self.negotiate(request.query, token, agent=request.headers.get("User-Agent", ""))
+        result = self.negotiate(request.query, token, request.headers)
         if isinstance(result, Refused):
             return result
         dialog, identity = result
@@ -142,7 +138,7 @@ class PhoenixEndpoint:
         )
 
     def negotiate(
-        self, params: Mapping[str, str], token: str | None, *, agent: str
+        self, params: Mapping[str, str], token: str | None, headers: Mapping[str, str]
     ) -> tuple[Dialog, Identity | None] | Refused:
         """Check a client's version and token. Return its dialog and identity, or a refusal."""
         version = version_of(params.get("vsn"))
@@ -155,12 +151,11 @@ class PhoenixEndpoint:
             return _refused(ErrorCode.UNAUTHORIZED, message)
         try:
             identity = self._bearer(token)
-            small_frames = takes_small_frames_only(agent)
             dialog = self._dialect.dialog(
                 version,
                 identity,
                 params,
-                small_frames=small_frames,
+                quirks=quirks_of(headers),
                 verify_permit=self._driver.new_permit_gate(),
             )
         except (TokenRefused, FrameRefused) as refused:

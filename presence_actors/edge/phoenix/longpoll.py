@@ -268,9 +268,7 @@ class LongPoll:
             )
             or None
         )
-        result = self._endpoint.negotiate(
-            request.query, token, agent=request.headers.get("User-Agent", "")
-        )
+        result = self._endpoint.negotiate(request.query, token, request.headers)
         if isinstance(result, Refused):
             refusals.note(result.code)
             await self._endpoint.delay_refusal()

@@ -27,6 +27,7 @@ from presence_actors.errors import Unavailable
 from presence_actors.wire.phoenix_channels import VerifyPermit
 from presence_actors.wire.phoenix_frames import BroadcastPayload, Version
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import Quirks
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase import SupabaseDialog, is_key
 from presence_actors.wire.supabase_broadcasts import BroadcastCache, broadcast_of, decode_broadcasts
@@ -61,7 +62,7 @@ class SupabaseDialect:
         identity: Identity | None,
         params: Mapping[str, str],
         *,
-        small_frames: bool,
+        quirks: Quirks,
         verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog.
@@ -76,7 +77,7 @@ class SupabaseDialect:
             rooms=self._rooms,
             broadcasts=self._broadcasts,
             verify=self._verify,
-            small_frames=small_frames,
+            quirks=quirks,
             verify_permit=verify_permit,
         )
 

@@ -11,19 +11,21 @@ from typing import Any
 import aiohttp
 import pytest
 
-from presence_actors.core.effects import Deliver, PassOn
+from presence_actors.core.effects import CloseClient, Deliver, PassOn
 from presence_actors.core.events import (
     BroadcastPosted,
+    ClientDisconnected,
     ClientSent,
     GuestConnected,
     TokenRenewed,
 )
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.vocabulary import Broadcast, Listen, Ok
+from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, expired_token, witness
 from tests.integration.small_cluster import SmallCluster
+from tests.phoenix_wire import diff, entry
 from tests.supabase_wire import LOBBY, join_params, said
 
 ALICE = "dev:alice"
@@ -121,6 +123,7 @@ def test_a_later_sign_in_changes_the_user(play: Play) -> None:
             await socket.send_json(["1", "2", LOBBY, "presence", track])
             await until_there({"app"})
             await socket.send_json(["1", None, LOBBY, "access_token", {"access_token": "dev:bob"}])
+            await socket.send_json(["1", "3", LOBBY, "presence", track])
             await until_there({"bob"})
             await socket.send_json(["1", "3", LOBBY, "presence", {**track, "event": "untrack"}])
             await until_there(set())
@@ -152,6 +155,58 @@ def test_an_apikey_may_open_no_more_than_the_socket(play: Play, apikey: str, rea
             await socket.send_json(["2", "2", LOBBY, "phx_join", newer])
             assert (await gateway.machine.until(GuestConnected)).identity.user == "bob"
             assert gateway.driver.unauthenticated == 0
+
+    play(story)
+
+
+def test_a_broadcast_without_a_payload_reaches_another_gateway_whole(play: Play) -> None:
+    sent = {"x": 3, "y": 4, "type": "broadcast", "event": "cursor"}
+
+    async def story() -> None:
+        async with SmallCluster() as cluster, aiohttp.ClientSession() as http:
+            path = f"/realtime/v1/websocket?apikey={ALICE}&vsn=2.0.0"
+            sender, listener = [await http.ws_connect(url + path) for url in cluster.urls]
+            for socket in (sender, listener):
+                params = join_params(presence={"enabled": False})
+                await socket.send_json(["1", "1", LOBBY, "phx_join", params])
+                await socket.receive_json(timeout=STEP_SECONDS)
+            await sender.send_json(["1", "2", LOBBY, "broadcast", sent])
+            assert (await listener.receive_json(timeout=STEP_SECONDS))[4] == sent
+
+    play(story)
+
+
+def test_a_connection_is_unauthenticated_between_two_users(play: Play) -> None:
+    async def story() -> None:
+        async with Gateway() as gateway:
+            socket = await joined(gateway, "sb_publishable_x", access_token="dev:ann")
+            push = ["1", None, LOBBY, "access_token"]
+            await socket.send_json([*push, {"access_token": "sb_publishable_x"}])
+            assert (await gateway.machine.until(ClientDisconnected)).orderly
+            assert gateway.driver.unauthenticated == 1
+            await socket.send_json([*push, {"access_token": "dev:ben"}])
+            assert (await gateway.machine.until(GuestConnected, 2)).identity.user == "ben"
+            assert gateway.driver.unauthenticated == 0
+
+    play(story)
+
+
+def test_the_swift_client_is_closed_with_1013_where_it_should_retry(play: Play) -> None:
+    """A diff before the state makes other clients rejoin through `phx_error`."""
+    expired = Err(code=ErrorCode.TOKEN_EXPIRED, message="expired")
+    causes = [4508, 4513, 4529, expired, diff(joins=(entry("bob"),)), 4401, 4403]
+
+    async def story() -> None:
+        codes = []
+        async with Gateway() as gateway:
+            for count, cause in enumerate(causes, 1):
+                socket = await ring(gateway, headers={"x-client-info": "supabase-swift/2.55.1"})
+                await socket.send_json(["1", "1", LOBBY, "phx_join", join_params()])
+                to = (await gateway.machine.until(GuestConnected, count)).connection
+                is_code = isinstance(cause, int)
+                gateway.perform(CloseClient(to, cause, "") if is_code else Deliver([to], cause))
+                codes.append((await socket.receive(timeout=STEP_SECONDS)).data)
+        assert codes == [1013] * 5 + [4401, 4403]
 
     play(story)
 

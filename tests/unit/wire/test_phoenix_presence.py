@@ -20,6 +20,7 @@ from presence_actors.wire.phoenix_presence import (
     phx_ref,
     presence_key,
 )
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, PYTHON
 from tests.phoenix_wire import LOBBY, NAMESPACE, diff, entry, line, snap
 
 ALICE = entry("alice", mood="fine")
@@ -282,7 +283,9 @@ def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
     crowd = [entry(f"user-{number}", text="x" * 300) for number in range(6_000)]
 
     def pushed(message: Snap | Diff, *, small: bool) -> list[tuple[str, Any]]:
-        found = subscribers[small].push(message, version=Version.V2, topic=LOBBY, small=small)
+        found = subscribers[small].push(
+            message, version=Version.V2, topic=LOBBY, quirks=PYTHON if small else NO_QUIRKS
+        )
         if small:
             assert all(len(shared) <= SMALL_FRAME_BYTES_MAX + 1_000 for _, shared in found)
         return [(event, json.loads(b"[1" + shared)[4]) for event, shared in found]
@@ -309,7 +312,7 @@ def test_a_small_room_is_one_frame_for_every_client() -> None:
     subscriber = Rooms().open(NAMESPACE, LOBBY)
     message = snap(ALICE)
     one = subscriber.push(message, version=Version.V2, topic=LOBBY)
-    assert subscriber.push(message, version=Version.V2, topic=LOBBY, small=True) == one
+    assert subscriber.push(message, version=Version.V2, topic=LOBBY, quirks=PYTHON) == one
     empty = snap()
-    (pushed,) = subscriber.push(empty, version=Version.V2, topic=LOBBY, small=True)
+    (pushed,) = subscriber.push(empty, version=Version.V2, topic=LOBBY, quirks=PYTHON)
     assert json.loads(b"[1" + pushed[1])[4] == {}

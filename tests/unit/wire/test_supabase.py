@@ -26,6 +26,7 @@ from presence_actors.wire.dialog_output import Introduction
 from presence_actors.wire.phoenix_channels import CHANNELS_MAX
 from presence_actors.wire.phoenix_frames import Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.phoenix_quirks import NO_QUIRKS, PYTHON
 from presence_actors.wire.supabase import is_key
 from presence_actors.wire.supabase_broadcasts import BroadcastCache
 from tests.golden import supabase_frames as golden
@@ -377,13 +378,53 @@ def test_a_later_sign_in_changes_the_user_and_keeps_the_channels() -> None:
     assert turn.messages == [
         Listen(topic=ROOM),
         Sub(topics=[ROOM]),
-        Set(topic=ROOM, meta={"mood": "calm"}),
         Listen(id=5, topic="room:den"),
     ]
     assert one.hear(Ok(id=4)) == []
     assert one.hear(Ok(id=5)) == [["5", "5", "realtime:den", "phx_reply", JOINED]]
     again = one.say("1", None, LOBBY, "access_token", {"access_token": "default/bob"})
     assert (again.identity, again.introduction, again.messages) == (None, None, [])
+
+
+def signed_in(one: Line) -> Line:
+    """Join the lobby as ann, and track."""
+    one.joined(LOBBY, "1", **join_params(access_token="default/ann"))
+    one.answers("1", "2", LOBBY, "presence", TRACK)
+    one.hear(snap(entry("ann")))
+    return one
+
+
+@pytest.mark.parametrize(
+    ("apikey", "token"),
+    [("sb_publishable_x", "sb_publishable_x"), ("sb_publishable_x", None), ("expired", "expired")],
+)
+def test_a_sign_out_ends_the_session_and_passes_no_meta_on(apikey: str, token: str | None) -> None:
+    one = signed_in(line(identity=None, apikey=apikey))
+    out = one.say("1", None, LOBBY, "access_token", {"access_token": token})
+    assert (out.signed_out, out.introduction) == (True, None)
+    assert frames_of(out) == [["1", None, LOBBY, "presence_state", {}]]
+    assert not one.say("1", None, LOBBY, "access_token", {"access_token": token}).signed_out
+    (answer,) = one.answers("1", "3", LOBBY, "presence", TRACK)
+    assert answer[4] == error("the user has signed out: send an access_token")
+    (answer,) = one.answers("4", "4", "realtime:den", "phx_join", {"access_token": "shop/ben"})
+    assert "namespace" in answer[4]["response"]["reason"]
+    ben = one.say("1", None, LOBBY, "access_token", {"access_token": "default/ben"})
+    assert (ben.identity.user, ben.introduction is not None) == ("ben", True)
+    assert ben.messages == [Listen(topic=ROOM), Sub(topics=[ROOM])]
+
+
+@pytest.mark.parametrize("token", ["default/alice", None])
+def test_after_a_sign_out_the_shared_token_applies_again(token: str | None) -> None:
+    out = signed_in(line()).say("1", None, LOBBY, "access_token", {"access_token": token})
+    assert (out.identity, out.introduction.is_shared) == (ALICE, True)
+    assert out.messages == [Listen(topic=ROOM), Sub(topics=[ROOM])]
+
+
+def test_a_join_with_the_project_key_is_not_the_previous_users() -> None:
+    one = signed_in(line(identity=None, apikey="sb_publishable_x"))
+    assert not one.say("3", "3", "realtime:den", "phx_join", {"access_token": None}).signed_out
+    turn = one.say("4", "4", "realtime:hall", "phx_join", {"access_token": "sb_publishable_x"})
+    assert (turn.signed_out, turn.refused, turn.messages) == (True, ErrorCode.UNAUTHORIZED, [])
 
 
 def test_a_join_may_bring_another_user_for_all_channels() -> None:
@@ -540,7 +581,7 @@ def test_a_kick_closes_every_channel_for_good() -> None:
 @pytest.mark.parametrize("python", [False, True])
 def test_a_channel_that_is_left_in_version_1_is_closed(python: bool) -> None:
     """Swift and Kotlin clients wait for the close. Python's would apply it to a later channel."""
-    one = line(Version.V1, python=python)
+    one = line(Version.V1, quirks=PYTHON if python else NO_QUIRKS)
     # The Kotlin client joins without a ref.
     join = {"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": None}
     (answer,) = one.answers(join)

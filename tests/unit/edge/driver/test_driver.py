@@ -312,6 +312,9 @@ class FakeDialog:
         """Ignore the broadcast."""
         return Turn()
 
+    def close_code(self, code: int) -> int:
+        return code
+
     def closed(self) -> None:
         """Do nothing."""
 
