@@ -133,7 +133,6 @@ def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnec
 
     Raises:
         ConfigError: The URL is invalid.
-        UsageError: The proxy in the environment is invalid.
     """
     try:
         parts = urlsplit(url)
@@ -145,8 +144,6 @@ def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnec
         connection = kind(host, port or kind.default_port, timeout=timeout_s)
         if proxy := proxy_for(url):
             connection = _through(proxy, connection)
-    except ConnectionError as error:
-        raise UsageError(str(error)) from error
     except (ValueError, http.client.InvalidURL) as error:
         raise ConfigError("url", url, "must look like ws://HOST:PORT or wss://HOST") from error
     return connection, parts.path.rstrip("/").removesuffix("/ws")

@@ -7,7 +7,9 @@ the passwords in ``~/.netrc`` to requests.
 from __future__ import annotations
 
 import contextlib
+import functools
 import ipaddress
+import logging
 import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
@@ -17,6 +19,8 @@ if TYPE_CHECKING:
     from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 
 __all__ = ["bypass_proxy", "proxy_for", "via_proxy"]
+
+_log: Final = logging.getLogger(__name__)
 
 #: Entries that count as part of ``NO_PROXY``.
 _direct: Final = {"localhost", "127.0.0.0/8", "::1", "0.0.0.0/32", "::"}
@@ -28,11 +32,7 @@ def bypass_proxy(urls: Iterable[str]) -> None:
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the URL of the proxy for an HTTP or WebSocket URL, or None to connect directly.
-
-    Raises:
-        ConnectionError: The variable names no HTTP proxy.
-    """
+    """Return the URL of the proxy for an HTTP or WebSocket URL, or None to connect directly."""
     target = urlsplit(url)
     name, port = ("HTTPS_PROXY", 443) if target.scheme in ("https", "wss") else ("HTTP_PROXY", 80)
     proxy = _variable(name)
@@ -43,17 +43,22 @@ def proxy_for(url: str) -> str | None:
         parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
         if parts.scheme == "http" and parts.hostname and parts.port != 0:
             return f"http://{parts.netloc}"
+    # A variable that is meant for other programs, such as one for SOCKS, must not cut this one off.
+    _warn_once(name)
+    return None
+
+
+@functools.cache
+def _warn_once(name: str) -> None:
     # The value may contain a password.
-    raise ConnectionError(
-        f"{name} must look like http://HOST:PORT; change it, or add {target.hostname} to NO_PROXY"
-    )
+    _log.warning("ProxyIgnored variable=%s reason=%r", name, "it must look like http://HOST:PORT")
 
 
 async def via_proxy(request: ClientRequest, send: ClientHandlerType) -> ClientResponse:
     """Send a request through its proxy, if it has one. A middleware for aiohttp's client.
 
     Raises:
-        ConnectionError: The proxy is invalid, cannot be reached, or refuses.
+        ConnectionError: The proxy cannot be reached, or refuses.
     """
     # `presence status` needs this module, and starts faster without aiohttp.
     import aiohttp  # noqa: PLC0415

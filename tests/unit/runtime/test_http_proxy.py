@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from presence_actors.runtime.http_proxy import bypass_proxy, proxy_for
+from presence_actors.runtime.http_proxy import _warn_once, bypass_proxy, proxy_for
 
 
 @pytest.fixture(autouse=True)
@@ -40,8 +40,8 @@ def test_the_hosts_of_the_own_cluster_are_reached_directly():
 
 
 @pytest.mark.parametrize("proxy", ["socks5://a:secret@p:1", "http://a:secret", "http://["])
-def test_an_unusable_proxy_is_named_without_its_password(proxy):
+def test_an_unusable_proxy_is_ignored_and_named_once_without_its_password(proxy, caplog):
     os.environ["HTTPS_PROXY"] = proxy
-    with pytest.raises(ConnectionError, match="HTTPS_PROXY must look like") as raised:
-        proxy_for("https://a.test")
-    assert "secret" not in str(raised.value)
+    _warn_once.cache_clear()
+    assert [proxy_for("https://a.test"), proxy_for("https://b.test")] == [None, None]
+    assert (caplog.text.count("HTTPS_PROXY"), caplog.text.count("secret")) == (1, 0)
