@@ -60,6 +60,8 @@ _UNITS: Final = {
     "h": 3_600_000,
     "d": 86_400_000,
 }
+#: A few hundred digits would overflow a float.
+_DURATION_CHARACTERS_MAX: Final = 100
 _PART: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|min|m|s|h|d|)")
 _DURATION: Final = re.compile(r"\d+(\.\d+)?|(\d+(\.\d+)?\s*(ms|min|m|s|h|d)\s*)+")
 
@@ -298,7 +300,8 @@ class LogLevel(StrEnum):
 class IdentityProvider(msgspec.Struct, frozen=True, kw_only=True):
     """An issuer of login tokens that is not one's own, such as an OpenID Connect provider."""
 
-    #: The address of its public keys, or a file at the same path on each machine.
+    #: The address of its public keys, or a file at the same path on each machine. May be empty if
+    #: the cluster has the provider's secret.
     jwks: str
     #: The required claims `iss` and `aud`.
     issuer: str
@@ -311,6 +314,16 @@ class IdentityProvider(msgspec.Struct, frozen=True, kw_only=True):
     open: bool = False
     #: The scopes that its tokens may carry, such as `presence:kick`. All others are ignored.
     scopes: list[str] = []
+    #: Further accepted values of `issuer` and `audience`.
+    other_issuers: list[str] = []
+    other_audiences: list[str] = []
+    #: The claim that has the audience, such as `azp` or `client_id`.
+    audience_claim: str = "aud"
+    #: The claims that have scopes, and what stands there for the `presence:` of a scope.
+    scope_claims: list[str] = msgspec.field(default_factory=lambda: ["scope"])
+    scope_prefix: str = "presence:"
+    #: Whether a token must state that its user's email address is verified.
+    verified_email: bool = False
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -543,7 +556,7 @@ def parse_duration(name: str, text: str) -> int:
     Raises:
         ConfigError: The text is invalid.
     """
-    if not _DURATION.fullmatch(text.strip()):
+    if len(text) > _DURATION_CHARACTERS_MAX or not _DURATION.fullmatch(text.strip()):
         raise ConfigError(name, text, "must be a duration such as 250ms, 10s, 5m or 1h30m")
     return round(sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text)))
 

@@ -1,12 +1,14 @@
 """Key pairs for tests, and a server on loopback that publishes them as a provider does."""
 
 import asyncio
+import datetime as dt
 import json
 import time
 from typing import Self
 
 import jwt
 from aiohttp import web
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
@@ -30,6 +32,12 @@ class KeyPair:
         self.private_pem = self.private.private_bytes(
             pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
+
+    def certificate(self) -> str:
+        """Return a self-signed certificate of an EdDSA pair, in PEM."""
+        name, now = x509.Name.from_rfc4514_string(f"CN={self.kid}"), dt.datetime.now(dt.UTC)
+        builder = x509.CertificateBuilder(name, name, self.private.public_key(), 1, now, now)
+        return builder.sign(self.private, None).public_bytes(serialization.Encoding.PEM).decode()
 
     def sign(self, header: dict | None = None, **claims: object) -> str:
         """Return a provider's token for alice, a minute old. A claim of None is left out."""

@@ -125,8 +125,8 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} refuses clients
           description: >-
-            The gateway is full or out of file descriptors, too many clients connect at once, or
-            most tokens are invalid. `presence status` has the remedy.
+            The gateway is full or out of file descriptors, too many clients connect at once, it
+            has no public keys, or most tokens are invalid. `presence status` has the remedy.
           runbook: docs/troubleshooting.md#presence-status
 
       - alert: PresenceNotReady

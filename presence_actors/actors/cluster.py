@@ -72,6 +72,7 @@ class Cluster(ClusterChanges, ClusterFaults):
         link_secret: bytes | None = None,
         token_key: bytes | None = None,
         old_token_key: bytes | None = None,
+        idp_key: bytes | None = None,
         allowed_origins: Sequence[str] = (),
         webhook_key: bytes | Sequence[bytes] | None = None,
         metrics_token: bytes | None = None,
@@ -94,6 +95,7 @@ class Cluster(ClusterChanges, ClusterFaults):
                 `state_dir`.
             token_key: The key that client tokens are signed with.
             old_token_key: A second such key, which is accepted during a change.
+            idp_key: The secret of an identity provider (`config.idp`) that signs with HS256.
             allowed_origins: Web origins that may connect, in addition to the gateways' own.
             webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
             metrics_token: The bearer token that a request for metrics must send.
@@ -113,6 +115,7 @@ class Cluster(ClusterChanges, ClusterFaults):
             link_secret=Secret(link_secret or b""),
             token_key=None if token_key is None else Secret(token_key),
             old_token_key=None if old_token_key is None else Secret(old_token_key),
+            idp_key=None if idp_key is None else Secret(idp_key),
             allowed_origins=tuple(allowed_origins),
             webhook_keys=tuple(map(Secret, webhook_keys)),
             metrics_token=None if metrics_token is None else Secret(metrics_token),

@@ -94,6 +94,7 @@ class ClusterChanges(ClusterCalls):
         link_secret: bytes = _KEEP,
         token_key: bytes | None = _KEEP,
         old_token_key: bytes | None = _KEEP,
+        idp_key: bytes | None = _KEEP,
         allowed_origins: Sequence[str] = _KEEP,
         webhook_key: bytes | Sequence[bytes] | None = _KEEP,
         metrics_token: bytes | None = _KEEP,
@@ -113,6 +114,7 @@ class ClusterChanges(ClusterCalls):
             "link_secret": link_secret,
             "token_key": token_key,
             "old_token_key": old_token_key,
+            "idp_key": idp_key,
             "metrics_token": metrics_token,
         }
         fields: dict[str, Any] = {

@@ -55,12 +55,9 @@ class HostedGateway(HostedSeat):
             own_worker=own_worker,
             limits=config.limits,
         )
-        keys = (settings.token_key, settings.old_token_key)
         self._driver = driver = GatewayDriver(
             machine,
-            verifier=TokenVerifier.of(
-                config, *(None if key is None else key.value for key in keys)
-            ),
+            verifier=TokenVerifier.of(config, *settings.token_keys),
             send_peer=process.send,
             on_broken=end_process,
             abuse=AbuseGuard(
@@ -125,6 +122,7 @@ class HostedGateway(HostedSeat):
             self.process.health.signals(),
             refusing=driver.refusal(""),
             connections_max=driver.limits.connections_max,
+            missing_keys=driver.verifier.missing_keys(),
         )
         awaited = self._machine.awaited_sessions(SystemClock().now())
         return msgspec.structs.replace(inspection, signals=signals, http_sessions=awaited)

@@ -95,10 +95,7 @@ def require_valid(settings: Settings, folder: StateFolder) -> None:
         PresenceError: The settings are invalid or unsafe, or the data folder cannot be used.
     """
     config = settings.config.check()
-    key, old_key = (
-        None if key is None else key.value for key in (settings.token_key, settings.old_token_key)
-    )
-    require_valid_edge(config, key, settings.allowed_origins, old_key)
+    require_valid_edge(settings)
     require_valid_webhook(config, [key.value for key in settings.webhook_keys])
     _require_guarded_metrics(settings)
     require_usable_data(folder.data_folder(config), config.zone)
@@ -160,20 +157,16 @@ def _require_guarded_metrics(settings: Settings) -> None:
         )
 
 
-def require_valid_edge(
-    config: ClusterConfig,
-    token_key: bytes | None,
-    allowed_origins: Sequence[str],
-    old_token_key: bytes | None = None,
-) -> None:
+def require_valid_edge(settings: Settings) -> None:
     """Refuse settings early that each gateway would otherwise refuse only in its own log.
 
     Raises:
         ConfigError: The settings are invalid or unsafe for serving clients.
     """
-    verifier = TokenVerifier.of(config, token_key, old_token_key)
+    config = settings.config
+    verifier = TokenVerifier.of(config, *settings.token_keys)
     verifier.check_files()
-    check_origins(allowed_origins)
+    check_origins(settings.allowed_origins)
     if verifier.is_open and not is_loopback(config.host):
         raise ConfigError(
             "host",

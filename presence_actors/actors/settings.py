@@ -52,6 +52,8 @@ class Settings(Portable, frozen=True, kw_only=True):
     token_key: Secret | None = None
     #: A second such key, which is accepted during a change.
     old_token_key: Secret | None = None
+    #: The secret of an identity provider (`config.idp`) that signs with HS256.
+    idp_key: Secret | None = None
     #: Web origins that may connect, in addition to the gateway's own.
     allowed_origins: tuple[str, ...] = ()
     #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.
@@ -74,6 +76,12 @@ class Settings(Portable, frozen=True, kw_only=True):
     order: Order = Order()
     #: Actors of another generation are restarted (`generation_of`).
     generation: str = ""
+
+    @property
+    def token_keys(self) -> list[bytes | None]:
+        """The secrets that verify tokens, in the order of `TokenVerifier.of`."""
+        keys = (self.token_key, self.old_token_key, self.idp_key)
+        return [None if key is None else key.value for key in keys]
 
 
 def namespace_of(zone: str) -> str:

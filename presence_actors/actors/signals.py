@@ -51,7 +51,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     memory_total_bytes: int = 0
     #: By purpose, such as `data`.
     folders: dict[str, FolderSpace] = {}
-    #: {path: permission bits} of the files with keys that exist on the machine.
+    #: {path: `judged_mode`} of the files with keys that exist on the machine.
     key_files: dict[str, int] = {}
 
 
@@ -72,5 +72,7 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     #: Gateways: why new connections are refused, or None; and the limit on connections.
     refusing: str | None = None
     connections_max: int | None = None
+    #: Gateways: the cause for each source of public keys that has given none.
+    missing_keys: list[str] = []
     #: None until the first measurement has finished.
     environment: Environment | None = None

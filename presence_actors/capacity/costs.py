@@ -97,7 +97,7 @@ def decode_costs(data: bytes, *, name: str) -> Costs:
     remedy = "write one with: python -m benchmarks.bench_plan --costs FILE"
     try:
         costs = msgspec.json.decode(data, type=Costs)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UsageError(f"{name} is not a costs file: {error}", remedy=remedy) from error
     for resource, terms in TERMS.items():
         units = costs.units.get(resource, {})

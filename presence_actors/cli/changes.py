@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach
+from presence_actors.cli.configuration import print_warnings
 from presence_actors.cli.options.differences import differences
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, Value
@@ -94,6 +95,7 @@ def restart(
         given = dataclasses.replace(given, values=counts | given.values)
     wanted = given.applied_to(running)
     with given.located_errors(), stages("Checking"):
+        print_warnings(given, wanted)
         cluster.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
     _follow(cluster, running, wait=wait)
 

@@ -23,8 +23,7 @@ from presence_actors.cli.gateways import (
     token_factory,
 )
 from presence_actors.cli.terminal import console, print_json
-from presence_actors.cli.times import parse_end
-from presence_actors.config import parse_duration
+from presence_actors.cli.times import parse_end, parse_or_warn
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
@@ -206,6 +205,8 @@ def _field(text: str) -> tuple[str, object]:
         return name, json.loads(value)
     except ValueError:
         return name, value
+    except RecursionError as error:
+        raise UsageError(f"--meta {name} is nested too deeply") from error
 
 
 async def _print_events(
@@ -235,7 +236,7 @@ async def _print_events(
 
 
 def _seconds(duration: str | None) -> float | None:
-    return None if duration is None else parse_duration("--for", duration) / 1000
+    return None if duration is None else parse_or_warn("--for", duration) / 1000
 
 
 def _run(work: Coroutine[None, None, None]) -> None:

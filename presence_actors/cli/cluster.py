@@ -7,7 +7,7 @@ import typer
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
 from presence_actors.cli.output import AsJson, say, stages
 from presence_actors.cli.terminal import console, print_json
-from presence_actors.config import parse_duration
+from presence_actors.cli.times import parse_or_warn
 
 _out = console()
 
@@ -34,7 +34,7 @@ def drain(
     from presence_actors.actors import drain as drain_module
     from presence_actors.actors.state_folder import command_for
 
-    spread_ms = parse_duration("--over", over)
+    spread_ms = parse_or_warn("--over", over)
     cluster = attach(zone, address)
     if undo:
         say(f"{drain_module.end_drain(cluster, gateway)} accepts clients again")

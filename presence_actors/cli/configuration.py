@@ -10,7 +10,7 @@ from presence_actors.cli.options.config_file import config_text
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.table import OPTIONS
 from presence_actors.cli.options.values import GivenOptions, Value, values_of
-from presence_actors.cli.output import say
+from presence_actors.cli.output import say, warn
 
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Settings
@@ -73,4 +73,24 @@ def check(given: GivenOptions) -> None:
     settings = given.settings()
     with given.located_errors():
         require_startable(settings, StateFolder(state_dir_of(given.zone)), given.address)
+    print_warnings(given, settings)
     say(f"the configuration of zone {given.zone} is valid")
+
+
+def print_warnings(given: GivenOptions, settings: "Settings") -> None:
+    """Print the likely mistakes in valid options. This fetches public keys as a gateway does.
+
+    A failed fetch is no error: a provider's outage must not keep a cluster from starting.
+
+    Raises:
+        ConfigError: A key or an option for tokens is invalid.
+    """
+    import asyncio
+
+    from presence_actors.edge.auth.tokens import TokenVerifier
+
+    verifier = TokenVerifier.of(settings.config, *settings.token_keys)
+    verifier.check_files()
+    about_values = [value.warning for value in given.values.values() if value.warning]
+    for warning in (*about_values, *asyncio.run(verifier.probe())):
+        warn(f"warning: {warning}")

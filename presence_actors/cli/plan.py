@@ -11,6 +11,7 @@ from presence_actors.cli.output import AsJson, say
 from presence_actors.cli.terminal import print_json
 from presence_actors.config import Knobs
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.runtime.saved_text import plain_pem
 
 if TYPE_CHECKING:
     from presence_actors.capacity.costs import Costs
@@ -181,7 +182,7 @@ def _read_costs(path: Path | None) -> "Costs":
     source = path or resources.files("presence_actors.capacity") / FILE_NAME
     try:
         with source.open("rb") as file:
-            return decode_costs(file.read(_COSTS_BYTES_MAX), name=str(source))
+            return decode_costs(plain_pem(file.read(_COSTS_BYTES_MAX)), name=str(source))
     except OSError as error:
         remedy = "give --costs a readable file, or leave it out"
         raise UsageError(f"cannot read {source}: {error.strerror}", remedy=remedy) from error

@@ -92,7 +92,7 @@ class Journal:
                 verdicts = [msgspec.json.decode(line, type=Verdict) for line in lines[1:]]
                 self.verdicts = {verdict.seed: verdict for verdict in verdicts}
                 return
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise UsageError(f"{self.path} is not a journal: {error}", remedy=_REMEDY) from error
         what = "options" if stored.options != head.options else "code"
         raise UsageError(f"{self.path} was written with different {what}", remedy=_REMEDY)

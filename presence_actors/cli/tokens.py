@@ -6,7 +6,7 @@ import typer
 
 from presence_actors.cli.gateways import KEY_VARIABLE, KeyFile, LocalZone, Namespace, find_key
 from presence_actors.cli.terminal import console
-from presence_actors.config import parse_duration
+from presence_actors.cli.times import parse_or_warn
 from presence_actors.core.scopes import Scope
 from presence_actors.errors import UsageError
 
@@ -52,7 +52,7 @@ def token(  # noqa: PLR0913  # each is an option
     """
     from presence_actors.edge.auth.minting import mint
 
-    ttl_ms = parse_duration("--ttl", ttl)
+    ttl_ms = parse_or_warn("--ttl", ttl)
     scopes = [_scope(name) for name in scope or []]
     key = find_key(key_file, zone)
     bearer = mint(
@@ -92,7 +92,7 @@ def permit(  # noqa: PLR0913  # each is an option
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
     from presence_actors.edge.auth.minting import mint_permit
 
-    ttl_ms = parse_duration("--ttl", ttl)
+    ttl_ms = parse_or_warn("--ttl", ttl)
     key = find_key(key_file, zone)
     if key is None:
         raise UsageError("a permit needs a key", remedy=f"give --key-file, or set ${KEY_VARIABLE}")

@@ -11,6 +11,8 @@ from presence_actors.runtime.saved_text import decode_text
 
 _BYTES_MAX: Final = 1_000_000
 _NAME_CHARACTERS_MAX: Final = 30
+_DEPTH_MAX: Final = 32
+_TOO_DEEP: Final = f"keys and values may be nested at most {_DEPTH_MAX} levels deep"
 
 _KEY: Final = r"""[\w\-."' ]+?"""
 _HEADER: Final = re.compile(rf"\s*\[+({_KEY})\]+\s*(#.*)?")
@@ -47,9 +49,17 @@ def read_entries(path: Path, kind: str, remedy: str) -> list[Entry]:
         UsageError: The file cannot be read, is empty, or is not TOML.
     """
     text = _read_text(path, kind, remedy)
-    lines = dict(_key_lines(text))
+    lines: dict[KeyPath, int] = {}
+    for key_path, number in _key_lines(text):
+        # Checked first, because the parser's work grows with the square of a key's parts.
+        if len(key_path) > _DEPTH_MAX:
+            raise UsageError(f"{path}, line {number}: {_TOO_DEEP}")
+        lines[key_path] = number
+    document = _parse(path, text)
+    if _is_deeper(document, _DEPTH_MAX):
+        raise UsageError(f"{path}: {_TOO_DEEP}")
     entries = []
-    for key_path, value in _leaves(_parse(path, text), ()):
+    for key_path, value in _leaves(document, ()):
         line = next((lines[part] for part in _shortened(key_path) if part in lines), None)
         where = str(path) if line is None else f"{path}, line {line}"
         entries.append(Entry(key_path, value, line, where))
@@ -120,6 +130,13 @@ def _parts(dotted: str) -> KeyPath:
 
 def _shortened(key_path: KeyPath) -> Iterator[KeyPath]:
     return (key_path[:length] for length in range(len(key_path), 0, -1))
+
+
+def _is_deeper(value: object, levels: int) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    members = value.values() if isinstance(value, dict) else value
+    return not levels or any(_is_deeper(member, levels - 1) for member in members)
 
 
 def _leaves(table: Mapping[str, Any], parent: KeyPath) -> Iterator[tuple[KeyPath, object]]:

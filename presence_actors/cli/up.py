@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from presence_actors.cli.cluster_access import attached_to, state_dir_of
+from presence_actors.cli.configuration import print_warnings
 from presence_actors.cli.logs import echoed_log
 from presence_actors.cli.options.differences import require_same
 from presence_actors.cli.options.flags import with_cluster_options
@@ -62,6 +63,7 @@ def up(
         raise UsageError("--machines needs a running Ray", remedy="name it with --address")
     with echoed_log(requested.config) if foreground else contextlib.nullcontext():
         with given.located_errors():
+            print_warnings(given, requested)
             cluster = _start(
                 requested, given, machines, wait=wait, timeout_s=timeout_s, tied=foreground
             )

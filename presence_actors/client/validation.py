@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from presence_actors.core.limits import META_DEPTH_MAX
 from presence_actors.core.vocabulary import ClientMessage, Hello
 from presence_actors.errors import UsageError
 from presence_actors.wire.identifiers import identifier
@@ -24,6 +25,8 @@ def checked(message: ClientMessage) -> ClientMessage:
         decoded = decode_client(encode_client(message))
     except FrameRefused as error:
         raise UsageError(error.message) from error
+    except RecursionError:
+        raise UsageError(f"a value is nested more than {META_DEPTH_MAX} levels deep") from None
     except (TypeError, ValueError, OverflowError) as error:
         raise UsageError(f"meta cannot be written as JSON: {error}") from error
     return message if decoded is None else decoded

@@ -18,6 +18,7 @@ from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, RemoteProtocolError
 from presence_actors.links.tls import ZONE_SUFFIX, Certificate, TlsContexts, TlsSession
+from presence_actors.runtime.private_files import exposure
 from presence_actors.runtime.saved_text import plain_pem
 
 _log = logging.getLogger(__name__)
@@ -26,7 +27,6 @@ _log = logging.getLogger(__name__)
 CA_FILE: Final = "ca.crt"
 CERTIFICATE_FILE: Final = "tls.crt"
 KEY_FILE: Final = "tls.key"
-_OTHERS_MODE: Final = 0o077
 
 
 class LinkTls(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,11 +133,11 @@ def _read(folder: Path) -> list[bytes]:
         path = folder / name
         try:
             contents.append(path.read_bytes())
-            is_exposed = name == KEY_FILE and path.stat().st_mode & _OTHERS_MODE
+            complaint = exposure(path) if name == KEY_FILE else None
         except OSError as error:
             _refuse(folder, f"{name} cannot be read ({error.strerror})")
-        if is_exposed:
-            _refuse(folder, f"{name} can be read by others; run: chmod 600 {path}")
+        if complaint:
+            _refuse(folder, f"{name} {complaint}")
     return contents
 
 

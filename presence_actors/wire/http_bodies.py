@@ -6,6 +6,8 @@ reported immediately, and no request is applied in part.
 
 from __future__ import annotations
 
+import codecs
+import contextlib
 import json
 from typing import Final, Literal, TypeVar, cast
 
@@ -53,6 +55,7 @@ __all__ = [
     "revocation_of",
     "session_named",
     "watcher_of",
+    "without_mark",
 ]
 
 Body = TypeVar("Body", bound=msgspec.Struct)
@@ -123,6 +126,14 @@ class RevocationBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     exp: float | UnsetType = UNSET
 
 
+def without_mark(body: bytes) -> bytes:
+    """Return a body that starts with a byte-order mark, as from Windows, in plain UTF-8."""
+    if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        with contextlib.suppress(UnicodeError):
+            return body.decode("utf-16").encode()
+    return body.removeprefix(codecs.BOM_UTF8)
+
+
 def decode_body(data: bytes, kind: type[Body]) -> Body:
     """Decode a body of the given type.
 
@@ -134,6 +145,7 @@ def decode_body(data: bytes, kind: type[Body]) -> Body:
             ErrorCode.TOO_BIG,
             f"the body exceeds the limit of {CLIENT_FRAME_BYTES_MAX} bytes",
         )
+    data = without_mark(data)
     if not data.strip():
         raise FrameRefused(ErrorCode.BAD_FRAME, "the body is empty; it must be JSON")
     try:

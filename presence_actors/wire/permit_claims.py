@@ -1,4 +1,4 @@
-"""Reads claims of a permit without verifying it. The results must never grant anything."""
+"""Reads claims of a token or permit without verifying it. The results must never grant anything."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 from presence_actors.core.instants import WallMs
 
-__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_permit"]
+__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_legacy_key", "is_permit"]
 
 PERMIT_AUDIENCE: Final = "presence-permit"
 #: Later than any real `exp`, and small enough to convert to milliseconds.
@@ -19,6 +19,8 @@ _EXPIRY_S_MAX: Final = 10**11
 class _Claims(msgspec.Struct, frozen=True):
     aud: str | list[str] = ""
     exp: float | None = None
+    sub: object = None
+    role: object = None
 
 
 def _claims_of(token: str) -> _Claims:
@@ -33,6 +35,12 @@ def is_permit(token: str) -> bool:
     """Return whether a token claims to be a permit, which decides how it is verified."""
     audience = _claims_of(token).aud
     return PERMIT_AUDIENCE in ([audience] if isinstance(audience, str) else audience)
+
+
+def is_legacy_key(token: str) -> bool:
+    """Return whether a token is a Supabase project's key in its older form: a JWT for no user."""
+    claims = _claims_of(token)
+    return claims.role in ("anon", "service_role") and not (claims.sub or claims.aud)
 
 
 def expiry_of(permit: str) -> WallMs | None:

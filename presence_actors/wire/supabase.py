@@ -45,7 +45,7 @@ from presence_actors.core.vocabulary import (
     Unset,
 )
 from presence_actors.wire.dialog_output import Introduction, Turn
-from presence_actors.wire.permit_claims import is_permit
+from presence_actors.wire.permit_claims import is_legacy_key, is_permit
 from presence_actors.wire.phoenix_channels import (
     Channel,
     Channels,
@@ -117,7 +117,7 @@ def room_of(topic: str) -> str:
 
 def is_key(token: str) -> bool:
     """Return whether the token is a project's API key, which identifies no user."""
-    return token.startswith(_KEY_PREFIXES)
+    return token.startswith(_KEY_PREFIXES) or is_legacy_key(token)
 
 
 class _Config(msgspec.Struct, frozen=True, kw_only=True):

@@ -367,8 +367,10 @@ class _Rules:
                 f"refused {turned_away} clients {_RECENTLY}, because too many connect at once; "
                 f"they retry by themselves, and if this lasts, {add}"
             )
+        for cause in signals.missing_keys:
+            yield f"refuses tokens, because it has {cause}; check that option and the network"
         refused, accepted = recent.get("tokens_refused", 0), recent.get("tokens_accepted", 0)
-        if refused >= _REFUSED_TOKENS_MIN and refused > accepted:
+        if refused >= _REFUSED_TOKENS_MIN and refused > accepted and not signals.missing_keys:
             yield (
                 f"refused {refused} of {refused + accepted} tokens {_RECENTLY}; check the clock "
                 "and the key of your backend, and give gateways a new key with: "

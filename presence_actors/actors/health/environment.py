@@ -15,6 +15,7 @@ from typing import Final
 import psutil
 
 from presence_actors.actors.signals import Environment, FolderSpace
+from presence_actors.runtime.private_files import judged_mode
 from presence_actors.wire.peer import VERSION
 
 _BACKLOG_FILE: Final = Path("/proc/sys/net/core/somaxconn")
@@ -43,11 +44,11 @@ def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = (
 
 
 def modes_of(paths: Iterable[str]) -> dict[str, int]:
-    """Return the permission bits of those paths that exist."""
+    """Return the `judged_mode` of those paths that exist."""
     modes: dict[str, int] = {}
     for path in paths:
         with contextlib.suppress(OSError):
-            modes[path] = stat.S_IMODE(Path(path).stat().st_mode)
+            modes[path] = judged_mode(Path(path).stat())
     return modes
 
 

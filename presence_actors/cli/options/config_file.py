@@ -12,7 +12,7 @@ import typer
 from presence_actors.cli.options.kinds import OFF
 from presence_actors.cli.options.table import BY_NAME, OPTIONS
 from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located, read_option
-from presence_actors.cli.times import span_text
+from presence_actors.cli.times import span_text, unit_warning
 from presence_actors.cli.toml_file import Entry, KeyPath, plain_name, read_entries
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
@@ -62,7 +62,8 @@ def read_config_file(path: Path) -> Values:
         spellings[key] = spelling if line is None else f"{spelling} of line {line}"
         # An empty text, as from a template, leaves the default.
         if value != "":
-            values[key] = Value(value, where)
+            warning = unit_warning(key_path[-1], str(given)) if key.startswith(KNOB) else ""
+            values[key] = Value(value, where, warning and f"{where}: {warning}")
     if "nodes" in values and values.keys() & {"workers", "gateways"}:
         raise UsageError(
             f"{values['nodes'].where}: nodes cannot be combined with workers or gateways",

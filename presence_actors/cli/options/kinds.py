@@ -1,5 +1,6 @@
 """The kinds of values that options take, whether they come from a flag or from a file."""
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from typing import Any, Final
 from presence_actors.config import NO_DATA
 
 OFF: Final = "off"
+_VARIABLE: Final = re.compile(r"\$(?:[A-Za-z_]\w*|\{[^}]+\}|\(\w+\))")
 _SWITCH_WORDS: Final = {
     **dict.fromkeys(("true", "yes", "on"), True),
     **dict.fromkeys(("false", "no", OFF), False),
@@ -71,9 +73,15 @@ def _path(value: object, folder: Path) -> str:
     """Return an absolute path. Links stay unresolved, so that replacing one changes the file."""
     text = _text(value, folder)
     try:
-        return text and str((folder / Path(text).expanduser()).absolute())
+        path = text and str((folder / Path(text).expanduser()).absolute())
     except RuntimeError:
         raise ValueError("must not start with the home of an unknown user") from None
+    # Expanding it would leave behind the records in a folder that really has this name.
+    if (variable := _VARIABLE.search(text)) and not os.path.lexists(path):
+        raise ValueError(
+            f"{variable[0]} is not expanded; write the path in full, or start it with ~"
+        )
+    return path
 
 
 def _key_source(value: object, folder: Path) -> str:

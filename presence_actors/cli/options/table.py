@@ -26,6 +26,8 @@ from presence_actors.cli.options.kinds import (
     host_or,
 )
 from presence_actors.config import LogFormat, LogLevel, SocketLibrary
+from presence_actors.errors import ConfigError
+from presence_actors.runtime.private_files import public_form
 from presence_actors.runtime.saved_text import plain_key
 
 if TYPE_CHECKING:
@@ -59,6 +61,15 @@ class Option:
         return (self.field or f"config.{self.name}").split(".")
 
 
+def _unpublished(path: Path, option: str) -> bytes:
+    content = read_secret(path, option)
+    if form := public_form(content):
+        raise ConfigError(
+            option, str(path), f"has {form}; make a secret with: openssl rand -hex 32"
+        )
+    return content
+
+
 def _token_key(path: Path, option: str) -> "Secret":
     from presence_actors.actors.settings import Secret
 
@@ -68,21 +79,21 @@ def _token_key(path: Path, option: str) -> "Secret":
 def _bearer_token(path: Path, option: str) -> "Secret":
     from presence_actors.actors.settings import Secret
 
-    return Secret(plain_key(read_secret(path, option)))
+    return Secret(plain_key(_unpublished(path, option)))
 
 
 def _link_secret(path: Path, option: str) -> "Secret":
     from presence_actors.actors.settings import Secret
     from presence_actors.actors.zone_secret import parse_secret
 
-    return Secret(parse_secret(read_secret(path, option), str(path)))
+    return Secret(parse_secret(_unpublished(path, option), str(path)))
 
 
 def _webhook_keys(path: Path, option: str) -> "tuple[Secret, ...]":
     from presence_actors.actors.settings import Secret
     from presence_actors.edge.webhooks import webhook_keys
 
-    return tuple(map(Secret, webhook_keys(read_secret(path, option))))
+    return tuple(map(Secret, webhook_keys(_unpublished(path, option))))
 
 
 def _count(name: str, text: str) -> Option:
@@ -90,9 +101,10 @@ def _count(name: str, text: str) -> Option:
 
 
 def _provider(name: str, field: str, kind: Kind, text: str) -> Option:
-    return Option(name, kind, text, field=f"config.idp.{field}", panel="Identity provider")
+    return Option(name, kind, text, field=f"config.idp.{field}", panel=_PROVIDER)
 
 
+_PROVIDER: Final = "Identity provider"
 _METRICS: Final = "Metrics"
 _LOGS: Final = "Logs"
 
@@ -155,15 +167,35 @@ OPTIONS: Final = (
         "jwt_public_keys", KEY_SOURCE, "Public keys of your own tokens and permits: a JWKS, or PEM."
     ),
     Option("closed", SWITCH, "A token without permissions opens no room and no user."),
-    _provider("idp_jwks", "jwks", KEY_SOURCE, "The provider's keys."),
+    _provider("idp_jwks", "jwks", KEY_SOURCE, "The provider's keys, or its discovery document."),
+    Option(
+        "idp_key_file",
+        FILE,
+        "File with its secret, if it signs with HS256; mode 0600.",
+        field="idp_key",
+        load=_token_key,
+        panel=_PROVIDER,
+    ),
     _provider("idp_issuer", "issuer", TEXT, "The required claim iss."),
+    _provider("idp_other_issuer", "other_issuers", TEXTS, "Another accepted iss; repeatable."),
     _provider("idp_audience", "audience", TEXT, "The required claim aud."),
+    _provider("idp_other_audience", "other_audiences", TEXTS, "Another accepted aud; repeatable."),
+    _provider(
+        "idp_audience_claim", "audience_claim", TEXT, "A claim in place of aud, such as azp."
+    ),
     _provider("idp_user_claim", "user_claim", TEXT, "The claim that names the user; default sub."),
+    _provider(
+        "idp_verified_email", "verified_email", SWITCH, "Require email_verified or xms_edov."
+    ),
     _provider("idp_ns", "namespace", TEXT, "The namespace of its users."),
     _provider(
         "idp_open", "open", SWITCH, "Its tokens without permissions open the whole namespace."
     ),
     _provider("idp_scope", "scopes", SCOPES, "A scope that its tokens may carry; repeatable."),
+    _provider("idp_scope_claim", "scope_claims", TEXTS, "A claim in place of scope; repeatable."),
+    _provider(
+        "idp_scope_prefix", "scope_prefix", TEXT, "Its scopes' prefix in place of `presence:`."
+    ),
     Option("origin", TEXTS, "A web origin that may connect; repeatable.", field="allowed_origins"),
     Option(
         "public_url", TEXT, "Public URL of gateways behind proxies; {n} is the gateway's index."

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from presence_actors.cli.options.table import ADDRESS, OPTIONS, Option
+from presence_actors.cli.times import unit_warning
 from presence_actors.config import (
     AbuseLimits,
     ClusterConfig,
@@ -41,6 +42,8 @@ class Value(NamedTuple):
     value: Any
     #: The file and line that gave it, for errors; empty for any other source.
     where: str = ""
+    #: Why the value may not be what its author meant.
+    warning: str = ""
 
 
 Values = dict[str, Value]
@@ -70,7 +73,7 @@ def knob_values(texts: Iterable[str]) -> Values:
         if not equals:
             raise ConfigError("--knob", text, "must be name=value, such as client_lease=60s")
         field, span_ms = parse_knob(name, duration)
-        values[KNOB + field] = Value(span_ms)
+        values[KNOB + field] = Value(span_ms, warning=unit_warning(name, duration))
     return values
 
 
@@ -90,7 +93,8 @@ def environment_values(environment: Mapping[str, str], *, overridden: Values) ->
         if variable.startswith(_KNOB_PREFIX):
             key = KNOB + parse_knob(variable, "1", prefix=_KNOB_PREFIX)[0]
             if key not in overridden:
-                values[key] = Value(parse_knob(variable, text, prefix=_KNOB_PREFIX)[1])
+                _, span_ms = parse_knob(variable, text, prefix=_KNOB_PREFIX)
+                values[key] = Value(span_ms, warning=unit_warning(variable, text))
     return values
 
 

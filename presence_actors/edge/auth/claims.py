@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -75,8 +75,15 @@ class Claims(PermissionClaims, frozen=True):
     jti: object = None
     ephemeral: bool = False
 
-    def check(self, kind: str, *, audience: str, issuer: str | None) -> None:
-        """Check that the claims hold here and now. An `issuer` of None accepts any."""
+    def check(
+        self,
+        kind: str,
+        *,
+        audiences: Sequence[str],
+        issuers: Sequence[str],
+        audience_claim: str = "aud",
+    ) -> None:
+        """Check that the claims hold here and now. Without `issuers`, any issuer is accepted."""
         now = time.time()
         if self.exp > _EXPIRY_S_MAX or self.iat > _EXPIRY_S_MAX:
             raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
@@ -84,14 +91,15 @@ class Claims(PermissionClaims, frozen=True):
             raise TokenRefused(ErrorCode.TOKEN_EXPIRED, f"the {kind} has expired; get a new one")
         if max(self.iat, self.nbf) > now + ISSUER_AHEAD_MS_MAX / 1_000:
             raise ValueError("iat or nbf is in the future: check the issuer's clock")
-        audiences = [self.aud] if isinstance(self.aud, str) else self.aud
-        if audience not in audiences:
-            raise ValueError(f'aud must be "{audience}", or a list with it')
+        claimed = [self.aud] if isinstance(self.aud, str) else self.aud
+        audience = next((one for one in audiences if one in claimed), None)
+        if audience is None:
+            raise ValueError(f"{audience_claim} must be {_either(audiences)}, or a list with it")
         other = AUDIENCE if audience == PERMIT_AUDIENCE else PERMIT_AUDIENCE
-        if other in audiences:
-            raise ValueError(f'aud must not have both "{audience}" and "{other}"')
-        if issuer is not None and self.iss != issuer:
-            raise ValueError(f'iss must be "{issuer}"')
+        if other in claimed:
+            raise ValueError(f'{audience_claim} must not have both "{audience}" and "{other}"')
+        if issuers and self.iss not in issuers:
+            raise ValueError(f"iss must be {_either(issuers)}")
         if not is_namespace(self.ns):
             raise ValueError(f"ns must be {NAMESPACE_RULE}")
 
@@ -153,6 +161,10 @@ def is_namespace(namespace: str) -> bool:
     return 0 < len(namespace) <= _NAMESPACE_CHARACTERS_MAX and _NAMESPACE_CHARACTERS.issuperset(
         namespace
     )
+
+
+def _either(values: Iterable[str]) -> str:
+    return " or ".join(f'"{value}"' for value in values)
 
 
 def _wall(seconds: float) -> WallMs:

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 import aiohttp
+import msgspec
 
 from presence_actors.edge.auth.keys import KEY_RULE, Key, public_keys
 from presence_actors.edge.auth.origins import is_loopback
@@ -32,6 +33,13 @@ _START_S_MAX: Final = 1
 _DOCUMENT_BYTES_MAX: Final = 256 * 1024
 
 
+class _Discovery(msgspec.Struct):
+    """The metadata of an OpenID provider, as at ``/.well-known/openid-configuration``."""
+
+    jwks_uri: str
+    issuer: str = ""
+
+
 def is_address(source: str) -> bool:
     """Return whether a source of keys is an address, and not a file."""
     return "://" in source
@@ -42,7 +50,8 @@ class KeyCache:
 
     Args:
         setting: The name of the source in errors and in the log.
-        source: A file, or an address with https. Loopback may use http.
+        source: A file, or an address with https. Loopback may use http. An address may also have
+            a discovery document, which names the address of the keys.
 
     Raises:
         ConfigError: The address is invalid.
@@ -56,6 +65,10 @@ class KeyCache:
         self._setting = setting
         self._source = source
         self._keys: list[Key] = []
+        #: Why the last load has brought no keys.
+        self._failure = "it has not answered yet"
+        #: The issuer that the source's discovery document names; empty without one.
+        self.issuer = ""
         #: When the last load began, in seconds since 1970. Set by a successful load, and cleared
         #: at the end of the pause after it.
         self._fresh_as_of: float | None = None
@@ -76,7 +89,7 @@ class KeyCache:
 
     async def start(self) -> None:
         """Start loading, and wait briefly for the first keys."""
-        first = asyncio.create_task(self._load())
+        first = asyncio.create_task(self._load_and_log())
         self._task = asyncio.create_task(self._reload(first))
         await asyncio.wait([first], timeout=_START_S_MAX)
 
@@ -100,6 +113,29 @@ class KeyCache:
         self._wanted.set()
         return True
 
+    def why_empty(self) -> str | None:
+        """Return why there are no keys, or None if there are some."""
+        if self._keys:
+            return None
+        return f"no keys from --{self._setting.replace('_', '-')}: {self._failure}"
+
+    async def load(self) -> bool:
+        """Load the keys once. Return whether the source had a set of keys, even an empty one."""
+        began = time.time()
+        try:
+            async with asyncio.timeout(_LOAD_S_MAX):
+                keys = await asyncio.to_thread(public_keys, await self._document())
+        except TimeoutError:
+            self._failure = f"no answer within {_LOAD_S_MAX} s"
+            return False
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            self._failure = str(error) or type(error).__name__
+            return False
+        self._failure = "" if keys else f"it has no signing key ({KEY_RULE})"
+        self._keys, self._fresh_as_of = keys, began
+        self._wanted.clear()
+        return True
+
     async def _reload(self, first: asyncio.Task[bool]) -> None:
         loaded = await first
         while True:
@@ -109,34 +145,40 @@ class KeyCache:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_REFRESH_S - _PAUSE_S):
                         await self._wanted.wait()
-            loaded = await self._load()
+            loaded = await self._load_and_log()
 
-    async def _load(self) -> bool:
-        began = time.time()
-        try:
-            async with asyncio.timeout(_LOAD_S_MAX):
-                fetch = self._fetch() if is_address(self._source) else asyncio.to_thread(self._read)
-                keys = await asyncio.to_thread(public_keys, await fetch)
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            reason = str(error) or type(error).__name__
-            _log.warning("KeysNotLoaded setting=%s reason=%r", self._setting, reason)
-            return False
-        if not keys:
+    async def _load_and_log(self) -> bool:
+        loaded = await self.load()
+        if not loaded:
+            _log.warning("KeysNotLoaded setting=%s reason=%r", self._setting, self._failure)
+        elif not self._keys:
             _log.warning("NoUsableKeys setting=%s", self._setting)
-        self._keys, self._fresh_as_of = keys, began
-        self._wanted.clear()
-        return True
+        return loaded
+
+    async def _document(self) -> bytes:
+        if not is_address(self._source):
+            return await asyncio.to_thread(self._read)
+        document = await self._fetch(self._source)
+        try:
+            discovery = msgspec.json.decode(document, type=_Discovery)
+        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            return document
+        address, self.issuer = discovery.jwks_uri, discovery.issuer
+        schemes = ("https", urlsplit(self._source).scheme)
+        if not _is_protected(address) or urlsplit(address).scheme not in schemes:
+            raise ValueError("its jwks_uri must be an https address without user and password")
+        return await self._fetch(address)
 
     def _read(self) -> bytes:
         with Path(self._source).open("rb") as file:
             return _bounded(file.read(_DOCUMENT_BYTES_MAX + 1))
 
-    async def _fetch(self) -> bytes:
+    async def _fetch(self, address: str) -> bytes:
         # A redirect could leave https, and a compressed body could grow without bound.
         async with (
             aiohttp.ClientSession(auto_decompress=False, middlewares=[via_proxy]) as session,
             session.get(
-                self._source, allow_redirects=False, headers={"Accept-Encoding": "identity"}
+                address, allow_redirects=False, headers={"Accept-Encoding": "identity"}
             ) as response,
         ):
             if response.status != HTTPStatus.OK:

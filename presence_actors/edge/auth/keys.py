@@ -8,11 +8,14 @@ from typing import Any, Final, NamedTuple
 
 import jwt
 import msgspec
+from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.private_files import public_form
 from presence_actors.runtime.saved_text import plain_key, plain_pem
 
 __all__ = [
@@ -37,6 +40,7 @@ KEY_RULE: Final = f"RSA with {_RSA_BITS_MIN} bits or more, P-256 or Ed25519"
 
 _PEM: Final = b"-----BEGIN "
 _PEM_PUBLIC_KEY: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]+-----END PUBLIC KEY-----")
+_CERTIFICATE: Final = "-----BEGIN CERTIFICATE-----"
 _PRIVATE: Final = "it has a private key; give gateways the public keys only"
 
 
@@ -56,15 +60,17 @@ class _KeySet(msgspec.Struct):
     keys: list[dict[str, Any]]
 
 
-def secret_keys(secret: bytes, setting: str = "jwt_key") -> list[Key]:
+def secret_keys(
+    secret: bytes, setting: str = "jwt_key", instead: str = "--jwt-public-keys"
+) -> list[Key]:
     """Return the keys that programs may read from a file with this secret.
 
     Some sign with the file's exact bytes, and others without its line end or its byte-order mark.
 
     Raises:
-        ConfigError: The secret is too short, or is a PEM key.
+        ConfigError: The secret is too short, or is no secret. The error then advises `instead`.
     """
-    _check_secret(secret, setting)
+    _check_secret(secret, setting, instead)
     line, plain = secret.removesuffix(b"\n"), plain_key(secret)
     readings = [line, line + b"\n", line + b"\r\n"]
     if plain != secret.strip():
@@ -85,7 +91,7 @@ def signing_key(key: bytes) -> Key:
         ConfigError: The key is unusable.
     """
     if _PEM not in key:
-        _check_secret(key, "jwt_key")
+        _check_secret(key, "jwt_key", "the private key in PEM")
         return Key(SECRET_ALGORITHM, key)
     with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
         private = serialization.load_pem_private_key(plain_pem(key), password=None)
@@ -95,22 +101,29 @@ def signing_key(key: bytes) -> Key:
 
 
 def public_keys(document: bytes) -> list[Key]:
-    """Return the usable keys of a JWKS (RFC 7517), or of a series of public keys in PEM.
+    """Return the usable keys of a JWKS (RFC 7517), of PEM, or of {kid: certificate} in JSON.
 
     Other keys are skipped: providers also publish keys for encryption and for other algorithms.
 
     Raises:
-        ValueError: The document has neither format, or has a private key.
+        ValueError: The document has none of these formats, or has a private key.
     """
     document = plain_pem(document)
     if b"PRIVATE KEY-----" in document:
         raise ValueError(_PRIVATE)
     if blocks := _PEM_PUBLIC_KEY.findall(document):
         return [key for block in blocks if (key := _from_pem(block))]
+    if document.lstrip().startswith(_CERTIFICATE.encode()):
+        return _from_certificate(document, None)
     try:
-        members = msgspec.json.decode(document, type=_KeySet).keys
+        fields = msgspec.json.decode(document, type=dict[str, Any])
+        if fields and all(str(one).startswith(_CERTIFICATE) for one in fields.values()):
+            return [key for kid in fields for key in _from_certificate(fields[kid].encode(), kid)]
+        members = msgspec.convert(fields, _KeySet).keys
     except (msgspec.DecodeError, RecursionError) as error:
-        raise ValueError(f"it is neither a JWKS nor public keys in PEM ({error})") from error
+        raise ValueError(
+            f"it is neither a JWKS nor keys or certificates in PEM ({error})"
+        ) from error
     if any("d" in member for member in members):
         raise ValueError(_PRIVATE)
     return [key for member in members if (key := _from_jwk(member))]
@@ -122,6 +135,15 @@ def _from_pem(block: bytes) -> Key | None:
         if algorithm := _algorithm_of(material):
             return Key(algorithm, material)
     return None
+
+
+def _from_certificate(pem: bytes, kid: str | None) -> list[Key]:
+    """Return the key of the first certificate. Further ones are its issuers, and sign no tokens."""
+    with contextlib.suppress(UnsupportedAlgorithm, x509.InvalidVersion):
+        material = x509.load_pem_x509_certificate(pem).public_key()
+        if algorithm := _algorithm_of(material):
+            return [Key(algorithm, material, kid)]
+    return []
 
 
 def _from_jwk(jwk: dict[str, Any]) -> Key | None:
@@ -143,7 +165,7 @@ def _algorithm_of(public: object) -> str | None:
     return "EdDSA" if isinstance(public, ed25519.Ed25519PublicKey) else None
 
 
-def _check_secret(secret: bytes, setting: str) -> None:
+def _check_secret(secret: bytes, setting: str, instead: str) -> None:
     # Report only the length or the format, because errors end up in logs.
     if len(secret) < KEY_BYTES_MIN:
         raise ConfigError(
@@ -151,5 +173,11 @@ def _check_secret(secret: bytes, setting: str) -> None:
             f"{len(secret)} bytes",
             f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
         )
-    if _PEM in plain_key(secret):
-        raise ConfigError(setting, "PEM", "must be a secret; for a key pair use --jwt-public-keys")
+    constraint = f"must be a secret; for a key pair use {instead}"
+    if form := "PEM" if _PEM in plain_key(secret) else public_form(secret):
+        raise ConfigError(setting, form, constraint)
+    try:
+        HMACAlgorithm(HMACAlgorithm.SHA256).prepare_key(secret)
+    except jwt.InvalidKeyError as error:
+        # PyJWT would refuse every token.
+        raise ConfigError(setting, "an encoded key", constraint) from error

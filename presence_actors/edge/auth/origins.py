@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import functools
 import ipaddress
+import re
+import unicodedata
 from collections.abc import Collection
 from typing import Final
 from urllib.parse import urlsplit
@@ -20,6 +22,8 @@ __all__ = ["bearer", "check_origins", "is_loopback", "is_loopback_host", "origin
 
 #: The size of the caches below. The same few addresses and names recur.
 _CACHED_MAX: Final = 1_024
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_ORIGIN: Final = re.compile(r"https?://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
 @functools.lru_cache(maxsize=_CACHED_MAX)
@@ -73,30 +77,36 @@ def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[
 
 
 def check_origins(origins: Collection[str]) -> frozenset[str]:
-    """Check that each origin is in the form that browsers send, and return them as a set.
+    """Return the origins as they are written, and as browsers send them.
 
     Raises:
         ConfigError: An origin is not like ``https://app.example`` or ``http://localhost:3000``.
     """
+    allowed = set(origins)
     for origin in origins:
         try:
-            parts = urlsplit(origin)
-            valid = (
-                parts.scheme in ("http", "https")
-                and parts.netloc != ""
-                and origin == f"{parts.scheme}://{parts.netloc}".lower()
-                and "@" not in parts.netloc
-                and "*" not in origin
-            )
-        except ValueError:
-            valid = False
-        if not valid:
-            raise ConfigError(
-                "allowed_origins",
-                origin,
-                "must be scheme://host[:port] in lower case, without path or wildcard",
-            )
-    return frozenset(origins)
+            allowed.add(_as_browsers_send(origin))
+        except ValueError as error:
+            raise ConfigError("allowed_origins", origin, str(error)) from error
+    return frozenset(allowed)
+
+
+def _as_browsers_send(origin: str) -> str:
+    """Return an origin in ASCII and without a default port (RFC 6454, 6.2)."""
+    parts = urlsplit(unicodedata.normalize("NFC", origin))
+    host = parts.hostname
+    if not host or not _ORIGIN.fullmatch(origin) or origin != origin.lower():
+        raise ValueError("must be scheme://host[:port] in lower case, without path or wildcard")
+    if ":" in host:
+        host = f"[{ipaddress.IPv6Address(host)}]"
+    elif not host.isascii():
+        encoded = host.encode("idna")
+        # Python's IDNA 2003 replaces a few letters, such as ß, that browsers keep.
+        if encoded.decode("idna") != host:
+            raise ValueError("must have its host in the xn-- form, as location.origin shows it")
+        host = encoded.decode()
+    port = "" if parts.port in (None, _DEFAULT_PORTS[parts.scheme]) else f":{parts.port}"
+    return f"{parts.scheme}://{host}{port}"
 
 
 def bearer(authorization: str | None) -> str | None:

@@ -2,8 +2,8 @@
 
 Each configured key has one algorithm. A token can only select among these keys; headers that point
 to other keys (``jku``, ``x5u``, ``jwk``) are ignored (RFC 8725). Until the signature is verified,
-every final refusal has the same message, so a forger learns nothing. After that the refusal names
-the invalid claim.
+every final refusal but that of the size has the same message, so a forger learns nothing. After
+that the refusal names the invalid claim.
 
 Without any key the gateway is *open*: ``dev:NAME`` authenticates as any user, and
 ``dev-server:NAME`` as an app server with every scope. An open gateway serves loopback only.
@@ -96,6 +96,7 @@ class TokenVerifier:
         old_key: A second secret, for the time of a change.
         public_keys: The file or address of the app servers' public keys.
         idp: An identity provider. It issues login tokens, and no permits.
+        idp_key: The secret of a provider that signs with HS256.
 
     Raises:
         ConfigError: A key or a setting is invalid.
@@ -110,6 +111,7 @@ class TokenVerifier:
         old_key: bytes | None = None,
         public_keys: str = "",
         idp: IdentityProvider | None = None,
+        idp_key: bytes | None = None,
     ) -> None:
         self._secrets = [] if key is None else secret_keys(key)
         if old_key is not None:
@@ -117,10 +119,14 @@ class TokenVerifier:
                 raise ConfigError("jwt_old_key", "given", "needs --jwt-key-file")
             self._secrets += secret_keys(old_key, "jwt_old_key")
         self._public_keys = KeyCache("jwt_public_keys", public_keys) if public_keys else None
-        self._provider = None if idp is None else Provider(idp)
+        self._provider = None if idp is None else Provider(idp, idp_key)
+        if idp is None and idp_key is not None:
+            raise ConfigError("idp_key", "given", "needs --idp-issuer and --idp-audience")
+        if self._provider is not None and {*self._provider.secrets} & {*self._secrets}:
+            raise ConfigError("idp_key", "given", "must differ from your own --jwt-key-file")
         caches = [self._public_keys, None if self._provider is None else self._provider.keys]
         self._caches = [cache for cache in caches if cache is not None]
-        self._issuer = issuer
+        self._issuers = [] if issuer is None else [issuer]
         self._closed = closed
         #: How many tokens `verify` has "checked" and "accepted".
         self.counts: Counter[str] = Counter()
@@ -132,13 +138,19 @@ class TokenVerifier:
             )
         if idp is not None and idp.open and closed:
             raise ConfigError("idp_open", idp.open, "cannot be combined with --closed")
-        if idp is not None and idp.jwks == public_keys:
+        if idp is not None and public_keys and idp.jwks == public_keys:
             raise ConfigError(
                 "jwt_public_keys", public_keys, "must be your own keys, and not those of --idp-jwks"
             )
 
     @classmethod
-    def of(cls, config: ClusterConfig, key: bytes | None, old_key: bytes | None = None) -> Self:
+    def of(
+        cls,
+        config: ClusterConfig,
+        key: bytes | None,
+        old_key: bytes | None = None,
+        idp_key: bytes | None = None,
+    ) -> Self:
         """Return the verifier for a cluster's gateways."""
         return cls(
             key,
@@ -146,17 +158,31 @@ class TokenVerifier:
             old_key=old_key,
             public_keys=config.jwt_public_keys,
             idp=config.idp,
+            idp_key=idp_key,
         )
 
     @property
     def is_open(self) -> bool:
         """Whether no key is configured, so that a client can claim any name."""
-        return not self._secrets and not self._caches
+        return not self._secrets and not self._caches and self._provider is None
 
     def check_files(self) -> None:
         """Raise `ConfigError` if a file of public keys is unusable on this machine."""
         for cache in self._caches:
             cache.check_file()
+
+    def missing_keys(self) -> list[str]:
+        """Return the cause for each source of public keys that has given none."""
+        return [cause for cache in self._caches if (cause := cache.why_empty())]
+
+    async def probe(self) -> list[str]:
+        """Load the public keys once, and return warnings for the operator."""
+        await asyncio.gather(*(cache.load() for cache in self._caches))
+        missing = [
+            f"{cause}; gateways keep trying, and refuse its tokens meanwhile"
+            for cause in self.missing_keys()
+        ]
+        return missing if self._provider is None else [*missing, *self._provider.warnings()]
 
     async def start(self) -> None:
         """Load the public keys, and keep them current until `stop`."""
@@ -185,7 +211,7 @@ class TokenVerifier:
             if provider is not None:
                 return provider.identity(payload)
             claims = msgspec.json.decode(payload, type=Claims)
-            claims.check("token", audience=AUDIENCE, issuer=self._issuer)
+            claims.check("token", audiences=[AUDIENCE], issuers=self._issuers)
             return claims.identity(closed=self._closed)
 
     def verify_permit(self, token: str) -> Permit:
@@ -203,7 +229,7 @@ class TokenVerifier:
         payload, _ = self._verified(token, "permit", PERMIT_CHARACTERS_MAX, None)
         with naming_the_claim("permit"):
             claims = msgspec.json.decode(payload, type=Claims)
-            claims.check("permit", audience=PERMIT_AUDIENCE, issuer=self._issuer)
+            claims.check("permit", audiences=[PERMIT_AUDIENCE], issuers=self._issuers)
             return claims.permit()
 
     def _verified(
@@ -211,17 +237,22 @@ class TokenVerifier:
     ) -> tuple[bytes, Provider | None]:
         """Verify the signature. Return the payload, and `provider` if it has signed the token."""
         if len(token) > characters_max:
-            raise _not_valid(kind)
+            raise TokenRefused(
+                ErrorCode.UNAUTHORIZED,
+                f"the {kind} has {len(token)} characters; at most {characters_max} are allowed",
+            )
         if (payload := _payload(token, self._secrets)) is not None:
             return payload, None
+        if provider is not None and (payload := _payload(token, provider.secrets)) is not None:
+            return payload, provider
         if not self._caches or (unverified := _unverified(token)) is None:
             raise _not_valid(kind)
         kid, claims = unverified
-        if provider is not None and (self._public_keys is None or claims.iss == provider.issuer):
+        if provider is not None and (self._public_keys is None or claims.iss in provider.issuers):
             cache = provider.keys
-        elif self._public_keys is not None:
-            cache, provider = self._public_keys, None
         else:
+            cache, provider = self._public_keys, None
+        if cache is None:
             raise _not_valid(kind)
         keys = cache.matching(kid)
         if (payload := _payload(token, keys)) is not None:

@@ -24,6 +24,7 @@ from presence_actors.edge.http.machine_calls import RequestRefused, run_command
 from presence_actors.edge.http.parameters import body_in_time, segment
 from presence_actors.edge.http.responses import encode, failure, refusal
 from presence_actors.errors import Unavailable
+from presence_actors.wire.http_bodies import without_mark
 from presence_actors.wire.phoenix_channels import VerifyPermit
 from presence_actors.wire.phoenix_frames import BroadcastPayload, Version
 from presence_actors.wire.phoenix_presence import Rooms
@@ -116,7 +117,7 @@ class SupabaseApi:
         ]
 
     async def _post_many(self, request: web.Request) -> web.StreamResponse:
-        return await self._handle_post(request, decode_broadcasts)
+        return await self._handle_post(request, lambda body: decode_broadcasts(without_mark(body)))
 
     async def _post_one(self, request: web.Request) -> web.StreamResponse:
         topic, event = request.match_info["topic"], request.match_info["event"]
@@ -125,6 +126,7 @@ class SupabaseApi:
         options = {name.partition("[")[0]: value for name, value in request.query.items()}
 
         def parse(body: bytes) -> list[Broadcast]:
+            body = body if binary else without_mark(body)
             return [
                 broadcast_of(topic, BroadcastPayload(event, body, binary, encode(options).decode()))
             ]

@@ -11,6 +11,7 @@ import msgspec
 
 from presence_actors.errors import UsageError
 from presence_actors.experiments.results import REPORT_VERSION, Outcome, Report
+from presence_actors.runtime.saved_text import plain_pem
 
 __all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
 
@@ -43,7 +44,7 @@ def read_report(path: Path) -> Report:
     """
     try:
         path = path / JSON_NAME if path.is_dir() else path
-        data = path.read_bytes()
+        data = plain_pem(path.read_bytes())
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}", remedy=_NAME_A_REPORT) from error
     foreign = UsageError(f"{path} is not the JSON of a report", remedy=_NAME_A_REPORT)
@@ -58,7 +59,7 @@ def read_report(path: Path) -> Report:
                 remedy="upgrade presence-actors",
             )
         report = msgspec.json.decode(data, type=Report)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         if version is None and isinstance(error, msgspec.ValidationError):
             raise foreign from error
         raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error

@@ -28,12 +28,14 @@ from presence_actors.cli.port_checks import check_ports, check_socket
 from presence_actors.cli.survey_client import connection_to
 from presence_actors.config import ClusterConfig
 from presence_actors.core.scopes import Scope
+from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.ticker import Ticker
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
+from tests.key_pairs import KeyPair, jwks
 from tests.unit.actors import surveys
 
 pytestmark = pytest.mark.sockets
@@ -138,6 +140,18 @@ def test_status_answers_without_importing_ray(zone: Zone) -> None:
     )
     assert result.returncode == 0, result.stderr
     assert all(word in result.stdout for word in ("worker-1", "2/2", zone.urls[1]))
+
+
+def test_a_gateway_without_public_keys_is_a_trouble(zone: Zone, tmp_path: Path) -> None:
+    cache = KeyCache("idp_jwks", str(tmp_path / "keys"))
+    zone.seats["a/g1"]._driver.verifier._caches.append(cache)
+    zone.call(cache.load)
+    [trouble] = zone.troubles()
+    assert "gateway-1 refuses tokens, because it has no keys from --idp-jwks" in trouble
+    assert "No such file" in trouble
+    (tmp_path / "keys").write_bytes(jwks(KeyPair("one")))
+    zone.call(cache.load)
+    assert zone.troubles() == []
 
 
 def test_digests_are_computed_only_on_request_and_only_if_cheap(zone: Zone, monkeypatch) -> None:

@@ -120,7 +120,7 @@ def test_a_zone_that_cannot_reach_the_one_it_joins_warns_and_serves(operator: Op
 def test_a_secret_that_others_can_read_is_refused(operator: Operator) -> None:
     secret = operator.state_dir / "secret"
     secret.write_text("ab" * 32)
-    secret.chmod(0o640)
+    secret.chmod(0o644)
     line = operator.is_refused_at_once("up", "--secret-file", str(secret))
     assert "chmod 600" in line
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import socket
 import subprocess
 import sys
@@ -449,6 +450,12 @@ def test_an_unreachable_gateway_raises_an_error_with_its_address() -> None:
         (lambda client: client.join("user:bob"), "which only the gateway writes"),
         (lambda client: client.join("lobby", {"x": "y" * 5000}), "at most 4096"),
         (lambda client: client.join("lobby", {"x": object()}), "cannot be written as JSON"),
+        (
+            lambda client: client.join(
+                "lobby", functools.reduce(lambda inner, _: {"x": inner}, range(10_000), {})
+            ),
+            "nested more than",
+        ),
         (lambda client: client.watch(["bob", ""]), "user is empty"),
         (lambda client: client.set_intent("sleepy"), "status is 'sleepy'"),
         (lambda client: client.set_intent("away", until=1_798_054_453), "and not seconds"),

@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import json
+import socket
+import sys
 import time
 
 import pytest
 
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
-from tests.key_pairs import KeyPair, KeyServer, jwks, provider
+from tests.command_line import run_here
+from tests.key_pairs import ISSUER, KeyPair, KeyServer, jwks, provider
 
 pytestmark = pytest.mark.sockets
 
@@ -43,7 +47,7 @@ class Gateway:
         self.loads = 0
         self._idle = asyncio.Event()
         (cache,) = self.verifier._caches
-        load = cache._load
+        load = cache.load
 
         async def counted() -> bool:
             self.loads += 1
@@ -52,7 +56,7 @@ class Gateway:
             self._idle.set()
             return loaded
 
-        cache._load = counted
+        cache.load = counted
 
     async def after(self, seconds: float, *, finish: bool = True) -> None:
         """Advance the clock, and let a load that is due run to its end."""
@@ -129,7 +133,7 @@ def test_a_removed_key_stops_working_within_5_minutes(left):
         (302, jwks(NEW), "HTTP 302"),
         (200, b"<html>", "neither a JWKS"),
         (200, jwks(NEW) + b" " * 256 * 1024, "more than 262144 bytes"),
-        (None, b"", "TimeoutError"),
+        (None, b"", "no answer within 10 s"),
     ],
     ids=["error", "redirect", "no keys", "too long", "silence"],
 )
@@ -144,6 +148,7 @@ def test_the_last_keys_work_while_the_address_fails(status, body, reason, caplog
             assert gateway.answer(OLD.sign()) is ACCEPTED
             await gateway.after(10)
             assert reason in caplog.text
+            assert gateway.verifier.missing_keys() == []
             assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [ACCEPTED, RETRY]
             server.status, server.body = 200, jwks(NEW)
             server.answering.set()
@@ -166,3 +171,58 @@ def test_a_file_is_read_again_every_30_seconds(tmp_path):
                 assert gateway.answer(OLD.sign()) is answer
 
     play(story)
+
+
+def discovery(address: str, issuer: str = ISSUER) -> bytes:
+    return json.dumps({"issuer": issuer, "jwks_uri": address}).encode()
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        jwks(OLD),
+        json.dumps({"old": OLD.certificate()}).encode(),
+        (OLD.certificate() + NEW.certificate()).encode(),
+    ],
+    ids=["JWKS", "certificates by kid", "chain"],
+)
+def test_an_address_may_have_certificates_or_a_discovery_document(body):
+    async def story() -> None:
+        async with KeyServer(body) as keys, KeyServer(discovery(keys.url)) as discovered:
+            for server in (keys, discovered):
+                async with started(server.url) as gateway:
+                    assert [gateway.answer(one.sign()) for one in (OLD, NEW)] == [ACCEPTED, REFUSED]
+
+    play(story)
+
+
+def test_a_probe_says_what_is_wrong_with_an_address():
+    async def story() -> None:
+        async with KeyServer(jwks(OLD)) as keys, KeyServer(discovery(keys.url)) as server:
+            assert await TokenVerifier(None, idp=provider(server.url)).probe() == []
+            for body, words in (
+                (b"<html>", "neither a JWKS"),
+                (b"{}", "neither a JWKS"),
+                (jwks(), "has no signing key"),
+                (discovery(server.url), "neither a JWKS"),
+                (discovery(keys.url.replace("//", "//me:word@")), "jwks_uri must be"),
+                (discovery("keys.json"), "jwks_uri must be"),
+                (discovery(keys.url, "other"), "discovery document has 'other'"),
+            ):
+                server.body = body
+                [warning] = await TokenVerifier(None, idp=provider(server.url)).probe()
+                assert words in warning
+
+    play(story)
+
+
+@pytest.mark.parametrize("command", ["config check", "up"])
+def test_a_command_warns_about_keys_that_it_cannot_fetch(command, tmp_path, monkeypatch):
+    monkeypatch.setattr("presence_actors.cli.up._start", lambda *_, **__: sys.exit(0))
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        line = f"{command} --address {address} --jwt-public-keys http://{address}/keys"
+        result = run_here(*line.split(), PRESENCE_STATE_DIR=str(tmp_path))
+    assert result.returncode == 0
+    assert "warning: no keys from --jwt-public-keys: Cannot connect" in result.stderr

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 import aiohttp
+import jwt
 import pytest
 
 from presence_actors.core.effects import CloseClient, Deliver, PassOn
@@ -135,6 +136,10 @@ def test_a_later_sign_in_changes_the_user(play: Play) -> None:
     ("apikey", "reason"),
     [
         (expired_token("bob"), "the token has expired: join with a newer one"),
+        (
+            jwt.encode({"iss": "supabase", "role": "anon"}, b"s" * 32),
+            "the apikey does not identify a user: join with an access_token",
+        ),
         (
             "sb_publishable_x",
             "the apikey does not identify a user: join with an access_token",
@@ -328,6 +333,22 @@ def test_broadcasts_can_be_sent_over_http(play: Play) -> None:
                 BroadcastPosted("default", [word], "alice"),
                 BroadcastPosted("default", [octet], "alice"),
             ]
+
+    play(story)
+
+
+def test_a_posted_broadcast_loses_its_byte_order_mark_unless_it_is_binary(play: Play) -> None:
+    async def story() -> None:
+        async with Gateway() as gateway:
+            one, marked = f"{POST}/lobby/events/shout", '{"n":1}'.encode("utf-8-sig")
+            await post(gateway, POST, json.dumps({"messages": [message()]}).encode("utf-8-sig"))
+            for kind in ("json", "octet-stream"):
+                await post(gateway, one, marked, Content_Type=f"application/{kind}")
+            await gateway.machine.until(BroadcastPosted, 3)
+            payloads = [
+                told.broadcasts[0].payload for told in gateway.machine.told(BroadcastPosted)
+            ]
+            assert payloads == [b'{"n":1}', b'{"n":1}', marked]
 
     play(story)
 

@@ -100,10 +100,10 @@ def test_an_earlier_release_here_or_in_another_zone_gets_a_warning() -> None:
 
 def test_the_environment_has_folders_and_only_the_key_files_that_exist(tmp_path) -> None:
     (key := tmp_path / "key").touch()
-    key.chmod(0o640)
+    key.chmod(0o604)
     missing = str(tmp_path / "missing")
     found = measure_environment({"data": str(tmp_path), "log": missing}, [str(key), missing])
-    assert found.key_files == {str(key): 0o640}
+    assert found.key_files == {str(key): 0o604}
     assert (found.folders["data"].trouble, found.folders["data"].free_bytes > 0) == (None, True)
     assert found.folders["log"].trouble == "No such file or directory"
 

@@ -264,3 +264,39 @@ def test_the_shipped_file_is_valid_with_and_without_its_examples():
     result = run_here("config", "check", "--config", str(FILE), "--data", "data")
     assert (result.returncode, result.stderr) == (0, "")
     assert given_options(config=FILE).settings().config.knobs.auto_away_ms == 300_000
+
+
+def test_a_duration_without_a_unit_gets_a_warning():
+    FILE.write_text("[settings]\ngrace_connection = 20\nresend_ms = 400\nflush = '4ms'")
+    words = f"config check --address auto --config {FILE} --knob auto-away=300".split()
+    result = run_here(*words, PRESENCE_KNOB_SNAPSHOT_WAIT="2", PRESENCE_KNOB_DRIFT_MS_MAX="900")
+    assert result.returncode == 0
+    assert "line 2: grace_connection = 20 means 20 ms" in result.stderr
+    assert re.findall(r'write "(\w+)"', result.stderr) == ["20s", "2s", "300s"]
+    assert '"3600s"' in run_here("token", "al", "--key-file=etc/key", "--ttl=3600").stderr
+
+
+@pytest.mark.parametrize("variable", ["$HOME", "${HOME}"])
+def test_a_variable_in_a_path_is_refused_unless_that_path_exists(variable):
+    for option in ("data", "logs", "jwt_key_file"):
+        assert f"{variable} is not expanded" in refusal(f"{option} = '{variable}/d'")
+    (FILE.parent / variable / "d").mkdir(parents=True)
+    assert given(f"data = '{variable}/d'").settings().config.data.endswith(f"{variable}/d")
+
+
+@pytest.mark.parametrize(
+    ("command", "content"),
+    [
+        ("config check --config", "a." * 1_000 + "a = 1"),
+        ("config check --config", "[" + "a." * 1_000 + "a]\nb = 1"),
+        ("config check --config", "port = [{" + "a." * 1_000 + "a = 1}]"),
+        ("config check --config", "settings.resend_ms = " + "9" * 400),
+        ("plan --users 1k --costs", '{"x":' + "[" * 10_000 + "]" * 10_000 + "}"),
+    ],
+    ids=["key", "table", "value", "digits", "costs"],
+)
+def test_an_extreme_file_is_refused_in_one_line(command, content):
+    FILE.write_text(content)
+    result = run_here(*command.split(), str(FILE))
+    assert (result.returncode, result.stderr.count("\n")) == (2, 1)
+    assert str(FILE) in result.stderr

@@ -2,15 +2,22 @@
 
 import base64
 import codecs
+import contextlib
+import os
 import random
 import time
+from pathlib import Path
 
 import jwt
 import pytest
 
+from presence_actors.actors.health.environment import modes_of
+from presence_actors.cli.checks import privacy_check
+from presence_actors.cli.key_files import read_secret
 from presence_actors.cli.options.flags import given_options
 from presence_actors.edge.auth.keys import public_keys
 from presence_actors.edge.auth.tokens import AUDIENCE, TokenRefused, TokenVerifier
+from presence_actors.errors import ConfigError
 from presence_actors.links.certificates import load_credentials
 from presence_actors.runtime.saved_text import plain_key
 from tests.command_line import run_here
@@ -114,3 +121,48 @@ def test_certificates_and_a_bundle_that_is_joined_from_two_files(save, tmp_path)
     (folder / "ca.crt").write_bytes(other + (folder / "ca.crt").read_bytes())
     credentials = load_credentials(folder, "a")
     assert (credentials.certificate.zones, len(credentials.contexts.authorities)) == ({"a"}, 2)
+
+
+@pytest.mark.parametrize(
+    ("owner", "mode", "is_private"),
+    [(0, 0o440, True), (0, 0o640, True), (0, 0o660, False), (0, 0o444, False), (7, 0o440, False)],
+)
+def test_a_group_may_read_a_key_only_if_root_owns_it(
+    owner, mode, is_private, tmp_path, monkeypatch
+):
+    def owned(path, **options):
+        status = os.stat(path, **options)  # noqa: PTH116
+        return os.stat_result((*status[:4], owner, *status[5:]))
+
+    key = write_folder(tmp_path, "a", authority()) / "tls.key"
+    key.chmod(mode)
+    monkeypatch.setattr(Path, "stat", owned)
+    for read in (lambda: load_credentials(tmp_path, "a"), lambda: read_secret(key, "key-file")):
+        with contextlib.nullcontext() if is_private else pytest.raises(ConfigError, match="chmod"):
+            read()
+    [found] = modes_of([str(key)]).items()
+    assert (privacy_check(*found).level == "ok") is is_private
+
+
+def test_what_gets_published_is_no_secret(save):
+    pair = KeyPair("one")
+    for text in (
+        jwks(pair).decode(),
+        pair.certificate(),
+        f"ssh-ed25519 AAAA{KEY}",
+        f"https://{KEY}",
+    ):
+        with pytest.raises(ConfigError, match="use --jwt-public-keys"):
+            verifier_of(save(text))
+        for option in ("webhook_key_file", "secret_file", "metrics_token_file"):
+            with pytest.raises(ConfigError, match="make a secret"):
+                given_options(**{option: save(text)}).settings()
+
+
+def test_a_huge_file_and_a_secret_that_can_verify_nothing_are_refused(tmp_path):
+    (path := tmp_path / "key").touch(0o600)
+    os.truncate(path, 200_000_000)
+    with pytest.raises(ConfigError, match="so it is no key"):
+        verifier_of(path)
+    with pytest.raises(ConfigError, match="an encoded key"):
+        TokenVerifier(f'{{"kty": "oct", "k": "{KEY}"}}'.encode())

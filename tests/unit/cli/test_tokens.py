@@ -10,6 +10,7 @@ from presence_actors.config import IdentityProvider
 from presence_actors.core.grants import Action, Grants, Names
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import UsageError
+from tests.key_pairs import KeyPair
 
 KEY = b"k" * 32
 
@@ -73,13 +74,15 @@ def test_the_options_of_up_reach_the_cluster(folder, monkeypatch):
     monkeypatch.setattr(Cluster, "start_with", start)
     config, old = requested("--jwt-key-file key --jwt-old-key-file old --closed")
     assert (config.closed, config.idp, old.value) == (True, None, b"o" * 32)
+    for name in ("own.pem", "idp.pem"):
+        (folder / name).write_bytes(KeyPair(name).public_pem)
     config, _ = requested(
-        "--jwt-public-keys own.pem --idp-jwks https://login.example/keys --idp-issuer login "
+        "--jwt-public-keys own.pem --idp-jwks idp.pem --idp-issuer login "
         "--idp-audience chat --idp-user-claim email --idp-ns shop --idp-open --idp-scope kick"
     )
     assert config.jwt_public_keys == str(folder / "own.pem")
     assert config.idp == IdentityProvider(
-        jwks="https://login.example/keys",
+        jwks=str(folder / "idp.pem"),
         issuer="login",
         audience="chat",
         user_claim="email",

@@ -264,3 +264,11 @@ def test_each_form_of_a_revocation(fields: dict[str, Any], command: object) -> N
 def test_a_bad_revocation_is_refused_with_the_cause(fields: dict[str, Any], reason: str) -> None:
     with pytest.raises(FrameRefused, match=reason):
         revocation(**fields)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_body_may_start_with_a_byte_order_mark(encoding: str) -> None:
+    body = '{"session": "tür"}'.encode(encoding)
+    assert decode_body(body, HeartbeatBody).session == "tür"
+    with pytest.raises(FrameRefused):
+        decode_body(body[:-1], HeartbeatBody)

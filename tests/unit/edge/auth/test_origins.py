@@ -112,6 +112,9 @@ def test_the_list_of_origins_is_what_browsers_send() -> None:
         "ftp://app.example",
         "https://",
         "https://[",
+        "https://app.example:99999",
+        "https://a.example,b.example",
+        "https://straße.example",
         "null",
     ],
 )
@@ -119,6 +122,20 @@ def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
     """The error names the setting."""
     with pytest.raises(ConfigError, match="allowed_origins"):
         check_origins([origin])
+
+
+@pytest.mark.parametrize(
+    ("written", "sent"),
+    [
+        ("https://a.example:443", "https://a.example"),
+        ("http://a.example:80", "http://a.example"),
+        ("http://a.example:443", "http://a.example:443"),
+        ("https://bücher.example", "https://xn--bcher-kva.example"),
+        ("http://[0:0::1]:3000", "http://[::1]:3000"),
+    ],
+)
+def test_an_origin_also_matches_the_form_that_browsers_send(written: str, sent: str) -> None:
+    assert check_origins([written]) == {written, sent}
 
 
 def test_a_bearer_token_is_found_in_its_header() -> None:

@@ -127,7 +127,6 @@ FORGED: dict[str, Callable[[], str]] = {
             forge(CLAIMS).split(".")[2],
         ]
     ),
-    "a token beyond all": lambda: forge({**CLAIMS, "x": "y" * 9_000}),
 }
 
 #: Invalid claims for correctly signed tokens, each with a fragment of the expected error.
@@ -324,3 +323,9 @@ def test_the_lines_of_the_documents_make_a_token(
     exec(recipe[1], lines)  # noqa: S102  # our own document
     identity = TokenVerifier(file.read_bytes()).verify(lines["token_of"]("Zoë"))
     assert (identity.user, identity.namespace, identity.scopes) == ("Zoë", "default", ())
+
+
+def test_a_token_that_is_too_long_is_told_its_size() -> None:
+    token = forge({**CLAIMS, "x": "y" * 9_000})
+    with pytest.raises(TokenRefused, match=f"has {len(token)} characters; at most 8192"):
+        TokenVerifier(KEY).verify(token)
