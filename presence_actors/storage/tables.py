@@ -43,10 +43,11 @@ _PUT_RULE: Final = f"""
     INSERT INTO rules VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (shards, shard, namespace, user, kind)
     DO UPDATE SET {_NEWER.format("record")}
 """
+#: Python 3.12.0 to 3.12.3 warn about numbered placeholders.
 _PUT_SHARD: Final = """
-    INSERT INTO shards VALUES (?1, ?2, coalesce(?3, '{}'), coalesce(?4, '{}'))
+    INSERT INTO shards VALUES (?, ?, coalesce(?, '{}'), coalesce(?, '{}'))
     ON CONFLICT (shards, shard) DO UPDATE SET
-        vector = coalesce(?3, vector), contacts = coalesce(?4, contacts)
+        vector = coalesce(?, vector), contacts = coalesce(?, contacts)
 """
 _TIMES: Final = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]])
 _JSON: Final = msgspec.json.Encoder()
@@ -71,7 +72,7 @@ def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges])
         users += [(*one.key, *user, *map(its.get, _COLUMNS)) for user, its in blobs.items()]
         vector = None if one.vector is None else _text(dict(one.vector.pairs()))
         contacts = None if one.sessions is None else _text(one.sessions.contacts)
-        shards.append((*one.key, vector, contacts))
+        shards.append((*one.key, vector, contacts, vector, contacts))
         if one.sessions is not None:
             _write_sessions(database, one.key, one.sessions)
     database.executemany(
