@@ -28,6 +28,9 @@ class PresenceError(Exception):
     #: True if the operation certainly had no effect; False if it may have had one.
     definite: bool = False
 
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})"
+
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle by attributes: the default fails for keyword-only constructors."""
         return (_rebuild, (type(self), self.args, dict(self.__dict__)))

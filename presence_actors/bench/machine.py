@@ -44,7 +44,9 @@ def this_machine() -> Machine:
 
 
 def commit_of(folder: Path) -> str | None:
-    """Return the commit of a checkout, with "-dirty" if it has changes. None for a wheel."""
+    """Return the commit of a checkout or of a wheel built from one; "-dirty" marks changes."""
+    if (recorded := folder / "presence_actors/COMMIT").exists():
+        return recorded.read_text().strip() or None
     git = shutil.which("git")
     if git is None or not (folder / ".git").exists():
         return None

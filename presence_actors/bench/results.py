@@ -104,7 +104,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     #: The line that repeats the run.
     command: str
-    #: The version of this package with a hash of its sources, and the commit of a checkout.
+    #: The version of this package with a hash of its sources, and its commit if that is known.
     release: str
     commit: str | None
     machine: Machine

@@ -227,7 +227,7 @@ def _circumstances(found: Comparison) -> Iterator[str]:
     for one in found.systems:
         versions |= one.versions
     yield f"Versions: {', '.join(f'{name} {version}' for name, version in versions.items())}"
-    yield f"Commit: {found.commit or 'none, because the package is not a checkout'}"
+    yield f"Commit: {found.commit or 'none, because the package was not built from a checkout'}"
     for one, _ in _measured(found):
         if one.name == found.baseline:
             yield f"Ratios in brackets are to {one.title}; for latency in rooms, of the p99."

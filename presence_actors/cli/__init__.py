@@ -7,9 +7,10 @@ and no stack trace. The tests are in `tests/unit/cli` and `tests/integration/cli
 
 import signal
 import sys
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
+from typer.core import TyperGroup
 
 from presence_actors import demo
 from presence_actors.cli import (
@@ -43,7 +44,33 @@ _INTERRUPTED_STATUS: Final = 130
 #: socket would also raise it.
 _BROKEN_PIPE_STATUS: Final = 128 + signal.SIGPIPE
 
+#: The commands under each heading of `presence --help`, in order.
+_SECTIONS: Final = {
+    "Get started": ("demo", "up", "status", "down"),
+    "Act as a user": ("watch", "who", "join", "set"),
+    "Diagnose": ("doctor", "explain", "logs", "webhooks", "pseudonym"),
+    "Change a cluster": ("config", "scale", "restart", "drain", "drain-zone", "retire-zone"),
+    "Back up and recover": ("backup", "restore", "remove-machine", "open-shards"),
+    "Tokens and keys": ("token", "permit", "cert", "secret"),
+    "Inject faults": ("cut", "heal", "fault"),
+    "Simulate and measure": ("sim", "experiment", "bench", "plan"),
+}
+
+
+class _Commands(TyperGroup):
+    """Arranges the commands by `_SECTIONS`, whichever module has registered them."""
+
+    def __init__(self, *, commands: dict[str, Any], **options: Any) -> None:  # noqa: ANN401
+        arranged = {}
+        for heading, names in _SECTIONS.items():
+            for name in names:
+                arranged[name] = commands[name]
+                arranged[name].rich_help_panel = heading
+        super().__init__(commands=arranged | commands, **options)
+
+
 app = typer.Typer(
+    cls=_Commands,
     name="presence",
     no_args_is_help=True,
     pretty_exceptions_enable=False,

@@ -213,7 +213,7 @@ class Provenance(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the code that made a report."""
 
     release: str
-    #: Ends in "-dirty" with uncommitted changes. Empty outside a git checkout.
+    #: Ends in "-dirty" with uncommitted changes. Empty if built without a git checkout.
     commit: str
     #: The line that repeats the experiment.
     command: str

@@ -59,6 +59,11 @@ def test_an_error_keeps_its_data_and_its_text_through_pickling(
     assert copy.definite == error.definite
 
 
+@pytest.mark.parametrize(("error", "text"), ERRORS)
+def test_the_repr_of_an_error_has_its_message(error: PresenceError, text: str) -> None:
+    assert repr(error) == f"{type(error).__name__}({text!r})"
+
+
 def test_only_errors_that_rule_out_an_effect_are_definite() -> None:
     """When in doubt, an error is indefinite."""
     definite = {type(error) for error, _ in ERRORS if error.definite}

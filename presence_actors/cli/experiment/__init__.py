@@ -40,6 +40,7 @@ _Jobs = Annotated[
         help="Parallel processes on the simulator. Default: one per core for `all` and --repeat.",
     ),
 ]
+_Plots = Annotated[bool, typer.Option(help="Draw the plots, which takes most of a short run.")]
 _Knob = Annotated[
     list[str] | None,
     typer.Option(
@@ -80,14 +81,20 @@ def _flag(parameter: Parameter) -> inspect.Parameter:
 
 
 def experiment(
-    what: _What, *, out: _Out = None, jobs: _Jobs = None, knob: _Knob = None, **flags: object
+    what: _What,
+    *,
+    out: _Out = None,
+    jobs: _Jobs = None,
+    plots: _Plots = True,
+    knob: _Knob = None,
+    **flags: object,
 ) -> None:
     """Break the network under several presence strategies, and report what each got wrong."""
     from presence_actors.cli.experiment import catalogue, running
     from presence_actors.experiments.topologies import TOPOLOGIES
 
     first, *rest = what
-    has_parameters = bool(knob or jobs) or any(flags.values())
+    has_parameters = bool(knob or jobs or not plots) or any(flags.values())
     match first.lower():
         case "list":
             if rest or out or has_parameters:
@@ -102,10 +109,12 @@ def experiment(
             running.compare([Path(path) for path in rest], out)
         case "all" if not rest:
             typed = read_flags(flags, knob or ())
-            running.run_all([Experiment(topology=name, **typed) for name in TOPOLOGIES], out, jobs)
+            running.run_all(
+                [Experiment(topology=name, **typed) for name in TOPOLOGIES], out, jobs, plots=plots
+            )
         case _:
             name, one = _named(what, read_flags(flags, knob or ()))
-            running.run_one(one, name, out, jobs)
+            running.run_one(one, name, out, jobs, plots=plots)
 
 
 def _named(what: list[str], typed: dict[str, Any]) -> tuple[str, Experiment]:

@@ -41,21 +41,26 @@ __all__ = ["compare", "run_all", "run_one"]
 _PROJECT: Final = Path(__file__).parents[3]
 
 
-def run_one(experiment: Experiment, name: str, out: Path | None, jobs: int | None) -> None:
+def run_one(
+    experiment: Experiment, name: str, out: Path | None, jobs: int | None, *, plots: bool
+) -> None:
     """Run an experiment, write its report, and print its results."""
     began = time.monotonic()
     draw_schedule(experiment, experiment.seed)
     if reason := why_left_out(experiment):
         raise UsageError(f"{experiment.topology} is left out on {experiment.on}: {reason}")
     with _folder(out, name) as folder:
-        ((report, timings),) = _run({folder: experiment}, jobs)
+        ((report, timings),) = _run({folder: experiment}, jobs, plots=plots)
     printing.print_report(report)
+    say(f"Made by {pages.code_of(report)}.")
     say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
     say(f"Report: {folder / 'report.html'}")
     _exit_by_verdict([report])
 
 
-def run_all(experiments: Sequence[Experiment], out: Path | None, jobs: int | None) -> None:
+def run_all(
+    experiments: Sequence[Experiment], out: Path | None, jobs: int | None, *, plots: bool
+) -> None:
     """Run one experiment per topology, and name those that cannot run."""
     began = time.monotonic()
     experiments[0].check()
@@ -65,9 +70,10 @@ def run_all(experiments: Sequence[Experiment], out: Path | None, jobs: int | Non
         raise UsageError(f"every topology is left out: {reasons[experiments[0].topology]}")
     with _folder(out, "all") as folder:
         chosen = {folder / one.topology: one for one in experiments if one.topology not in left_out}
-        reports = [report for report, _ in _run(chosen, jobs)]
-        pages.write_overview(reports, left_out, folder)
+        reports = [report for report, _ in _run(chosen, jobs, plots=plots)]
+        pages.write_overview(reports, left_out, folder, plots=plots)
     printing.print_matrix(reports, left_out)
+    say(f"Made by {pages.code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
     say(f"Reports: {folder / 'index.html'}")
     _exit_by_verdict(reports)
@@ -122,7 +128,7 @@ def _folder(out: Path | None, name: str) -> Iterator[Path]:
 
 
 def _run(
-    experiments: dict[Path, Experiment], jobs: int | None
+    experiments: dict[Path, Experiment], jobs: int | None, *, plots: bool
 ) -> list[tuple[Report, dict[str, float]]]:
     """Run experiments, and write each report to its folder as soon as it is complete."""
     release, commit = metadata.version("presence-actors"), commit_of(_PROJECT) or ""
@@ -139,7 +145,7 @@ def _run(
             report = report_of(done, Provenance(release=release, commit=commit, command=command))
             progress.show(f"{experiment.topology}: drawing the report")
             timings, began = _timings(done), time.monotonic()
-            pages.write_report(report, folder, timings)
+            pages.write_report(report, folder, timings, plots=plots)
             results.append((report, timings | {"drawing": time.monotonic() - began}))
     return results
 

@@ -13,6 +13,7 @@ from presence_actors.experiments.report.parameters import differing_parameters
 from presence_actors.experiments.report.wording import (
     CAVEAT,
     NOT_RECORDED,
+    code_of,
     format_estimate,
     format_measure,
     format_total,
@@ -21,6 +22,7 @@ from presence_actors.experiments.report.wording import (
 __all__ = [
     "CAVEAT",
     "NOT_RECORDED",
+    "code_of",
     "differing_parameters",
     "format_estimate",
     "format_measure",

@@ -55,10 +55,13 @@ __all__ = ["write_report"]
 _OPEN_RUNS_MAX: Final = 10
 
 
-def write_report(report: Report, folder: Path, timings: Mapping[str, float]) -> Path:
+def write_report(
+    report: Report, folder: Path, timings: Mapping[str, float], *, plots: bool = True
+) -> Path:
     """Write `report.json`, `report.html` and a PNG of each plot, and return the page's path.
 
     `timings` is {step: wall seconds}. Only the page has them, so equal reports give equal JSON.
+    Without `plots`, nothing is drawn.
 
     Raises:
         UsageError: The folder cannot be written.
@@ -67,14 +70,14 @@ def write_report(report: Report, folder: Path, timings: Mapping[str, float]) -> 
     write_file(folder / JSON_NAME, encode_report(report))
     styles = styles_of(report.outcomes)
     sources = [source_of(report)]
-    plots = [publish(plot, folder, sources) for plot in plots_of(report)]
-    schedule = publish(schedule_plot(report), folder, sources)
+    figures = [publish(plot, folder, sources) for plot in plots_of(report)] if plots else []
+    schedule = [publish(schedule_plot(report), folder, sources)] if plots else []
     sections = {
         "verdicts": ("Verdicts", _verdicts(report, styles)),
         "causes": ("What went wrong", _causes(report, styles)),
-        "plots": ("Plots", plots),
+        "plots": ("Plots", figures),
         "measures": ("Measures", _measures(report, styles)),
-        "schedule": ("Schedule", [schedule, _schedule(report)]),
+        "schedule": ("Schedule", [*schedule, _schedule(report)]),
         "rules": ("Rules of the judge", [blocks.judge_rules(report)]),
         "limits": blocks.limits(),
         "repeat": ("Repeat it", _repetition(report, timings)),

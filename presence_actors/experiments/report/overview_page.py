@@ -37,8 +37,10 @@ __all__ = ["write_overview"]
 _LEAD: Final = "In each topology, all strategies play the same schedule."
 
 
-def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folder: Path) -> Path:
-    """Write `index.html` and `overview.png`, and return the page's path.
+def write_overview(
+    reports: Sequence[Report], left_out: Mapping[str, str], folder: Path, *, plots: bool = True
+) -> Path:
+    """Write `index.html` and, with `plots`, `overview.png`, and return the page's path.
 
     The page links to `TOPOLOGY/report.html`. `left_out` is {topology: reason}.
 
@@ -52,7 +54,7 @@ def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folde
         facts = [counted(first.experiment.users, "user"), place_of(first), seeds_of(reports)]
         if first.experiment.skew_ms:
             facts.insert(1, f"clock skew of {format_span(first.experiment.skew_ms)}")
-        sections["verdicts"] = ("Verdicts", _matrix(reports, left_out, folder, facts))
+        sections["verdicts"] = ("Verdicts", _matrix(reports, left_out, folder, facts, plots=plots))
     if left_out:
         sections["left-out"] = ("Left out", [definitions(left_out)])
     if reports:
@@ -71,7 +73,12 @@ def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folde
 
 
 def _matrix(
-    reports: Sequence[Report], left_out: Mapping[str, str], folder: Path, facts: Sequence[str]
+    reports: Sequence[Report],
+    left_out: Mapping[str, str],
+    folder: Path,
+    facts: Sequence[str],
+    *,
+    plots: bool,
 ) -> list[Html]:
     styles = styles_of(outcome for report in reports for outcome in report.outcomes)
     columns = {
@@ -91,6 +98,9 @@ def _matrix(
         )
         rows.append([tag("div", link, note(report.description)), *cells])
     names = [blocks.strategy_name(label, style) for label, style in styles.items()]
+    matrix = table(["Topology", *names], rows, "words")
+    if not plots:
+        return [*blocks.verdicts_lead(reports), matrix]
     caption = f"{_LEAD} {CAVEAT}" + (f" Left out: {listed(left_out)}." if left_out else "")
     plot = overview_plot([report.experiment.topology for report in reports], columns, caption)
     publish(plot, folder, [" · ".join([*facts, code_of(reports[0])])])
@@ -100,7 +110,7 @@ def _matrix(
     return [
         *blocks.verdicts_lead(reports),
         tag("p", advice, tag("a", "This table as PNG", href=f"{plot.name}.png")),
-        table(["Topology", *names], rows, "words"),
+        matrix,
     ]
 
 

@@ -83,9 +83,11 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
 
     (tmp_path / "report-halves").mkdir()
     words = shlex.split(report["provenance"]["command"])[2:]
-    second = experiment(*words, "--jobs", "1", cwd=tmp_path, hash_seed=2)
+    second = experiment(*words, "--jobs", "1", "--no-plots", cwd=tmp_path, hash_seed=2)
     assert second.returncode == 0, second.stderr
     assert (tmp_path / "report-halves-2/report.json").read_text() == written
+    assert {path.parent.name for path in tmp_path.glob("*/*.png")} == {"report-mine"}
+    assert f"Made by presence-actors {report['provenance']['release']}" in second.stdout
 
     both = experiment("compare", "report-mine", "report-halves-2/report.json", cwd=tmp_path)
     assert "The reports have the same parameters." in both.stdout, both.stderr
@@ -99,12 +101,13 @@ def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, m
     # First, or the command would import this module with two topologies for all later tests.
     monkeypatch.setattr("presence_actors.cli.experiment.catalogue.TOPOLOGIES", two)
     monkeypatch.setattr("presence_actors.experiments.topologies.TOPOLOGIES", two)
-    options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1"]
+    options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1", "--no-plots"]
     done = run_here("experiment", "all", *SHORT, *options, "--out", str(tmp_path))
     assert row(done.stdout, "lossy") == ["lossy", "unknown"]
     assert "Left out: bridge: sites = 2: must be from 3 to 9" in done.stdout
     assert (done.returncode, "nothing was proved" in done.stderr) == (1, True)
-    assert (tmp_path / "index.html").exists()
+    assert ".png" not in (tmp_path / "index.html").read_text()
+    assert not [*tmp_path.rglob("*.png")]
     assert (tmp_path / "lossy/report.html").exists()
 
 

@@ -1,5 +1,6 @@
 """What `presence` does without a command."""
 
+import re
 import tomllib
 
 from tests.command_line import run_here
@@ -17,3 +18,11 @@ def test_shell_completion_lists_matching_commands(monkeypatch):
     monkeypatch.setattr("__main__.__package__", None)
     ran = run_here(_PRESENCE_COMPLETE="complete_bash", COMP_WORDS="presence w", COMP_CWORD="1")
     assert sorted(ran.stdout.split()) == ["watch", "webhooks", "who"]
+
+
+def test_the_help_puts_every_command_into_a_group_and_the_demo_first():
+    shown = run_here("--help").stdout
+    headings = re.findall(r"╭─ (.+?) ─", shown)
+    assert headings[:2] == ["Options", "Get started"]
+    assert "Commands" not in headings
+    assert re.findall(r"(?m)^│ (\w+)", shown)[0] == "demo"
