@@ -16,11 +16,14 @@ from presence_actors.actors.settings import Settings, namespace_of
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
 
-#: Actors are mostly idle. With 0, Ray would ignore soft affinity.
-_CPUS: Final = 0.01
+#: Any fraction of a CPU would block a task that needs them all. An actor that requests nothing at
+#: all is placed at random, so each requests one byte.
+_RESOURCES: Final = {"num_cpus": 0, "memory": 1}
 _TASK_SECONDS: Final = 120.0
 #: The label with which `deploy/ray-node` identifies a machine's Ray across restarts.
 _MACHINE_LABEL: Final = "presence-machine"
+#: The labels that tell nodes apart. The last two also match a node after its restart.
+_NODE_LABELS: Final = ("ray.io/node-id", "ray.io/node-group", _MACHINE_LABEL)
 #: Ray's `EXPECTED_TERMINATION`: the machine has signed off itself.
 _SHUT_DOWN: Final = 1
 
@@ -57,7 +60,7 @@ def _preference(node: dict[str, Any], nodes: list[dict[str, Any]]) -> dict[str, 
     """
     label = node["Labels"].get(_MACHINE_LABEL)
     if label and sum(one["Labels"].get(_MACHINE_LABEL) == label for one in nodes) == 1:
-        anywhere: dict[str, Any] = {"label_selector": {}}
+        anywhere = {"label_selector": _usable_selector()}
         return {"label_selector": {_MACHINE_LABEL: label}, "fallback_strategy": [anywhere]}
     return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node["NodeID"], soft=True)}
 
@@ -162,6 +165,18 @@ def _usable_nodes() -> dict[str, dict[str, Any]]:
     return dict(sorted({one["NodeManagerAddress"]: one for one in usable}.items()))
 
 
+def _usable_selector() -> dict[str, str]:
+    """Return a selector that excludes nodes without CPUs, such as a head kept free of work."""
+    nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
+    selector = {}
+    for label in _NODE_LABELS:
+        labelled = [one for one in nodes if one["Alive"] and one["Labels"].get(label)]
+        usable = {one["Labels"][label] for one in labelled if one["Resources"].get("CPU")}
+        if excluded := {one["Labels"][label] for one in labelled} - usable:
+            selector[label] = f"!in({','.join(sorted(excluded))})"
+    return selector
+
+
 def _options(name: str, settings: Settings) -> dict[str, Any]:
     return {
         "name": name,
@@ -171,7 +186,8 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
         "max_restarts": -1,
         # Ray must not retry lost calls: callers have their own timeouts.
         "max_task_retries": 0,
-        "num_cpus": _CPUS,
+        "label_selector": _usable_selector(),
+        **_RESOURCES,
         **_environment(settings),
     }
 

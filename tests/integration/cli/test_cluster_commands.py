@@ -16,7 +16,9 @@ from pathlib import Path
 import msgspec
 import psutil
 import pytest
+from ray import cluster_resources
 from ray import kill as kill_actor
+from ray.util import placement_group
 
 from presence_actors.actors import actor_factory, connection, local_ray
 from presence_actors.actors.directory import SUPERVISOR
@@ -228,6 +230,14 @@ def actors_in(address: str, settings: dict[str, str]) -> list[str]:
     return names
 
 
+def reserve_all_cpus(address: str, settings: dict[str, str]) -> None:
+    """Take every CPU of a Ray, as its owner's tasks might."""
+    connection.open_to(address, zone="a", settings=settings)
+    group = placement_group([{"CPU": cluster_resources()["CPU"]}], lifetime="detached")
+    assert group.wait(UP_S)
+    connection.close()
+
+
 def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
     """Start a Ray on loopback with `deploy/ray.env`. Also return the commands' environment."""
     port = first_of_free_ports(1)
@@ -267,10 +277,12 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
 def test_stopping_a_cluster_leaves_an_external_ray_running(
     operator: Operator, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
+    """The cluster also needs none of that Ray's CPUs."""
     ray, settings = start_ray_by_hand(tmp_path_factory.mktemp("theirs"))
     try:
         port = first_of_free_ports(2)
         at = ("--address", ray.address)
+        reserve_all_cpus(ray.address, settings)
         up = operator.run("up", "--port", str(port), "--workers", "3", *at, **settings)
         assert up.returncode == 0, up.stderr
         assert "16/16" in operator.run("status", **settings).stdout
