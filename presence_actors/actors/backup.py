@@ -26,6 +26,7 @@ from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
+from presence_actors.storage.folders import replace_durably
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
 from presence_actors.storage.worker_disk import files_of_zone
 
@@ -65,7 +66,7 @@ def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
                         keys.update(row.key for row in changes.records if _counts(row, shard))
                     counts.update(kind for _, _, kind in keys)
                 file.sync()
-            file.path.replace(path)
+            replace_durably(file.path, path)
     except DiskError as error:
         raise UsageError(f"{path} cannot be written ({error})") from error
     return counts

@@ -118,6 +118,8 @@ class Save(msgspec.Struct, frozen=True, tag=True):
     purges: bool = False
     #: The shards to delete before the changes are written, because they have moved away.
     cleared: list[ShardKey] = []
+    #: Whether to wait for the disk even if the save is not whole.
+    syncs: bool = False
 
 
 class Discard(msgspec.Struct, frozen=True, tag=True):

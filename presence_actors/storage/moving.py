@@ -1,12 +1,12 @@
 """The steps that move a record file to another machine. Each runs on the machine it affects."""
 
 import contextlib
-import os
 import secrets
 from pathlib import Path
 from typing import NamedTuple
 
 from presence_actors.storage.errors import FileDamaged, translated_errors
+from presence_actors.storage.folders import make_folder, replace_durably
 from presence_actors.storage.record_file import RecordFile, parts_of
 from presence_actors.storage.worker_disk import files_of_zone
 
@@ -39,13 +39,13 @@ def add_file(folder: Path, name: str, content: bytes) -> None:
     path = folder / Path(name).with_suffix(f".{secrets.token_hex(4)}{Path(name).suffix}")
     partial = path.with_suffix(".partial")
     with translated_errors():
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_folder(folder)
         partial.touch(mode=0o600)
-        with partial.open("wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        partial.rename(path)
+        try:
+            partial.write_bytes(content)
+            replace_durably(partial, path)
+        finally:
+            partial.unlink(missing_ok=True)
 
 
 def remove_file(folder: Path, name: str) -> None:

@@ -22,6 +22,7 @@ from presence_actors.storage.errors import (
     FileTooNew,
     translated_errors,
 )
+from presence_actors.storage.folders import make_folder
 from presence_actors.storage.record_file import (
     RecordFile,
     opened_to_read,
@@ -39,7 +40,6 @@ _SUFFIX: Final = ".sqlite"
 _LOCK_SECONDS: Final = 2.0
 #: A worker that starts locks each file for a moment, to read its version.
 _GLANCE_SECONDS: Final = 0.2
-_OWNER_ONLY: Final = 0o700
 
 
 def files_of_zone(folder: Path, zone: str) -> list[Path]:
@@ -161,7 +161,7 @@ class WorkerDisk:
         if save.purges:
             file.purge()
         self._is_dirty |= any(one.records for one in save.changes)
-        if save.is_whole and self._is_dirty:
+        if (save.is_whole or save.syncs) and self._is_dirty:
             file.sync()
             self._is_dirty = False
         self._set_trouble(None)
@@ -174,7 +174,7 @@ class WorkerDisk:
     def _open(self) -> RecordFile:
         if self._file is None:
             with translated_errors():
-                self.path.parent.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
+                make_folder(self.path.parent)
             self._file = RecordFile(self.path, wait_s=_LOCK_SECONDS)
         return self._file
 

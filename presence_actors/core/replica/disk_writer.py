@@ -195,7 +195,7 @@ class DiskWriter:
             return self._next_whole
         return min(self._next_whole, Instant(self._began + SAVE_URGENT_MS))
 
-    def take_save(self, now: Now, *, has_strays: bool = False) -> Save | None:
+    def take_save(self, now: Now, *, has_strays: bool = False, syncs: bool = False) -> Save | None:
         """Return the save that is due, if any. A purge waits until the strays are discarded."""
         due = self.deadline()
         if due is None or now.instant < due:
@@ -226,7 +226,9 @@ class DiskWriter:
         if purges:
             self._purging = self._swept(changes)
             purges = bool(self._purging) or self.is_clearing
-        self._save = Save(changes, is_whole=is_whole, purges=purges, cleared=self._cleared.copy())
+        self._save = Save(
+            changes, is_whole=is_whole, purges=purges, cleared=self._cleared.copy(), syncs=syncs
+        )
         return self._save
 
     def _swept(self, changes: list[ShardChanges]) -> dict[ShardId, VersionVector]:

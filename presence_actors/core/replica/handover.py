@@ -199,6 +199,11 @@ class HandoverReceiver:
         """Return whether a batch is saved, or is waiting for a disk that is in trouble."""
         return bool(self._adopted) and bool(self._acks(now))
 
+    @property
+    def owes_acks(self) -> bool:
+        """Whether a sender waits for a save, after which it may delete its own copy."""
+        return bool(self._adopted)
+
     def take_acks(self, now: Now) -> list[Send]:
         """Acknowledge the batches for which `has_acks` holds."""
         acks = self._acks(now)

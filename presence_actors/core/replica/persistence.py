@@ -181,7 +181,8 @@ class Persistence:
                 self._sender.complete(stored.key.shard, now)
         effects: list[Send | Save | Discard] = [*self._hand_over(now)]
         has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
-        if (save := self.writer.take_save(now, has_strays=has_strays)) is not None:
+        save = self.writer.take_save(now, has_strays=has_strays, syncs=self._receiver.owes_acks)
+        if save is not None:
             effects.append(save)
         if has_strays:
             effects += self._take_discard(now)

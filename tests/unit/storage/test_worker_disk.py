@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import re
 import shutil
 import threading
 from pathlib import Path
@@ -230,3 +231,30 @@ def test_a_shard_that_returns_is_saved_after_its_deletion(disk: WorkerDisk) -> N
 
     asyncio.run(scenario())
     assert stored_after_closing(disk) == CHANGES
+
+
+def test_a_moved_file_and_its_name_are_synced_before_the_source_goes(tmp_path, monkeypatch):
+    source, synced = written(tmp_path / "y/a.w1.sqlite"), []
+
+    def fsync(descriptor: int) -> None:
+        assert source.exists()
+        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        synced.append((path.suffix or path, [one.suffix for one in tmp_path.glob("x/*")]))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    collect(tmp_path, "x y")
+    assert synced == [(tmp_path, []), (".partial", [".partial"]), (tmp_path / "x", [".sqlite"])]
+    assert not source.exists()
+
+
+@pytest.mark.parametrize("syncs", [False, True])
+def test_an_urgent_save_is_synced_only_on_request(disk: WorkerDisk, syncs: bool) -> None:
+    disk.read([])
+    disk.save(Save(CHANGES, is_whole=False, syncs=syncs))
+    assert (CHANGES[0].records[0].key[1].encode() in disk.path.read_bytes()) is syncs
+
+
+def test_no_statement_has_a_numbered_placeholder() -> None:
+    """Python 3.12.0 to 3.12.3 mistake them for named ones, and warn."""
+    sources = Path(record_file.__file__).parent.glob("*.py")
+    assert not [path.name for path in sources if re.search(r"\?\d", path.read_text())]

@@ -183,6 +183,7 @@ def test_a_batch_of_another_worker_is_acknowledged_after_the_save(lone: Lone) ->
     lone.post(MessagesReceived(OTHER, [Handover(0, 7, last_seen("bob"))]))
     effects = lone.run(100)
     assert (saved(effects), of_kind(effects, HandoverAck)) == ([["bob"]], [])
+    assert [save.syncs for save in of_kind(effects, Save)] == [True]
     lone.post(SaveAnswered(is_saved=True))
     assert of_kind(lone.run(0), HandoverAck) == [HandoverAck(OTHER, 7, is_saved=True)]
 
