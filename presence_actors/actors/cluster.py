@@ -26,7 +26,7 @@ from presence_actors.actors.directory import (
     seats_of,
 )
 from presence_actors.actors.idle_machines import collect_files
-from presence_actors.actors.inspections import has_clients
+from presence_actors.actors.inspections import has_clients, unsaved_records
 from presence_actors.actors.preconditions import (
     already_running,
     require_none_running,
@@ -45,12 +45,15 @@ from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
 from presence_actors.actors.zone_secret import find_secret
-from presence_actors.config import ClusterConfig
+from presence_actors.config import NO_DATA, ClusterConfig
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.clock import SystemClock
 
 _LINK_SECRET_BYTES: Final = 32
+#: How long a failed or slow save gets to succeed. A worker repeats it within this time.
+_SAVE_SECONDS: Final = 3.0
+_POLL_SECONDS: Final = 0.2
 
 
 class Cluster(ClusterChanges, ClusterFaults):
@@ -256,8 +259,25 @@ class Cluster(ClusterChanges, ClusterFaults):
         ours = self._state.local_ray
         return ours is None or local_ray.is_running(ours)
 
-    def stop(self) -> None:
+    def unsaved(self) -> str | None:
+        """Describe the changes that `stop` would lose because of failing disks, if there are any.
+
+        Raises:
+            Unavailable: The Ray is external and does not respond.
+        """
+        if self._state.local_ray is None:
+            self._connect()
+        if self.is_alive():
+            with contextlib.suppress(RayError, PresenceError):
+                self._refresh()
+                return self._wait_until_saved()
+        return None
+
+    def stop(self) -> str | None:
         """Stop the cluster and every process of its local Ray, and clean up after them.
+
+        Returns:
+            A description of the changes that could not be saved and are lost, or None.
 
         Raises:
             Unavailable: The Ray is external and does not respond, so the actors may still run.
@@ -266,8 +286,9 @@ class Cluster(ClusterChanges, ClusterFaults):
             if self._state.local_ray is None:
                 self._connect()
             self._folder.note_end(self._last_end())
-            self._end()
+            lost = self._end(checks_disks=True)
             _release(self._watchdog)
+        return lost
 
     # Private methods.
 
@@ -325,22 +346,41 @@ class Cluster(ClusterChanges, ClusterFaults):
         if ours is not None and not local_ray.is_running(ours):
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
-            self._connect()
-            with contextlib.suppress(PresenceError):
-                self._learn_config()  # Another process may have changed the cluster.
+            self._refresh()
             # Ray would print a stack trace for the inspection of an older release's worker.
             gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
             if has_clients(self._inspect_seats(gateways).values()):
                 return SystemClock().now().wall
         return None
 
-    def _end(self) -> None:
-        ours = self._state.local_ray
-        if ours is None or local_ray.is_running(ours):
+    def _refresh(self) -> None:
+        self._connect()
+        with contextlib.suppress(PresenceError, OSError):  # The state folder may be full.
+            self._learn_config()  # Another process may have changed the cluster.
+
+    def _wait_until_saved(self) -> str | None:
+        """Describe the changes that are still unsaved after `_SAVE_SECONDS`, if there are any."""
+        # The workers of a release without generations send inspections that this one cannot read.
+        if self.config.data == NO_DATA or not (self._generation or self._state.generation):
+            return None
+        workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
+        deadline = time.monotonic() + _SAVE_SECONDS
+        while True:
+            unsaved = unsaved_records(self._inspect_seats(workers, "report").values(), self.config)
+            if unsaved is None or time.monotonic() > deadline:
+                return unsaved
+            time.sleep(_POLL_SECONDS)
+
+    def _end(self, *, checks_disks: bool = False) -> str | None:
+        lost = None
+        if self.is_alive():
             with contextlib.suppress(RayError, PresenceError):
                 self._connect()
+                self._close_actors()
+                lost = self._wait_until_saved() if checks_disks else None
                 self._end_actors()
         self._end_local()
+        return lost
 
     def _end_local(self) -> None:
         connection.close()
@@ -352,12 +392,14 @@ class Cluster(ClusterChanges, ClusterFaults):
         if other is None or other == self._state.local_ray or not local_ray.is_running(other):
             self._folder.forget()
 
-    def _end_actors(self) -> None:
+    def _close_actors(self) -> None:
         supervisor = self._find(SUPERVISOR)
         if supervisor is not None:
             # Stop the supervisor first. Otherwise it would re-create the killed actors.
             with contextlib.suppress(RayError):
                 ray.get(supervisor.stop.remote(), timeout=2 * CALL_SECONDS)
+
+    def _end_actors(self) -> None:
         zone = self.config.zone
         for name in actor_factory.supervisors_among(actor_factory.actor_names(zone)):
             actor_factory.end_actor(name, zone)

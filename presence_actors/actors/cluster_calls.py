@@ -1,11 +1,10 @@
 """Asks the actors of a running cluster through Ray. Every call blocks for a bounded time."""
 
-import contextlib
 import time
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import RayError, RayTaskError
 
 from presence_actors.actors import actor_factory, connection
 from presence_actors.actors.directory import (
@@ -18,6 +17,7 @@ from presence_actors.actors.directory import (
     actor_of,
     seats_of,
 )
+from presence_actors.actors.inspections import restart_wait
 from presence_actors.actors.preconditions import (
     older_release_error,
 )
@@ -87,6 +87,11 @@ class ClusterCalls:
         """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
         return self._inspect_seats(seats_of(self.config))
 
+    def restart_wait(self) -> str | None:
+        """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
+        gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
+        return restart_wait(self._inspect_seats(gateways).values())
+
     def sample_links(self) -> list[LinkSample]:
         """Return the counters of each seat's links. Raises the same errors as `ask`."""
         return [self.ask(seat, "sample_links") for seat in seats_of(self.config)]
@@ -116,19 +121,25 @@ class ClusterCalls:
         except Unavailable:
             return []
 
-    def _inspect_seats(self, seats: list[Seat]) -> dict[str, Inspection | None]:
-        calls: dict[str, Any] = {}
+    def _inspect_seats(
+        self, seats: list[Seat], method: str = "inspect"
+    ) -> dict[str, Inspection | None]:
+        """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
+        calls: dict[Seat, Any] = {}
         for seat in seats:
             handle = self._find(actor_of(self.config, seat))
-            calls[seat.actor_name] = None if handle is None else _inspect(handle, seat)
+            calls[seat] = None if handle is None else _inspect(handle, seat, method)
         deadline = time.monotonic() + CALL_SECONDS
         inspections: dict[str, Inspection | None] = {}
-        for name, call in calls.items():
-            inspections[name] = None
-            with contextlib.suppress(RayError):
+        for seat, call in calls.items():
+            inspections[seat.actor_name] = None
+            try:
                 if call is not None:
                     left = max(0.1, deadline - time.monotonic())
-                    inspections[name] = ray.get(call, timeout=left)
+                    inspections[seat.actor_name] = ray.get(call, timeout=left)
+            except RayError as error:
+                if isinstance(error, RayTaskError) and method != "inspect":  # An earlier release.
+                    inspections |= self._inspect_seats([seat])
         return inspections
 
     def _find(self, name: str) -> "ActorHandle[Any] | None":
@@ -157,6 +168,6 @@ class ClusterCalls:
             return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
 
 
-def _inspect(handle: Any, seat: Seat) -> Any:  # noqa: ANN401  # Ray's handle and reference
+def _inspect(handle: Any, seat: Seat, method: str) -> Any:  # noqa: ANN401  # Ray's types
     """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
-    return handle.ask.remote(seat, "inspect") if hasattr(handle, "ask") else handle.inspect.remote()
+    return handle.ask.remote(seat, method) if hasattr(handle, "ask") else handle.inspect.remote()

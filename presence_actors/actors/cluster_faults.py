@@ -92,12 +92,13 @@ class ClusterFaults(ClusterCalls):
         name = find_seat(self.config, seat).node_name
         return self._inject([Fault("clock", name, name, delay_ms=-offset_ms)])
 
-    def cut_zone(self, zone: str, workers: int) -> list[str]:
+    def cut_zone(self, zone: str, workers: int, *, is_scripted: bool = False) -> list[str]:
         """Silently drop all frames between this zone's workers and another's, until `heal`.
 
         Args:
             zone: The other zone.
             workers: The number of workers in that zone.
+            is_scripted: Marks the faults as those of the demo.
 
         Returns:
             The same as `inject`.
@@ -109,7 +110,7 @@ class ClusterFaults(ClusterCalls):
         ours = [seat.node_name for seat in seats_of(self.config) if seat.role == "worker"]
         theirs = [NodeName(f"{zone}/w{index}") for index in range(workers)]
         directions = [*product(ours, theirs), *product(theirs, ours)]
-        return self._inject([Fault("cut", source, target) for source, target in directions])
+        return self._inject([Fault("cut", *ends, is_scripted=is_scripted) for ends in directions])
 
     def heal(self) -> list[str]:
         """Remove all faults. Return the actors that could not be reached, like `inject`."""

@@ -156,6 +156,8 @@ class Fault(Portable, frozen=True):
     target: NodeName
     delay_ms: int = 0
     loss: float = 0.0
+    #: Whether the demo's script injected it. The script heals no other fault.
+    is_scripted: bool = False
 
 
 class Change(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ _STARTED: Final = b"Ray runtime started"
 _TOKEN_BYTES: Final = 32
 #: The file to which Ray's head writes its address.
 _ADDRESS_FILE: Final = "ray_current_cluster"
-#: More than all actors request together, so that they fit on a small machine.
+#: Actors request none, but only a Ray with CPUs gets actors.
 _CPUS: Final = 8
 _DESCRIPTORS: Final = 65_536
 _OBJECT_STORE_BYTES: Final = 100_000_000
@@ -158,6 +158,16 @@ def start(
         stop(started)
         raise
     return msgspec.structs.replace(started, address=address)
+
+
+def discard_log(state_dir: Path) -> None:
+    """Delete the log of the latest start, and put back the one that it has displaced."""
+    log_path = state_dir / LOG_FILE
+    log_path.unlink(missing_ok=True)
+    with contextlib.suppress(FileNotFoundError):
+        Path(f"{log_path}.1").replace(log_path)
+    with contextlib.suppress(OSError):
+        log_path.parent.rmdir()
 
 
 def stop(ray: LocalRay) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import os
+import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -10,7 +11,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.actors.addresses import bracketed, local_host
-from presence_actors.actors.local_ray import LocalRay
+from presence_actors.actors.local_ray import LocalRay, discard_log
 from presence_actors.actors.secret_files import write_secret
 from presence_actors.config import NO_DATA, ClusterConfig
 from presence_actors.core.instants import WallMs
@@ -114,10 +115,7 @@ class StateFolder:
         self._make()
         content = _StateFile(**msgspec.structs.asdict(state), version=version)
         write_secret(self.path / STATE_FILE, msgspec.json.format(msgspec.json.encode(content)))
-        if state.config.logs:
-            write_secret(self.path / _LOG_FOLDER_FILE, os.fsencode(state.config.logs))
-        else:
-            (self.path / _LOG_FOLDER_FILE).unlink(missing_ok=True)
+        self._note_log_folder(state.config.logs)
 
     def update(self, state: ClusterState) -> None:
         """Record a change. The version stays, so that the earlier release can take it back."""
@@ -186,8 +184,13 @@ class StateFolder:
         path = self.path / _END_FILE
         if ended is None:
             path.unlink(missing_ok=True)
-        else:
+            return
+        try:
             write_secret(path, str(ended).encode())
+        except OSError:
+            # A full disk must not keep a cluster from stopping. An empty file needs no room.
+            with contextlib.suppress(OSError):
+                path.write_bytes(b"")
 
     def read_end(self) -> WallMs | None:
         """Return when the previous cluster stopped, or None if no clients may reconnect."""
@@ -196,7 +199,7 @@ class StateFolder:
                 # The cluster crashed or its machine went down, so the time is unknown.
                 return WallMs(0)
             with contextlib.suppress(FileNotFoundError, ValueError):
-                return WallMs(int((self.path / _END_FILE).read_bytes()))
+                return WallMs(int((self.path / _END_FILE).read_bytes() or 0))
         return None
 
     def data_folder(self, config: ClusterConfig) -> Path | None:
@@ -225,6 +228,24 @@ class StateFolder:
         for folder in (self.path / _DATA_FOLDER, self.path):
             with contextlib.suppress(OSError):
                 folder.rmdir()
+
+    @contextlib.contextmanager
+    def borrowed(self) -> Iterator[str]:
+        """Lend the folder to a throwaway cluster, and yield a temporary folder for its log.
+
+        That cluster does not wait for the clients of the zone's own, nor the other way round.
+        """
+        ended, logs = self.read_end(), self.read_log_folder()
+        self.note_end(None)
+        try:
+            with tempfile.TemporaryDirectory(prefix=f"{_LOG_FOLDER}-", dir=self.path) as temporary:
+                yield str(Path(temporary).absolute())
+            discard_log(self.path)  # Not after a failed start, whose error refers to it.
+        finally:
+            self.note_end(ended)
+            self._note_log_folder(logs)
+            with contextlib.suppress(OSError):
+                self.path.rmdir()
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
@@ -256,6 +277,12 @@ class StateFolder:
                 f"the state folder {self.path} cannot be used ({error.strerror})",
                 remedy=f"fix it, or set another folder for all zones in ${_STATES_VARIABLE}",
             ) from error
+
+    def _note_log_folder(self, folder: Path | str | None) -> None:
+        if folder:
+            write_secret(self.path / _LOG_FOLDER_FILE, os.fsencode(folder))
+        else:
+            (self.path / _LOG_FOLDER_FILE).unlink(missing_ok=True)
 
     def _make(self) -> None:
         with self._translated_errors():

@@ -50,7 +50,7 @@ from presence_actors.storage.worker_disk import WorkerDisk
 
 #: How often `stop` checks whether all changes are saved, and how often at most.
 _FLUSH_POLL_SECONDS: Final = 0.01
-_FLUSH_POLLS_MAX: Final = 100
+_FLUSH_POLLS_MAX: Final = 400
 #: Beyond this many entries, computing the digests would stall the clients of a node.
 _DIGEST_ENTRIES_MAX: Final = 10_000
 
@@ -100,6 +100,8 @@ class HostedWorker(HostedSeat):
             self._disk = DiskDriver(files, post=host.post, on_broken=end_process)
         #: Set by the first directory that lists workers.
         self._has_read = False
+        #: Set by `stop`, until the last save has been answered.
+        self._owes_save = False
         self._restored = RestoreResult(None)
 
     async def start(self) -> None:
@@ -110,12 +112,14 @@ class HostedWorker(HostedSeat):
 
     async def stop(self) -> None:
         """Save all changes, and close the file."""
-        if self._disk is None:
+        if self._disk is None or self._disk.is_closed:
             return
+        self._owes_save = True
         self._host.post(FlushRequested())
         clock = SystemClock()
         for _ in range(_FLUSH_POLLS_MAX):
             if self._machine.is_flushed(clock.now()):
+                self._owes_save = False
                 break
             await asyncio.sleep(_FLUSH_POLL_SECONDS)
         await self._disk.close()
@@ -144,7 +148,7 @@ class HostedWorker(HostedSeat):
         """Return the inspection, with the state of the worker's file."""
         return self._with_disk(super().inspect())
 
-    def report(self, *, digests: bool) -> Inspection:
+    def report(self, *, digests: bool = False) -> Inspection:
         """Return the inspection for a survey, with digests only if they are cheap."""
         view = self._machine.inspect(digests=False)
         if digests and sum(replica.entries for replica in view.replicas) <= _DIGEST_ENTRIES_MAX:
@@ -153,6 +157,8 @@ class HostedWorker(HostedSeat):
 
     def _with_disk(self, inspection: Inspection) -> Inspection:
         disk = None if self._disk is None else self._disk.inspect()
+        if disk is not None and disk.trouble is None and self._owes_save:
+            disk = msgspec.structs.replace(disk, trouble="the last save has not finished")
         return msgspec.structs.replace(inspection, disk=disk)
 
     async def ask_zone(self, worker: NodeName) -> ZoneState | None:

@@ -8,6 +8,7 @@ from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_
 from presence_actors.cli.output import AsJson, say, stages
 from presence_actors.cli.terminal import console, print_json
 from presence_actors.cli.times import parse_or_warn
+from presence_actors.errors import PresenceError
 
 _out = console()
 
@@ -47,13 +48,18 @@ def drain(
     say(f"{name} {state}; to accept clients again: {again}")
 
 
-def down(*, zone: Zone = "a", address: Address = None) -> None:
+def down(
+    *,
+    force: Annotated[bool, typer.Option("--force", help="Stop even if records are lost.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
     """Stop a cluster, and the Ray that was started for it.
 
-    Does nothing if no cluster is running.
+    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
     """
     from presence_actors.actors.cluster import Cluster
-    from presence_actors.actors.state_folder import StateFolder
+    from presence_actors.actors.state_folder import StateFolder, command_for
 
     folder = StateFolder(state_dir_of(zone))
     if address is None and folder.read() is None:
@@ -61,7 +67,21 @@ def down(*, zone: Zone = "a", address: Address = None) -> None:
         return
     cluster = Cluster.find(zone, state_dir=folder.path, address=address)
     with stages("Stopping"):
-        cluster.stop()
+        if not force and (unsaved := cluster.unsaved()):
+            at = "" if address is None else f" --address {address}"
+            raise PresenceError(
+                f"cluster {zone} keeps running, as stopping would lose {unsaved}; free or mend "
+                f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
+                f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
+            )
+        lost = cluster.stop()
+    report_down(zone, lost)
+
+
+def report_down(zone: str, lost: str | None) -> None:
+    """Say that a cluster has stopped, or raise `PresenceError` with what it has lost."""
+    if lost is not None:
+        raise PresenceError(f"cluster {zone} is down, and has lost {lost}")
     say(f"cluster {zone} is down")
 
 

@@ -41,6 +41,8 @@ def _verdict(explanation: Explanation) -> Iterator[str]:
         f"Rule {explanation.rule}, in the namespace {explanation.namespace}, "
         f"according to {explanation.gateway} at {clock(explanation.at)}."
     )
+    if (until := explanation.awaits_clients_until) is not None:
+        yield f"Waiting until {clock(until)} for the clients from before the restart."
     if shown.last_seen is not None:
         reason = f" ({shown.reason})" if shown.reason else ""
         yield f"Shown as last seen at {clock(shown.last_seen)}{reason}."

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from presence_actors.cli.cluster import report_down
 from presence_actors.cli.cluster_access import attached_to, state_dir_of
 from presence_actors.cli.configuration import print_warnings
 from presence_actors.cli.logs import echoed_log
@@ -151,12 +152,14 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
         say(f"to join another zone to it: presence up --zone NAME --join {address}{tls}")
     if metrics := [one.metrics_url for one in cluster.descriptions() if one.metrics_url]:
         say(f"metrics: {', '.join(metrics)}")
+    if waited and (wait := cluster.restart_wait()):
+        say(wait)
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")
     _warn_if_retired(cluster)
 
 
 def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
-    """Keep a cluster running until SIGINT or SIGTERM. SIGTERM counts as a successful exit.
+    """Keep a cluster running until SIGINT or SIGTERM. SIGTERM succeeds unless records are lost.
 
     Args:
         cluster: The cluster, which is stopped on exit.
@@ -175,13 +178,13 @@ def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
             while cluster.is_alive() and not received:
                 time.sleep(_POLL_SECONDS)
         finally:
-            cluster.stop()
+            lost = cluster.stop()
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
     if not received:
         raise PresenceError(f"cluster {cluster.config.zone} has ended: its Ray is gone")
-    say(f"cluster {cluster.config.zone} is down")
+    report_down(cluster.config.zone, lost)
     if received[0] == signal.SIGINT:
         raise KeyboardInterrupt
 

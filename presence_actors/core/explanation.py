@@ -108,6 +108,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     intent: ExplainedIntent | None
     restrictions: Restrictions
     silent: list[str]
+    awaits_clients_until: WallMs | None = None
 
 
 class HeldSession(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,3 +208,5 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     rings: list[SeatHistory]
     #: The gateways and workers of the zone that did not answer.
     unanswered: list[NodeName]
+    #: Until when the clients from before a restart of the cluster may return; null afterwards.
+    awaits_clients_until: WallMs | None = None

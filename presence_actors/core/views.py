@@ -145,6 +145,8 @@ class GatewayView(msgspec.Struct, frozen=True):
     lags: dict[str, int] = {}
     #: How many broadcasts originated here, came from elsewhere, were refused, or were not relayed.
     broadcasts: dict[str, int] = {}
+    #: Until when the clients from before a restart of the cluster may return; None afterwards.
+    awaits_clients_until: WallMs | None = None
 
 
 class HttpSessionsView(msgspec.Struct, frozen=True):

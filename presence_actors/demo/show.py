@@ -49,6 +49,7 @@ KNOBS: Final = Knobs(
     reconnect_ms_max=5_000,
 )
 _WATCHER: Final = "dev:the-audience"
+_MANUAL_FAULT: Final = "the fault that you injected holds until you run: presence heal"
 _FRAME_S: Final = 0.125
 _SUMMARY_S: Final = 1.0
 _CLOSE_S: Final = 5.0
@@ -274,15 +275,21 @@ class Show:
         await self._kill_gateway()
 
     async def _partition_and_heal(self, span_s: float) -> None:
+        if await asyncio.to_thread(self._zones.has_manual_faults):
+            self._note(f"the demo skips its own partition; {_MANUAL_FAULT}")
+            return
         names = " and ".join(self._zones.names)
         false_before, changes = self._false_leaves, self._changes.copy()
         self._note(f"zones {names} are partitioned; each keeps serving")
         await asyncio.to_thread(self._zones.cut)
         await asyncio.sleep(span_s)
         made, before_heal = self._changes - changes, self._changes.copy()
-        self._note(f"the links between {names} are restored")
+        is_held = await asyncio.to_thread(self._zones.has_manual_faults)
+        self._note(_MANUAL_FAULT if is_held else f"the links between {names} are restored")
         healed = time.monotonic()
         await asyncio.to_thread(self._zones.heal)
+        if is_held:
+            return
         in_contact = await _until(lambda: not any(scene.silent for scene in self.scenes), _RETURN_S)
         took_s = time.monotonic() - healed
         await asyncio.sleep(_CATCH_UP_S)

@@ -64,6 +64,7 @@ class Zones:
     def __init__(self, first: Cluster, others: Sequence[ClusterProcess]) -> None:
         self._first = first
         self._others = others
+        self._running = contextlib.ExitStack()
         self._all: list[Cluster | ClusterProcess] = [first, *others]
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
@@ -105,8 +106,11 @@ class Zones:
             knobs=knobs,
         )
         with contextlib.ExitStack() as started:
+            logs = {
+                one: started.enter_context(StateFolder(states / one).borrowed()) for one in names
+            }
             first = Cluster.start(
-                config_of(zone=names[0], port=port),
+                config_of(zone=names[0], port=port, logs=logs[names[0]]),
                 state_dir=states / names[0],
                 tied=True,
                 progress=progress,
@@ -118,6 +122,7 @@ class Zones:
                     zone=name,
                     port=port + first.config.gateways * (1 + len(others)),
                     join=first.link_addresses,
+                    logs=logs[name],
                 )
                 other = ClusterProcess.start(
                     config,
@@ -127,15 +132,12 @@ class Zones:
                 started.callback(other.stop)
                 others.append(other)
             zones = cls(first, others)
-            started.pop_all()
+            zones._running = started.pop_all()
         return zones
 
     def stop(self) -> None:
-        """Stop all zones."""
-        with contextlib.ExitStack() as running:
-            running.callback(self._first.stop)
-            for other in self._others:
-                running.callback(other.stop)
+        """Stop all zones, and leave their state folders as they were."""
+        self._running.close()
 
     @property
     def victim(self) -> str:
@@ -151,11 +153,17 @@ class Zones:
     def cut(self) -> None:
         """Silently partition the first zone from the others."""
         for other in self._others:
-            self._first.cut_zone(other.config.zone, other.config.workers)
+            self._first.cut_zone(other.config.zone, other.config.workers, is_scripted=True)
 
     def heal(self) -> None:
-        """Heal the partition."""
-        self._first.heal()
+        """Undo `cut`. A fault that the user has injected meanwhile stays."""
+        faults = self._first.directory().faults
+        self._first.set_faults([fault for fault in faults if not fault.is_scripted])
+
+    def has_manual_faults(self) -> bool:
+        """Return whether the user has injected a fault into any zone."""
+        seats = (one for cluster in self._all for one in cluster.inspect().values() if one)
+        return any(not fault.is_scripted for seat in seats for fault in seat.faults)
 
     def summaries(self) -> dict[str, ZoneSummary]:
         """Return the current figures of each zone."""

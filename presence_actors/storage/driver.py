@@ -15,8 +15,10 @@ import msgspec
 from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskEvent, DiskRead, SaveAnswered
 from presence_actors.core.ids import NodeName
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import SAVE_SLOW_MS
 from presence_actors.core.stored import ShardKey
+from presence_actors.runtime.clock import SystemClock
 from presence_actors.storage.worker_disk import WorkerDisk
 
 __all__ = ["DiskDriver", "DiskInfo"]
@@ -38,6 +40,8 @@ class DiskInfo(msgspec.Struct, frozen=True):
     #: What has happened to files that were deleted or damaged, oldest first.
     incidents: list[str]
     size_bytes: int = 0
+    #: When the latest successful save ended; None if there was none.
+    saved_at: WallMs | None = None
 
 
 class DiskDriver:
@@ -73,7 +77,8 @@ class DiskDriver:
         self._discarded: set[ShardKey] = set()
         #: Set by `read`. Cleared by the first `DiskRead`.
         self._owes_read = False
-        self._is_slow = self._is_closed = False
+        self._saved_at: WallMs | None = None
+        self._is_slow = self.is_closed = False
         self._watchdog = self._loop.call_later(slow_s, self._watch)
 
     def inspect(self) -> DiskInfo:
@@ -81,7 +86,9 @@ class DiskDriver:
         stuck_s = time.monotonic() - self._progress_at
         slow = f"the disk has not answered for {stuck_s:.0f} s" if self._is_slow else None
         disk = self._disk
-        return DiskInfo(str(disk.path), slow or disk.trouble, disk.incidents, disk.size_bytes)
+        return DiskInfo(
+            str(disk.path), slow or disk.trouble, disk.incidents, disk.size_bytes, self._saved_at
+        )
 
     async def lock(self) -> None:
         """Lock the worker's file and begin to read it, unless the disk is slow.
@@ -120,8 +127,8 @@ class DiskDriver:
 
     async def close(self) -> None:
         """Close the files after the jobs that have been started."""
-        if not self._is_closed:
-            self._is_closed = True
+        if not self.is_closed:
+            self.is_closed = True
             self._watchdog.cancel()
             closed = self._loop.run_in_executor(self._thread, self._disk.close)
             self._thread.shutdown(wait=False)
@@ -142,7 +149,7 @@ class DiskDriver:
             else:
                 then(done.result())
 
-        if not self._is_closed:
+        if not self.is_closed:
             if not self._jobs:
                 self._progress_at = time.monotonic()
             self._jobs += 1
@@ -157,6 +164,8 @@ class DiskDriver:
     def _on_saved(self, reopened: DiskRead | None) -> None:
         if reopened is not None:
             self._post(reopened)
+        elif self._disk.trouble is None:
+            self._saved_at = SystemClock().now().wall
         self._post(SaveAnswered(is_saved=self._disk.trouble is None))
 
     def _note_progress(self) -> None:

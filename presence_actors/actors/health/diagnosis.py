@@ -15,6 +15,7 @@ import msgspec
 from presence_actors.actors.directory import is_worker
 from presence_actors.actors.health.clock_offsets import clock_offsets, wrong_clocks
 from presence_actors.actors.health.survey import Survey, seat_of
+from presence_actors.actors.inspections import restart_wait
 from presence_actors.actors.signals import RECENT_MS, PeerClock, Signals
 from presence_actors.actors.state_folder import command_for
 from presence_actors.core.ids import NodeName, zone_of
@@ -95,6 +96,8 @@ def notes_of(survey: Survey) -> list[str]:
         if isinstance(view, GatewayView) and view.draining is not None and name not in planned:
             undo = command_for(survey.zone, f"drain g{seat_of(name).index} --undo")
             notes.append(f"{_long(name)} is drained; to accept clients again: {undo}")
+    if wait := restart_wait(survey.answers().values()):
+        notes.append(wait)
     return notes
 
 

@@ -94,6 +94,7 @@ class Explanations:
             intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
             restrictions=self._restrictions(namespace, user, view),
             silent=self._upstreams.silence.names,
+            awaits_clients_until=self._upstreams.awaits_clients_until(now, view.topic),
         )
 
     def report(self, topic: Topic, now: Now) -> SeatReport:

@@ -434,6 +434,7 @@ class GatewayMachine:
             draining=self._admission.drain.reason,
             lags=dict(sorted(self._slow_readers.taken.items())),
             broadcasts=dict(sorted(self._broadcaster.counts.items())),
+            awaits_clients_until=self._upstreams.awaits_clients_until(self._context.now),
         )
 
     def measure(self) -> GatewayMeasures:

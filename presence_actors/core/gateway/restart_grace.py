@@ -42,6 +42,10 @@ class RestartGrace:
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
 
+    def ends_at(self, now: Now) -> WallMs:
+        """Return when all clients have had time to reconnect."""
+        return WallMs(now.wall + self._until - now.instant)
+
     def is_possible(self, now: Now) -> bool:
         """Return whether `are_expected` can be true for any replica."""
         return self._oldest is not None and now.instant < self._until

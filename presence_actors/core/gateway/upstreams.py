@@ -163,6 +163,12 @@ class Upstreams:
             for upstream in self.by_shard
         ]
 
+    def awaits_clients_until(self, now: Now, topic: Topic | None = None) -> WallMs | None:
+        """Return the end of the restart's grace, if it holds up a topic's shard, or any shard."""
+        upstreams, grace = self.by_shard if topic is None else [self.of(topic)], self.restart_grace
+        waits = any(one.reach.ready and grace.are_expected(one.began, now) for one in upstreams)
+        return grace.ends_at(now) if waits else None
+
     def zones(self, now: Now) -> list[ZoneView]:
         """Return the other zones, each with the worst lag that a live worker reports."""
         oldest: dict[ZoneId, Instant | None] = {}

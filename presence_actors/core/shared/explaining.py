@@ -50,6 +50,7 @@ _BECAUSE: Final = {
     StatusRule.REVOKED: "the user has no session, and the last token was revoked",
     StatusRule.FORGOTTEN: "the user was forgotten, and has had no session since",
 }
+_RESTARTED: Final = "the cluster has restarted, and the user's devices may still reconnect"
 _GATEWAY_GONE: Final = (EntryState.GATEWAY_SILENT, EntryState.GATEWAY_RESTARTED)
 _ARRIVALS: Final = (Cause.CONNECTED, Cause.RESUMED)
 
@@ -63,6 +64,7 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
     ]
     history = _history(standing, answered)
     rule = _special_case(standing, entries, history)
+    is_awaited = rule is StatusRule.NOT_SYNCED and standing.awaits_clients_until is not None
     starts = [report.since for report in answered.values()]
     return Explanation(
         user=standing.shown.user,
@@ -72,7 +74,7 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
         at=standing.at,
         shown=standing.shown,
         rule=rule,
-        because=_BECAUSE[rule],
+        because=_RESTARTED if is_awaited else _BECAUSE[rule],
         entries=sorted(entries, key=lambda entry: (entry.since, entry.ref)),
         intent=standing.intent,
         restrictions=standing.restrictions,
@@ -82,6 +84,7 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
         complete_since=max(starts, default=None),
         rings=[SeatHistory(name, one.since, one.is_full) for name, one in answered.items()],
         unanswered=sorted(name for name in reports if name not in answered),
+        awaits_clients_until=standing.awaits_clients_until,
     )
 
 

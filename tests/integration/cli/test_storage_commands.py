@@ -47,14 +47,14 @@ class Service:
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
-    async def up(self, *options: str) -> None:
+    async def up(self, *options: str) -> str:
         knobs = (
             "--knob",
             "reconnect_jitter=500ms",
             "--knob",
             f"reconnect_max={self.reconnect_max}",
         )
-        await self.run("up", "--port", str(self.port), *knobs, *options)
+        return await self.run("up", "--port", str(self.port), *knobs, *options)
 
     def http(self, gateway: int = 0) -> aiohttp.ClientSession:
         headers = {"Authorization": "Bearer dev-server:app"}
@@ -85,6 +85,16 @@ class Service:
             while not (await answer.json())["done"]:
                 await asyncio.sleep(0.2)
                 answer = await http.get(f"/v1/users/{user}/forgotten")
+
+    async def stop_with_full_disks(self) -> None:
+        """Assert that `down` refuses to lose an intent, and that `--force` admits the loss."""
+        for process in self.operator.processes():
+            if "Node" in process.name():
+                process.rlimit(psutil.RLIMIT_FSIZE, (0, 0))
+        await self.choose(["eve"], "invisible")
+        assert "presence backup FILE" in self.operator.is_refused("down", status=1)
+        line = self.operator.is_refused("down", "--force", status=1)
+        assert "is down, and has lost the changes to intents" in line
 
     def kill_all(self) -> float:
         """Kill every process, those with the records first. Return when that began."""
@@ -143,7 +153,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
             before = await service.shown(["zoe", "eve"])
             for shape in (["--workers", "3", "--gateways", "1", "--shards", "5"], []):
                 await service.run("down")
-                await service.up(*shape)
+                assert "clients from before the restart" in await service.up(*shape)
                 assert await service.texts() == {"monday"}
                 assert await service.shown(["zoe", "eve"]) == before
             await alice.abandon()
@@ -182,6 +192,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
     "kills", [1, pytest.param(100, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)])]
 )
 def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator, kills: int) -> None:
+    """Also covers `down` on a full disk, which needs no cluster of its own."""
     service, moments = Service(operator), random.Random(0)
 
     async def scenario() -> None:
@@ -193,6 +204,7 @@ def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator, kills
             frames = await service.shown([*safe])
             lost += [(kill, one) for one in frames if int(one.get("text", -1)) < safe[one["user"]]]
         assert lost == []
+        await service.stop_with_full_disks()
 
     try:
         asyncio.run(scenario())

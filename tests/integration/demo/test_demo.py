@@ -39,6 +39,7 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
     demo = newcomer.begin("--for", "20s", "--seed", "7")
     assert demo.wait(START_S) == 0
     newcomer.sees_nothing_left()
+    assert [*newcomer.states.iterdir()] == []
     output = newcomer.output.read_text()
     assert re.search(r"(?m)^ *4\.\d \* zones a and b are partitioned", output)
     for one, other in ("ab", "ba"):

@@ -133,3 +133,26 @@ def test_forgetting_a_cluster_keeps_the_records_even_in_the_state_folder(tmp_pat
         path.touch()
     folder.forget()
     assert sorted(path for path in tmp_path.rglob("*") if path.is_file()) == kept
+
+
+def test_a_stop_on_a_full_disk_is_recorded_without_its_time(tmp_path, monkeypatch) -> None:
+    def refuse(*_: object) -> NoReturn:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", refuse)
+    StateFolder(tmp_path).note_end(5)
+    assert StateFolder(tmp_path).read_end() == 0
+
+
+@pytest.mark.parametrize("ended", [None, 5])
+def test_a_borrowed_folder_is_left_as_it_was(tmp_path: Path, ended: int | None) -> None:
+    folder = StateFolder(tmp_path / "a")
+    folder.note_end(ended)
+    with folder.borrowed() as logs:
+        assert folder.read_end() is None
+        folder.write(msgspec.structs.replace(STATE, config=ClusterConfig(logs=logs)))
+        Path(logs, "a.log").touch()
+        folder.note_end(9)
+        folder.forget()
+    assert folder.read_end() == ended
+    assert [path.name for path in tmp_path.rglob("*")] == (["a", "last_end"] if ended else [])

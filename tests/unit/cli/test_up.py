@@ -72,3 +72,11 @@ def test_an_option_overrides_the_environment_in_another_spelling(monkeypatch):
     monkeypatch.setenv("PRESENCE_KNOB_UNREACHABLE_MS_MAX", "200s")
     config = given_options(knob=["unreachable_max=100s"]).settings().config
     assert config.knobs.unreachable_ms_max == 100_000
+
+
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_that_loses_records_is_a_failure(ending) -> None:
+    cluster = FakeCluster(ending)
+    cluster.stop = lambda: "the changes"
+    with pytest.raises(PresenceError, match="cluster a is down, and has lost the changes"):
+        run_in_foreground(cluster, lambda: None)

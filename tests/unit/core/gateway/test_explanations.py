@@ -101,3 +101,19 @@ def test_a_cause_of_a_newer_release_is_shown_by_its_name_and_garbage_counts_as_s
     newer = msgspec.msgpack.encode(report(G1, Recorded(10, "teleported", "s1", "phone", G1)))
     assert explained(AccessStage(), decode_report(newer)).transitions[0].text == "teleported"
     assert decode_report(b"garbage") is None
+
+
+def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
+    stage = AccessStage()
+    stage.machine._upstreams.by_shard[0].began = WALL
+    stage.opens(token("bob"), session=f"{WALL - 600_000:012x}-00ff", resume=1)
+    stage.passes(1_000)
+    found = explained(stage)
+    assert (found.rule, found.shown.status) == ("not_synced", "unknown")
+    assert "restarted" in found.because
+    assert (
+        found.awaits_clients_until == stage.machine.inspect().awaits_clients_until == WALL + 63_000
+    )
+    stage.passes(63_000)
+    found = explained(stage)
+    assert (found.shown.status, found.awaits_clients_until) == ("offline", None)
