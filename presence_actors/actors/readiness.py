@@ -103,5 +103,8 @@ def _is_ready(url: str) -> bool:
     try:
         with _direct.open(f"{http}/readyz", timeout=1) as answer:
             return bool(answer.status == HTTPStatus.OK)
-    except (urllib.error.URLError, OSError):
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        return False
+    except OSError:
         return False

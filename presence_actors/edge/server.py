@@ -56,6 +56,7 @@ from presence_actors.edge.sockets.upgrade import (
     offered_protocols,
 )
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.runtime.tcp import limit_unacknowledged
 from presence_actors.wire import native, native_msgpack
 from presence_actors.wire.phoenix_presence import Rooms
 
@@ -488,8 +489,7 @@ def _listen(host: str, port: int, *, ack_timeout_ms: int) -> socket.socket:
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
-        if hasattr(socket, "TCP_USER_TIMEOUT"):
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, ack_timeout_ms)
+        limit_unacknowledged(listener, ack_timeout_ms)
         listener.bind(address)
         listener.listen(_BACKLOG)
     except OSError as error:

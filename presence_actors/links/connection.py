@@ -25,6 +25,7 @@ from presence_actors.links.link import (
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock
+from presence_actors.runtime.tcp import limit_unacknowledged
 
 #: The time allowed after closing to flush unsent bytes, such as a refusal.
 _LINGER_SECONDS = 1.0
@@ -342,10 +343,7 @@ def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:
     if sock is None:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # Linux only. Otherwise unacknowledged data keeps a socket to a dead host open for 15 minutes.
-    option = getattr(socket, "TCP_USER_TIMEOUT", None)
-    if option is not None:
-        sock.setsockopt(socket.IPPROTO_TCP, option, limits.unacknowledged_ms)
+    limit_unacknowledged(sock, limits.unacknowledged_ms)
 
 
 def _address(peername: object) -> str:

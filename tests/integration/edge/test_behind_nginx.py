@@ -104,8 +104,10 @@ def test_clients_behind_a_proxy_are_limited_per_address(tmp_path: Path) -> None:
             silent = [await outside.connect(forwarded_for="192.0.2.7") for _ in range(4)]
             with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
                 await outside.connect(forwarded_for="1.1.1.1, 192.0.2.7")
-            await outside.connect(forwarded_for="192.0.2.8")
+            silent.append(await outside.connect(forwarded_for="192.0.2.8"))
             assert not any(client.socket.closed for client in silent)
+            for client in silent:
+                await client.socket.close()
 
     asyncio.run(story())
 

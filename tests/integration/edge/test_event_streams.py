@@ -17,6 +17,7 @@ from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX as MOST
 from presence_actors.core.vocabulary import Snap, StatusFrame, Sub, UserStatus
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.runtime.tcp import TCP_USER_TIMEOUT
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play
 
 pytestmark = pytest.mark.sockets
@@ -256,7 +257,7 @@ def test_the_kernel_waits_for_a_silent_client_as_long_as_its_lease(play: Play) -
         ):
             (client,) = gateway.driver._clients.values()
             accepted = client.conn._transport.get_extra_info("socket")
-            patience = accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+            patience = accepted.getsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT)
             assert patience == 3_600_000
 
     play(story)
