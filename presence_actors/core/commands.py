@@ -122,8 +122,8 @@ class Privacy(msgspec.Struct, frozen=True):
 class Revoke(msgspec.Struct, frozen=True, tag=True):
     """Refuse the tokens and permits issued up to the end of the second of `before`.
 
-    Without a user, this applies to the whole namespace. With a room, which needs a user, they stay
-    valid for everything else.
+    Without a user, this applies to the whole namespace. With a room or watched users, which need a
+    user, they stay valid for everything else. A `*` at the end of these names stands for anything.
     """
 
     user: UserId | None
@@ -131,6 +131,7 @@ class Revoke(msgspec.Struct, frozen=True, tag=True):
     before: WallMs | None = None
     #: A topic without namespace.
     room: str | None = None
+    watched: list[UserId] = []
 
 
 class RevokeToken(msgspec.Struct, frozen=True, tag=True):

@@ -146,7 +146,7 @@ QUERY_TOPICS_MAX: Final = 1_000
 QUERY_ENTRIES_MAX: Final = 1_000
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
-#: Watchers in one command that sets or lifts blocks. Beyond: `too_many`.
+#: Watchers in one command that sets or lifts blocks, or users in a revocation. Beyond: `too_many`.
 BLOCKS_PER_COMMAND_MAX: Final = 500
 #: How far the clock of a token's issuer may be ahead. Beyond: its tokens and revocations are
 #: refused.

@@ -28,10 +28,9 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.rules import (
     ALL,
     FORGOTTEN,
-    HIDDEN_FROM,
-    HIDES,
     is_revocation,
     is_rule,
+    other_user_in,
     rule_key,
     switched_at,
 )
@@ -174,8 +173,8 @@ class Markers:
         """Return when any user that a record names was last forgotten, if ever."""
         topic, user, kind = key
         at = None if user == ALL else self.forgotten_at(topic, user)
-        if kind.startswith((HIDES, HIDDEN_FROM)):
-            other = self.forgotten_at(topic, kind.partition("/")[2])
+        if (named := other_user_in(kind)) is not None:
+            other = self.forgotten_at(topic, named)
             return at if other is None else max(other, at or other)
         return at
 

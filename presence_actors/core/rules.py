@@ -9,7 +9,8 @@ kind                   in the topic of    meaning
 ``hidden_from/BOB``    the hidden user    The same block, for listing
 ``last_seen_private``  the user           Watchers get no last-seen time
 ``revoked``            a user, or `ALL`   Tokens and permits issued up to a time are refused
-``revoked_room/ROOM``  the user           The same, for one room
+``revoked_room/NAME``  the user           The same, for the topic of a room or a watched user.
+                                          A ``*`` at its end stands for anything
 ``revoked_id/JTI``     `ALL`              One token or permit is refused
 ``forgotten/HASH``     `ALL`              A user is forgotten (`core.markers`)
 ``erased_by/WORKER``   `ALL`              A worker has erased users (`core.replica.receipts`)
@@ -44,6 +45,7 @@ __all__ = [
     "REVOKED",
     "REVOKED_ID",
     "REVOKED_ROOM",
+    "REVOKED_WATCH",
     "ends_at",
     "goodbye_in",
     "has_ended",
@@ -51,6 +53,7 @@ __all__ = [
     "is_on",
     "is_revocation",
     "is_rule",
+    "other_user_in",
     "revocation",
     "rule_key",
     "rule_over",
@@ -64,6 +67,7 @@ HIDDEN_FROM: Final = "hidden_from/"
 LAST_SEEN_PRIVATE: Final = "last_seen_private"
 REVOKED: Final = "revoked"
 REVOKED_ROOM: Final = "revoked_room/"
+REVOKED_WATCH: Final = REVOKED_ROOM + "user:"
 REVOKED_ID: Final = "revoked_id/"
 FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
@@ -97,6 +101,13 @@ def is_rule(row: Row) -> bool:
 def is_revocation(row: Row) -> bool:
     """Return whether a durable record is a revocation."""
     return row.key[2].startswith(REVOKED)
+
+
+def other_user_in(kind: str) -> str | None:
+    """Return the user that the kind of a rule names, if any."""
+    if kind.startswith(REVOKED_WATCH):
+        return kind.removeprefix(REVOKED_WATCH)
+    return kind.partition("/")[2] if kind.startswith((HIDES, HIDDEN_FROM)) else None
 
 
 def holder_of(kind: str) -> str:

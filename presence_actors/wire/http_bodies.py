@@ -115,12 +115,14 @@ class PrivacyBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class RevocationBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The tokens and permits to refuse: by `user`, by `issued_before`, by both, or by `jti`.
 
-    A `room` needs a `user`, and a `jti` needs its `exp`. Times are seconds since 1970.
+    `room` and `users` limit this to a room and to watched users, and match like a token's claims.
+    They need a `user`, and a `jti` needs its `exp`. Times are seconds since 1970.
     """
 
     # Null is refused. Otherwise a caller's missing user would revoke a whole namespace.
     user: str | UnsetType = UNSET
     room: str | UnsetType = UNSET
+    users: list[str] | UnsetType = UNSET
     issued_before: float | UnsetType = UNSET
     jti: str | int | UnsetType = UNSET
     exp: float | UnsetType = UNSET
@@ -278,13 +280,29 @@ def revocation_of(body: RevocationBody) -> Revoke | RevokeToken:
         return _token_revocation_of(body)
     if body.user is UNSET and body.room is not UNSET:
         raise FrameRefused(ErrorCode.BAD_FRAME, "room requires user")
+    if body.user is UNSET and body.users is not UNSET:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "users requires user, who may no longer watch them")
     if body.user is UNSET and body.issued_before is UNSET:
         raise FrameRefused(ErrorCode.BAD_FRAME, "give user, issued_before, or jti with exp")
     return Revoke(
         None if body.user is UNSET else UserId(identifier(body.user, what="user")),
         None if body.issued_before is UNSET else _wall_ms("issued_before", body.issued_before),
         None if body.room is UNSET else room_topic(body.room, what="room"),
+        [] if body.users is UNSET else _watched_users(body.users),
     )
+
+
+def _watched_users(names: list[str]) -> list[UserId]:
+    if not names:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, "users is empty; name a user, or leave it out to revoke everything"
+        )
+    if len(names) > BLOCKS_PER_COMMAND_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"{len(names)} users; at most {BLOCKS_PER_COMMAND_MAX} are allowed"
+        )
+    users = (UserId(identifier(name, what=f"users[{i}]")) for i, name in enumerate(names))
+    return list(dict.fromkeys(users))
 
 
 def _token_revocation_of(body: RevocationBody) -> RevokeToken:
@@ -292,7 +310,8 @@ def _token_revocation_of(body: RevocationBody) -> RevokeToken:
         raise FrameRefused(ErrorCode.BAD_FRAME, "give both jti and exp, as they are in the token")
     if body != RevocationBody(jti=body.jti, exp=body.exp):
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, "jti names one token; leave out user, room and issued_before"
+            ErrorCode.BAD_FRAME,
+            "jti names one token; leave out user, room, users and issued_before",
         )
     # Not normalised, since the claim is not.
     token_id = str(body.jti)

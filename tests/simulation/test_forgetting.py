@@ -95,6 +95,7 @@ def live_a_life(world: World) -> None:
         ShareLastSeen(ALICE, shared=False),
         Revoke(ALICE, before=1, room="room:x"),
         Revoke(ALICE, before=1),
+        Revoke("eve", before=1, watched=[ALICE, "zoe"]),
     ):
         act(world, command)
     world.run(SAVED_MS)

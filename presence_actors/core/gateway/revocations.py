@@ -43,6 +43,8 @@ class Revocations:
         self._markers = markers
         self._upstreams = upstreams
         self._rows: dict[Key, Row] = {}
+        #: {a user's topic: the keys of the user's revocations that end in a wildcard}.
+        self._patterns: dict[str, dict[Key, None]] = {}
         self._ends: LeaseTable[Key] = LeaseTable()
 
     @property
@@ -57,6 +59,8 @@ class Revocations:
             stored = self._rows.get(row.key)
             if stored is None or stored.order < row.order:
                 self._rows[row.key] = row
+                if row.key[2].startswith(REVOKED_ROOM) and row.key[2].endswith("*"):
+                    self._patterns.setdefault(row.key[0], {})[row.key] = None
                 self._schedule_end(row, now)
                 new.append(row)
         return new
@@ -68,15 +72,22 @@ class Revocations:
                 self._schedule_end(self._rows[key], now)
 
     def drop_erased(self) -> None:
-        """Drop the revocations of forgotten users. Their markers refuse the same tokens."""
+        """Drop the revocations that name forgotten users. Markers refuse these users' tokens."""
         for row in [*filter(self._markers.erases, self._rows.values())]:
-            del self._rows[row.key]
-            self._ends.release(row.key)
+            self._drop(row.key)
+
+    def _drop(self, key: Key) -> None:
+        del self._rows[key]
+        self._ends.release(key)
+        if key in self._patterns.get(key[0], ()):
+            del self._patterns[key[0]][key]
+            if not self._patterns[key[0]]:
+                del self._patterns[key[0]]
 
     def _schedule_end(self, row: Row, now: Now) -> None:
         end = ends_at(row)
         if end is not None and end <= now.wall:
-            del self._rows[row.key]
+            self._drop(row.key)
         elif end is not None:
             self._ends.renew(row.key, Instant(now.instant + end - now.wall))
 
@@ -112,12 +123,12 @@ class Revocations:
         identity = credentials.identity
         if self.opens_all(credentials):
             return True
-        room = rule_key(identity.namespace, identity.user, REVOKED_ROOM + topic)
+        rule = self._latest_for(identity, topic)
         is_granted = identity.grants is None or identity.grants.allows(action, topic)
-        return (is_granted and not self._covers(room, credentials.issued)) or any(
+        return (is_granted and not self._covers(rule, credentials.issued)) or any(
             permit.expires > wall
             and permit.grants.allows(action, topic)
-            and not (self._covers(room, permit.issued) or self.is_revoked(permit, permit.issued))
+            and not (self._covers(rule, permit.issued) or self.is_revoked(permit, permit.issued))
             for permit in credentials.permits_for(topic)
         )
 
@@ -142,6 +153,15 @@ class Revocations:
                     action=action,
                 )
         return None
+
+    def _latest_for(self, identity: Identity, topic: str) -> Key:
+        """Return the key of a user's latest revocation that matches a topic, or else its own."""
+        exact = latest = rule_key(identity.namespace, identity.user, REVOKED_ROOM + topic)
+        for pattern in self._patterns.get(exact[0], ()):
+            up_to = WallMs(self._rows[pattern].epoch)
+            if exact[2].startswith(pattern[2][:-1]) and not self._covers(latest, up_to):
+                latest = pattern
+        return latest
 
     def _covers(self, key: Key, issued: WallMs) -> bool:
         row = self._rows.get(key)

@@ -38,6 +38,7 @@ from presence_actors.core.rules import (
     REVOKED,
     REVOKED_ID,
     REVOKED_ROOM,
+    REVOKED_WATCH,
     is_on,
     is_revocation,
     revocation,
@@ -131,13 +132,16 @@ class RuleCommands:
         if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
             error = "the time is in the future; a revocation cannot be undone, so give a past one"
             return Err(code=ErrorCode.BAD_FRAME, message=error)
+        for marker in (self._subscriptions.markers.find(namespace, one) for one in command.watched):
+            if marker is not None:  # It would erase a revocation up to its own second.
+                before = WallMs(max(before, marker.at + 1_000))
         up_to, user = WallMs(before // 1_000 * 1_000 + 999), command.user or ALL
-        if command.room is None:
-            row = revocation(rule_key(namespace, user, REVOKED), up_to, ends=None)
-        else:
-            key = rule_key(namespace, user, REVOKED_ROOM + command.room)
-            row = revocation(key, up_to, ends=WallMs(up_to + PERMISSION_MS_MAX + _MARGIN_MS))
-        return self._write([row], at=up_to)
+        kinds = [REVOKED_WATCH + one for one in command.watched]
+        if command.room is not None:
+            kinds.append(REVOKED_ROOM + command.room)
+        ends = WallMs(up_to + PERMISSION_MS_MAX + _MARGIN_MS) if kinds else None
+        keys = (rule_key(namespace, user, kind) for kind in kinds or [REVOKED])
+        return self._write([revocation(key, up_to, ends=ends) for key in keys], at=up_to)
 
     def _privacy(self, namespace: str, user: UserId) -> Privacy:
         records = self._subscriptions.want(user_topic(namespace, user)).rows[DURABLE]

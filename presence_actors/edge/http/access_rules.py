@@ -63,6 +63,7 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     user: str | None = None
     room: str | None = None
+    users: list[UserId] = []
     issued_before: int | None = None
     jti: str | None = None
     exp: int | None = None
@@ -138,4 +139,11 @@ class AccessRulesApi:
         if isinstance(command, RevokeToken):
             return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000))
         issued_before = (result.at or 0) // 1_000
-        return answer(Revoked(user=command.user, room=command.room, issued_before=issued_before))
+        return answer(
+            Revoked(
+                user=command.user,
+                room=command.room,
+                users=command.watched,
+                issued_before=issued_before,
+            )
+        )

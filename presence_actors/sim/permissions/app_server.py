@@ -5,6 +5,7 @@ The oracle takes the rules from the replicas. These checks tie the replicas to t
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -67,9 +68,7 @@ class AppServer:
         stored = self._oracle.stored
         keys, is_on = _switches(call.command)
         missing = [key for key in keys if is_on and not self._is_switched_on(key, call)]
-        revocation = _revocation(call)
-        if revocation is not None:
-            key, up_to = revocation
+        for key, up_to in _revocations(call):
             if key not in stored.strictest or stored.strictest[key].epoch < up_to:
                 missing.append(key)
         if missing:
@@ -92,16 +91,16 @@ def _switches(command: Command) -> tuple[list[Key], bool]:
     return [], False
 
 
-def _revocation(call: _Call) -> tuple[Key, WallMs] | None:
-    """Return the key of the revocation that a command asks for, and the least time it covers."""
+def _revocations(call: _Call) -> Iterator[tuple[Key, WallMs]]:
+    """Yield the key of each revocation that a command asks for, and the least time it covers."""
     command = call.command
     if isinstance(command, RevokeToken) and command.expires > call.sent_at:
         key = rules.rule_key(NAMESPACE, rules.ALL, rules.REVOKED_ID + command.token_id)
-        return key, call.sent_at
+        yield key, call.sent_at
     if isinstance(command, Kick) and command.revoke:
-        return rules.rule_key(NAMESPACE, command.user, rules.REVOKED), call.sent_at
+        yield rules.rule_key(NAMESPACE, command.user, rules.REVOKED), call.sent_at
     if isinstance(command, Revoke):
-        kind = rules.REVOKED if command.room is None else rules.REVOKED_ROOM + command.room
-        key = rules.rule_key(NAMESPACE, command.user or rules.ALL, kind)
-        return key, command.before or call.sent_at
-    return None
+        topics = filter(None, [command.room, *(f"user:{user}" for user in command.watched)])
+        for kind in [rules.REVOKED_ROOM + topic for topic in topics] or [rules.REVOKED]:
+            key = rules.rule_key(NAMESPACE, command.user or rules.ALL, kind)
+            yield key, command.before or call.sent_at

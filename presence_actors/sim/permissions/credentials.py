@@ -11,14 +11,15 @@ from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Identity
 
-__all__ = ["NAMESPACE", "ROOMS", "USERS", "Credential", "Issuer"]
+__all__ = ["NAMESPACE", "ROOMS", "ROOM_NAMES", "USERS", "USER_NAMES", "Credential", "Issuer"]
 
 NAMESPACE: Final = Namespace("default")
 USERS: Final = ("ann", "bob", "team:cy", "team:dan")
 ROOMS: Final = ("room:team:a", "room:team:b", "room:news")
 
-_ROOM_NAMES: Final = ("team:a", "team:b", "news", "team:*", "*")
-_USER_NAMES: Final = (*USERS, "team:*", "*")
+#: What claims and revocations name. A wildcard follows a colon, or stands alone.
+ROOM_NAMES: Final = ("team:a", "team:b", "news", "team:*", "*")
+USER_NAMES: Final = (*USERS, "team:*", "*")
 #: A short lifetime ends before the calm does, and a long one outlasts every run.
 _SHORT_S: Final = (3, 12)
 _LONG_S: Final = 7 * 24 * 3_600
@@ -99,10 +100,10 @@ class Issuer:
         """Draw a login token. If it `lasts`, it does not expire during the run."""
         random = self._random
         claims = {
-            "join": random.sample(_ROOM_NAMES, random.randint(1, 2)),
-            "watch": random.sample(_ROOM_NAMES, random.randint(0, 1)),
-            "say": random.sample(_ROOM_NAMES, random.randint(0, 3)),
-            "users": random.sample(_USER_NAMES, random.randint(0, 4)),
+            "join": random.sample(ROOM_NAMES, random.randint(1, 2)),
+            "watch": random.sample(ROOM_NAMES, random.randint(0, 1)),
+            "say": random.sample(ROOM_NAMES, random.randint(0, 3)),
+            "users": random.sample(USER_NAMES, random.randint(0, 4)),
         }
         is_short = not lasts and random.random() < _SHORT_TOKENS
         is_unrestricted = random.random() < _UNRESTRICTED
@@ -119,7 +120,7 @@ class Issuer:
         kind, _, name = topic.partition(":")
         claims: dict[str, list[str]] = {"join": [], "watch": [], "say": [], "users": []}
         if kind == "user":
-            claims["users"] = [name, random.choice(_USER_NAMES)]  # Here a `*` is part of a name.
+            claims["users"] = [name, random.choice(USER_NAMES)]  # Here a `*` is part of a name.
         else:
             claims[action.value] = [name]
         return self._sign(wall, claims, is_short=random.random() < _SHORT_PERMITS, is_permit=True)

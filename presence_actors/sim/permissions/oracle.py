@@ -116,15 +116,16 @@ class Oracle:
             return None
         return _NO_LONGER_ALLOWED, "; ".join(filter(None, reasons)) or f"{token.id} replaced it"
 
-    def why_ended(self, access: Access, credential: Credential, room: str = "") -> str | None:
-        """Return why a gateway must refuse a credential, for a room or for everything."""
+    def why_ended(self, access: Access, credential: Credential, topic: str = "") -> str | None:
+        """Return why a gateway must refuse a credential, for a topic or for everything."""
         if self.world.now.wall - credential.expires > _EXPIRY_MS:
             return f"{credential.id} has expired"
+        patterns = (f"{topic[:at]}:*" for at, letter in enumerate(topic) if letter == ":")
         for user, kind in (
             (rules.ALL, rules.REVOKED),
             (rules.ALL, rules.REVOKED_ID + credential.id),
             (credential.user, rules.REVOKED),
-            (credential.user, rules.REVOKED_ROOM + room),
+            *((credential.user, rules.REVOKED_ROOM + name) for name in (topic, *patterns)),
         ):
             rule = self.stored.binding(access.gateway, rules.rule_key(NAMESPACE, user, kind))
             if rule is not None and credential.issued <= rule.row.epoch:

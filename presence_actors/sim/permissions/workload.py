@@ -24,7 +24,7 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.vocabulary import Intent, Ping
 from presence_actors.sim.permissions.app_server import AppServer
-from presence_actors.sim.permissions.credentials import ROOMS, USERS
+from presence_actors.sim.permissions.credentials import ROOM_NAMES, ROOMS, USER_NAMES, USERS
 from presence_actors.sim.permissions.oracle import Oracle
 from presence_actors.sim.permissions.watchers import Poller, Subscriber, Watcher
 from presence_actors.sim.permissions.world import TappedWorld
@@ -145,8 +145,8 @@ class Workload:
         choices: list[Command] = [
             Revoke(user),
             Revoke(random.choice([user, None]), before=earlier),
-            Revoke(user, room=random.choice(ROOMS)),
-            Revoke(user, room=random.choice(ROOMS)),
+            Revoke(user, room=f"room:{random.choice(ROOM_NAMES)}"),
+            Revoke(user, watched=[*map(UserId, random.sample(USER_NAMES, 2))]),
             RevokeToken(watcher.token.id, watcher.token.expires),
             RevokeToken(permit.id, permit.expires),
             Kick(user, revoke=True),

@@ -261,9 +261,11 @@ def test_a_stream_loses_a_revoked_room_and_ends_with_its_token() -> None:
             api.send("GET /v1/events?topics=lobby,team", None, LIMITED, [TEAM]) as stream,
         ):
             await next_event(stream, "snap")
-            await api.done("POST /v1/revocations", {"user": "bob", "room": "team"})
+            revocation = {"user": "bob", "room": "te*", "users": ["eve"]}
+            assert (await api.done("POST /v1/revocations", revocation))["users"] == ["eve"]
             lost = await next_event(stream, "err")
             assert (lost["code"], lost["target"]) == ("forbidden", "room:team")
+            assert (await api.ask("GET /v1/users?ids=eve", token=BOB))[0] == 403
             assert (await api.ask("GET /v1/topics/team", token=LIMITED, permits=[TEAM]))[0] == 403
             await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
             assert (await next_event(stream, "diff"))["topic"] == "room:lobby"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.commands import CheckAccess, Kick, Publish, Revoke, RevokeToken
+from presence_actors.core.commands import CheckAccess, Forget, Kick, Publish, Revoke, RevokeToken
 from presence_actors.core.effects import PassOn
 from presence_actors.core.events import ClientSent, TokenRenewed
 from presence_actors.core.limits import PERMISSION_MS_MAX, PERMITTED_TOPICS_MAX
@@ -173,11 +173,14 @@ def test_a_revocation_of_the_future_or_of_no_id_is_refused(command: object) -> N
     assert stage.replica.chosen == []
 
 
-def test_a_revoked_room_is_closed_to_older_tokens_and_permits_until_they_have_expired() -> None:
+@pytest.mark.parametrize("room", [TEAM, "room:*"])
+def test_a_revoked_room_is_closed_to_older_tokens_and_permits_until_they_have_expired(
+    room: str,
+) -> None:
     stage = AccessStage()
     alice = in_team(stage, stage.opens(token("alice")))
     stage.shows(alice, permit("alice", join=["team:a"]))
-    stage.commands(Revoke("alice", room=TEAM))
+    stage.commands(Revoke("alice", room=room))
     assert (lost(stage.last, alice), stage.present(TEAM)) == (BOTH, [])
     assert [is_allowed(stage, alice, one) for one in (JOIN, SAY, FRIEND)] == [False, False, True]
     stage.shows(alice, permit("alice", issued=1_000, join=["team:a"]))
@@ -188,6 +191,47 @@ def test_a_revoked_room_is_closed_to_older_tokens_and_permits_until_they_have_ex
     stage.at += 180_000
     stage.ticks()
     assert stage.queries(token("alice"), [TEAM], []).refusal is None
+
+
+@pytest.mark.parametrize("name", ["team:*", "team:a*", "t*", "team:", "team:b*", "*:a", "t*a"])
+def test_a_revocation_closes_the_rooms_that_the_same_claim_opens(name: str) -> None:
+    stage = AccessStage()
+    alice = in_team(stage, stage.opens(token("alice")))
+    stage.commands(Revoke("alice", room=f"room:{name}"))
+    ended = lost(stage.last, alice)
+    assert ended == BOTH * is_allowed(stage, stage.opens(token("bob", join=[name])), JOIN)
+
+
+@pytest.mark.parametrize("latest", [TEAM, "room:team:*", "room:*"])
+def test_the_latest_of_the_revocations_that_match_applies(latest: str) -> None:
+    stage = AccessStage()
+    for room in (TEAM, "room:team:*", "room:*"):
+        stage.commands(Revoke("alice", WALL - (3_000 if room == latest else 9_000), room))
+    assert stage.queries(token("alice"), [TEAM], []).refusal.topic == TEAM
+
+
+@pytest.mark.parametrize("name", ["bob", "b*"])
+def test_a_revocation_ends_the_watching_of_the_users_that_it_names(name: str) -> None:
+    stage = AccessStage()
+    alice = stage.opens(token("alice", watch=["*"]))
+    stage.shows(alice, permit("alice", users=["bob", "eve"]))
+    assert is_allowed(stage, alice, Sub(id=1, topics=["room:bob"], users=["bob", "eve"]))
+    stage.commands(Revoke("alice", watched=[name, "zoe"]))
+    assert (lost(stage.last, alice), closed(stage.last)) == ([("watch", "user:bob")], [])
+    # Earlier releases look a watched user up under this kind, and so enforce it.
+    assert stage.replica.chosen[-1].key[2] == "revoked_room/user:zoe"
+    stage.opens(token("bob"))
+    assert told(stage.last + stage.ticks(), alice) == []
+    assert not is_allowed(stage, alice, FRIEND)
+    stage.shows(alice, permit("alice", issued=1_000, users=["bob"]))
+    assert is_allowed(stage, alice, FRIEND)
+
+
+def test_a_revocation_that_names_a_once_forgotten_user_holds() -> None:
+    stage = AccessStage()
+    stage.commands(Forget("bob"))
+    stage.commands(Revoke("alice", WALL - 3_000, watched=["bob"]))
+    assert stage.queries(token("alice"), [], ["bob"]).refusal.topic == "user:bob"
 
 
 def test_a_permit_can_be_revoked_by_its_id() -> None:
