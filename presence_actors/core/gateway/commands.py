@@ -229,7 +229,13 @@ class Commands:
                     self._rules.execute(event.namespace, Revoke(user), now.wall, is_loaded=True)
                 until = max([now.wall, *self._start_times(topic)])
                 row = end_request_row(
-                    topic, user, reason=LeaveReason.KICKED, until=until, ref=ref, text=text
+                    topic,
+                    user,
+                    reason=LeaveReason.KICKED,
+                    until=until,
+                    ref=ref,
+                    text=text,
+                    is_logout=revoke,
                 )
                 self._request_end(event, topic, row, until)
             case Choose(user=user, intent=intent):

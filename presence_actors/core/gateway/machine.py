@@ -611,7 +611,7 @@ class GatewayMachine:
         for stream in self._stream_cursors.take_due(frames, now):
             topics = self._connections.by_id[stream].rooms
             cursor = cursor_of(
-                topics, stream, subscriptions=self._subscriptions, upstreams=self._upstreams
+                topics, stream, now, subscriptions=self._subscriptions, upstreams=self._upstreams
             )
             mark = mark_for(stream, cursor)
             if mark is not None:

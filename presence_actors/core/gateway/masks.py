@@ -2,7 +2,7 @@
 
 A room's frames are built once, as if there were no blocks. A subscriber with a `Mask` stays among
 the recipients of a frame unless that frame involves a user that is hidden from it. It then gets its
-own frame, or none if nothing that it may see has changed.
+own frame, or none if nothing that it may see has changed. Its cursors are masked too.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from crdt import Stamp, VersionVector
 from presence_actors.core.client_entries import checksum_of, leave_of
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.blocks import Hidden
@@ -21,6 +22,8 @@ from presence_actors.core.gateway.subscriber_frames import filter_diff, filter_v
 from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import Mask
 from presence_actors.core.ids import ConnectionId
+from presence_actors.core.instants import Instant
+from presence_actors.core.shared.cursors import read_cursor, read_mark, write_cursor
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -30,7 +33,10 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["MaskedTick", "mask_subscriber", "new_mask", "without_users"]
+__all__ = ["COUNT_INTERVAL_MS", "MaskedTick", "mask_subscriber", "new_mask"]
+
+#: The minimum time between two counts of a room.
+COUNT_INTERVAL_MS = 1_000
 
 
 def new_mask(view: RoomView, hidden: Hidden, *, is_warned: bool) -> Mask:
@@ -69,7 +75,7 @@ def _within_scope(
     return filter_view(frame, subscribers.ranges.get(connection), view.published.entries.values())
 
 
-def without_users(diff: Diff, hidden: Hidden) -> Diff:
+def _without_users(diff: Diff, hidden: Hidden) -> Diff:
     """Return a diff without the changes of these users."""
     return replace(
         diff,
@@ -82,10 +88,22 @@ def without_users(diff: Diff, hidden: Hidden) -> Diff:
 class MaskedTick:
     """One tick of a room that has masks. Create it before the tick changes what is published."""
 
-    def __init__(self, view: RoomView, reporter: TopicReporter, *, may_count: bool) -> None:
+    def __init__(
+        self,
+        view: RoomView,
+        reporter: TopicReporter,
+        now: Instant,
+        floor: Stamp,
+        *,
+        may_count: bool,
+    ) -> None:
         self._view = view
         self._reporter = reporter
+        self._now = now
+        self._floor = floor
         self._may_count = may_count
+        #: {subscriber with a count that has to wait: until when}.
+        self.waiting_counts: dict[ConnectionId, Instant] = {}
         self._masks = view.subscribers.masks
         #: {subscriber with changed blocks: the users that were hidden from it until now}.
         self._changed: dict[ConnectionId, Hidden] = {}
@@ -102,11 +120,31 @@ class MaskedTick:
         """Return the frames of the tick as each subscriber may see them."""
         masked = [part for frame in list(frames) for part in self._split(frame)]
         masked += self._own_frames()
+        masked = [part for frame in masked for part in self._with_cursors(frame)]
         for connection in self._lifted:
             # A count may have to wait for a later tick.
-            if self._may_count or connection not in self._view.subscribers.counts_only:
+            is_counted = self._may_count and connection not in self.waiting_counts
+            if is_counted or connection not in self._view.subscribers.counts_only:
                 del self._masks[connection]
         return masked
+
+    def _with_cursors(self, frame: Deliver) -> Iterator[Deliver]:
+        """Split a frame by the cursors of its recipients. Most masked ones share theirs."""
+        message, view = frame.message, self._view
+        if not isinstance(message, Diff | Snap) or message.cursor is None:
+            yield frame
+            return
+        if plain := [one for one in frame.connections if one not in self._masks]:
+            yield Deliver(plain, message)
+        keys = view.subscribers.ranges.get(frame.connections[0])
+        vector = read_cursor(message.cursor, keys).get(view.shard, VersionVector())
+        groups: dict[VersionVector, list[ConnectionId]] = {}
+        for connection in filter(self._masks.__contains__, frame.connections):
+            own = view.masked(vector, self._masks[connection].hidden, self._floor)
+            groups.setdefault(own, []).append(connection)
+        for own, group in groups.items():
+            cursor = write_cursor({view.shard: own}, mark=read_mark(message.cursor))
+            yield Deliver(group, replace(message, cursor=cursor))
 
     # The shared frames.
 
@@ -147,14 +185,14 @@ class MaskedTick:
             case ViewFrame():
                 return self._view_frame(connection, mask)
             case Count():
-                return self._count(mask)
+                return self._count(connection, mask)
             case _:
                 return ()  # An earlier part of a snapshot.
 
     def _diff(self, connection: ConnectionId, mask: Mask, diff: Diff) -> Iterator[Diff]:
         # A user that stops being hidden joins with `_change_of`, after the shared frames.
         hidden = {**self._changed.get(connection, {}), **mask.hidden}
-        own = without_users(diff, hidden)
+        own = _without_users(diff, hidden)
         if diff.check is not None:
             if connection in self._changed:
                 yield from self._change_of(connection, mask)
@@ -172,8 +210,7 @@ class MaskedTick:
         frames: list[ServerMessage]
         for connection, mask in self._masks.items():
             if connection in subscribers.counts_only:
-                frames = [*self._view_frame(connection, mask)]
-                frames += self._count(mask) if self._may_count else ()
+                frames = [*self._view_frame(connection, mask), *self._count(connection, mask)]
             elif connection in self._changed:
                 frames = [*self._change_of(connection, mask), *self._view_frame(connection, mask)]
             else:
@@ -206,15 +243,19 @@ class MaskedTick:
             mask.view = frame
             yield frame
 
-    def _count(self, mask: Mask) -> Iterator[Count]:
+    def _count(self, connection: ConnectionId, mask: Mask) -> Iterator[Count]:
         devices = [self._devices[user] for user in mask.hidden if user in self._devices]
         count = Count(
             topic=self._view.name,
             users=len(self._devices) - len(devices),
             devices=len(self._view.published.entries) - sum(devices),
         )
-        if count != mask.count:
-            mask.count = count
+        if count == mask.count:
+            return
+        if self._now < mask.count_rests_until:
+            self.waiting_counts[connection] = mask.count_rests_until
+        else:
+            mask.count, mask.count_rests_until = count, Instant(self._now + COUNT_INTERVAL_MS)
             yield count
 
     # The room.

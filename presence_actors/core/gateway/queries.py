@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
+from crdt import VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.client_entries import checksum_of
@@ -18,7 +19,6 @@ from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.credentials import Credentials
-from presence_actors.core.gateway.masks import without_users
 from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
 from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.room_view import RoomView
@@ -252,7 +252,12 @@ class Queries:
         # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
         is_synced = self._subscriptions.is_authoritative(view)
         theirs = read_cursor(event.cursor).get(upstream.shard)
-        resumed = self._subscriptions.resumption(view, theirs, now, checked=False)
+        resumed = self._subscriptions.resumption(view, theirs, now, hidden, checked=False)
+
+        def cursor_at(vector: VersionVector) -> str:
+            own = view.masked(vector, hidden, self._subscriptions.cursor_floor(now))
+            return write_cursor({upstream.shard: own} if is_synced else {}, mark=mark)
+
         answer = TopicAnswer(
             topic=view.name,
             quality=frame.quality,
@@ -260,15 +265,13 @@ class Queries:
             as_of=frame.as_of,
             entries=[],
             unreachable=frame.unreachable,
-            cursor=write_cursor({upstream.shard: ours} if is_synced else {}, mark=mark),
+            cursor=cursor_at(ours),
         )
         diff, advanced = resumed or (None, ours)
         if diff is not None and read_mark(event.cursor) != mark:
             diff = msgspec.structs.replace(diff, leaves=[*diff.leaves, *invisible])
             if blocks.changed_at:
                 diff = None  # The blocks may have changed; see `Blocks.may_resume`.
-        if diff is not None and hidden:
-            diff = without_users(diff, hidden)
         if diff is not None and len(diff.updates) + len(diff.leaves) <= event.limit:
             return msgspec.structs.replace(
                 answer,
@@ -276,9 +279,7 @@ class Queries:
                 leaves=diff.leaves,
                 resumed=True,
                 check=checksum_of(entry.ref for entry in view.visible_entries(hidden)),
-                cursor=write_cursor(
-                    {upstream.shard: ours.merge(advanced)} if is_synced else {}, mark=mark
-                ),
+                cursor=cursor_at(ours.merge(advanced)),
             )
         # Sort by ref, because any gateway may serve the next page.
         remaining = (entry for entry in view.visible_entries(hidden) if entry.ref > event.after)

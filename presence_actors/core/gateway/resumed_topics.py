@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from crdt import VersionVector
+from crdt.hlc import pack_stamp
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.upstreams import Upstreams
@@ -24,7 +25,7 @@ _REST_MS_MAX: Final = 2_000
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    __slots__ = ("_knobs", "_looks", "_polls", "_rests", "_rooms", "_upstreams")
+    __slots__ = ("_knobs", "_looks", "_polled", "_polls", "_rests", "_rooms", "_upstreams")
 
     def __init__(self, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
         self._upstreams = upstreams
@@ -32,6 +33,8 @@ class ResumedTopics:
         self._rooms: dict[ShardId, dict[Topic, RoomView]] = {}
         #: When each shard's replica is asked for its vectors.
         self._polls: LeaseTable[ShardId] = LeaseTable(agenda)
+        #: The time up to which the answer to each shard's last poll should be complete.
+        self._polled: dict[ShardId, int] = {}
         #: When the topics of each shard are compared with its vector, and the earliest next time.
         self._looks: LeaseTable[ShardId] = LeaseTable(agenda)
         self._rests: dict[ShardId, Instant] = {}
@@ -67,6 +70,16 @@ class ResumedTopics:
         if shard in self._rooms and shard not in self._looks:
             self._looks.renew(shard, self._rests.get(shard, now.instant))
 
+    def caught_up(self, view: RoomView, ours: VersionVector) -> VersionVector:
+        """Return the vector that decides which subscribers get their checksum.
+
+        In a room with masks, only polls advance it. Otherwise a hidden user's write would.
+        """
+        if not (view.subscribers.masks and view.resumed.is_ahead):
+            return ours
+        polled = pack_stamp(self._polled.get(view.shard, 1), 0)
+        return ours.meet(VersionVector(dict.fromkeys(ours.origins(), polled)))
+
     def is_still_ahead(self, view: RoomView) -> bool:
         """Return whether a subscriber still counts as ahead. If not, stop tracking the room."""
         rooms = self._rooms.get(view.shard, {})
@@ -87,6 +100,7 @@ class ResumedTopics:
         for shard in self._polls.take_expired(now.instant):
             if any(view.resumed.is_ahead for view in self._rooms[shard].values()):
                 self._upstreams.by_shard[shard].request_vectors()
+                self._polled[shard] = now.wall - 2 * self._knobs.gossip_idle_ms
                 self._polls.renew(shard, self._next(now))
             else:
                 del self._rooms[shard]

@@ -14,10 +14,11 @@ from typing import Final
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, stamp_wall
 from presence_actors.core.client_entries import entry_of, leave_of
+from presence_actors.core.gateway.masked_cursors import RowsByStamp
 from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber, TopicSubscribers
-from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.topic_view import NO_ROWS, TopicView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
@@ -69,6 +70,7 @@ class RoomView(TopicView):
     """One room: `namespace/room:lobby` as topic, `room:lobby` as name."""
 
     __slots__ = (
+        "_by_stamp",
         "_dirty",
         "_dropped",
         "_invisible",
@@ -99,6 +101,8 @@ class RoomView(TopicView):
         self._removed: dict[Key, None] = {}
         #: Per origin, the newest dropped tombstone. A cursor must cover it to resume.
         self._dropped = _NOTHING
+        #: Built on demand, for watchers with blocks.
+        self._by_stamp: RowsByStamp | None = None
         #: Set when the reachability of the rows may have changed; cleared by the next tick.
         self.reach_changed = False
         #: Whether an entry was past its grace period at the last diff.
@@ -144,6 +148,8 @@ class RoomView(TopicView):
     def _note_merged(self, which: int, row: Row) -> None:
         self._dirty[row.key] = None
         if which == PRESENCE:
+            if self._by_stamp is not None and not self._by_stamp.add(row):
+                self._by_stamp = None
             self._removed.pop(row.key, None)
             if not row.status:
                 self._removed[row.key] = None
@@ -156,7 +162,7 @@ class RoomView(TopicView):
 
     def drop_tombstones(self, before: Stamp) -> None:
         """Remove the published tombstones that are older than a stamp, and so than any cursor."""
-        rows = self.rows[PRESENCE]
+        rows, self._by_stamp = self.rows[PRESENCE], None
         for key in [key for key in self._removed if rows[key].stamp < before]:
             if key not in self._dirty:
                 del rows[key], self._removed[key]
@@ -249,8 +255,17 @@ class RoomView(TopicView):
         entries = self.published.entries.values()
         return (entry for entry in entries if entry.key not in hidden) if hidden else entries
 
+    def masked(self, vector: VersionVector, hidden: Collection[str], floor: Stamp) -> VersionVector:
+        """Return the vector for the cursor of a watcher (`masked_cursors`)."""
+        if not hidden:
+            return vector
+        index = self._by_stamp or RowsByStamp(self.rows[PRESENCE])
+        if self.rows is not NO_ROWS:
+            self._by_stamp = index
+        return index.masked(vector, hidden, floor)
+
     def resumption(
-        self, theirs: VersionVector, *, ours: VersionVector
+        self, theirs: VersionVector, *, ours: VersionVector, hidden: Collection[str] = ()
     ) -> tuple[Diff, VersionVector] | None:
         """Return the diff for a client that resumes from `theirs`, and its vector afterwards.
 
@@ -259,13 +274,13 @@ class RoomView(TopicView):
         """
         if not self.loaded or not theirs.dominates(without_dead(self._dropped, ours)):
             return None
-        if not theirs and self.rows[PRESENCE]:
+        if not theirs and any(key[1] not in hidden for key in self.rows[PRESENCE]):
             return None  # The client lacks everything, so a snapshot is shorter.
         updates: list[Entry] = []
         leaves: list[Leave] = []
         oldest = _LAST
         for key, row in self.rows[PRESENCE].items():
-            if theirs.covers(row.origin, row.stamp):
+            if theirs.covers(row.origin, row.stamp) or key[1] in hidden:
                 continue
             entry = self.published.entries.get(key)
             if entry is not None:

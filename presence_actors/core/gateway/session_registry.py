@@ -490,7 +490,8 @@ class SessionRegistry:
                 since=session.since,
             )
             if matched is not None and not session.outlives(matched.reason, matched.until):
-                self.end(session, LeaveReason(matched.reason), now)
+                cause = Cause.REVOKED if matched.is_logout else None
+                self.end(session, matched.shown_reason, now, cause)
                 found.append((session, matched))
         return found
 

@@ -7,9 +7,12 @@ all of the stream's topics, and is sent after the frames of a tick, never betwee
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import reduce
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver, Mark
+from presence_actors.core.gateway.blocks import NO_BLOCKS
+from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
@@ -26,6 +29,7 @@ INTERVAL_MS = 1_000
 def cursor_of(
     topics: Iterable[Topic],
     connection: ConnectionId,
+    now: Now,
     *,
     subscriptions: Subscriptions,
     upstreams: Upstreams,
@@ -37,6 +41,7 @@ def cursor_of(
     sent: dict[ShardId, VersionVector] = {}
     beyond: dict[ShardId, VersionVector] = {}
     initial: dict[ShardId, VersionVector] = {}
+    rooms: dict[ShardId, list[RoomView]] = {}
     for topic in topics:
         upstream, view = upstreams.of(topic), subscriptions.room(topic)
         if view is None or connection not in view.subscribers.live:
@@ -45,12 +50,18 @@ def cursor_of(
             if cursor is None or upstream.shard not in initial:
                 initial[upstream.shard] = cursor or VersionVector()
             continue
+        rooms.setdefault(upstream.shard, []).append(view)
         ((_, elsewhere),) = view.resumed.by_cursor([connection])
         vector, before = subscriptions.published_vector(view), sent.get(upstream.shard)
         sent[upstream.shard] = vector if before is None or before is vector else before.meet(vector)
         if elsewhere is not None:
             beyond[upstream.shard] = beyond.get(upstream.shard, elsewhere).merge(elsewhere)
     sent.update({shard: sent[shard].merge(vector) for shard, vector in beyond.items()})
+    if hidden := subscriptions.blocks.get(connection, NO_BLOCKS).hidden:
+        floor = subscriptions.cursor_floor(now)
+        for shard, views in rooms.items():
+            masked = [view.masked(sent[shard], hidden, floor) for view in views]
+            sent[shard] = reduce(VersionVector.merge, masked)
     vectors = {shard: vector for shard, vector in (sent | initial).items() if vector}
     return write_cursor(vectors)
 

@@ -19,7 +19,6 @@ from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
-from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
 
 __all__ = [
@@ -134,7 +133,7 @@ def first_counts(view: RoomView, fresh: dict[ConnectionId, PendingSubscriber]) -
 
 
 def frames_for_resumed(
-    view: RoomView, upstream: Upstream, now: Now, silent_ms: int, wait_ms: int
+    view: RoomView, upstream: Upstream, ours: VersionVector, now: Now, silent_ms: int, wait_ms: int
 ) -> Iterator[Deliver]:
     """Yield missing leaves for subscribers that are ahead, and checksums for settled ones.
 
@@ -143,9 +142,7 @@ def frames_for_resumed(
     if view.resumed.is_ahead:
         before, progress = WallMs(now.wall - wait_ms), upstream.progress
         given_up = upstream.given_up(WallMs(now.wall - silent_ms))
-        ahead = view.resumed.take_unknown_leaves(
-            progress.vectors[PRESENCE], given_up, before, members=progress.members
-        )
+        ahead = view.resumed.take_unknown_leaves(ours, given_up, before, members=progress.members)
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
     yield from checksum_frames(view)

@@ -20,7 +20,12 @@ from presence_actors.core.gateway.audiences import Audiences, remove_watcher, se
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.change_delays import ChangeDelays
 from presence_actors.core.gateway.connection_state import Connection
-from presence_actors.core.gateway.masks import MaskedTick, mask_subscriber, new_mask
+from presence_actors.core.gateway.masks import (
+    COUNT_INTERVAL_MS,
+    MaskedTick,
+    mask_subscriber,
+    new_mask,
+)
 from presence_actors.core.gateway.publish_schedule import TOPIC_WORK, PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
 from presence_actors.core.gateway.room_view import RoomView
@@ -62,11 +67,10 @@ from presence_actors.core.shared.cursors import write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
 from presence_actors.core.values import FOR_ALL, LAST_SEEN_KEY
-from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
+from presence_actors.core.vocabulary import Diff, KeyRange, Quality, ViewFrame
 
 __all__ = ["Subscriptions"]
 
-_COUNT_INTERVAL_MS = 1_000
 #: Changes are the most urgent work, so they get this many shares of a tick.
 _PUBLISH_SHARES = 4
 
@@ -93,6 +97,8 @@ class Subscriptions(TopicTable):
         self._resumed = ResumedTopics(upstreams, knobs, agenda)
         #: Topics that published a count less than a second ago.
         self._counting: LeaseTable[Topic] = LeaseTable(agenda)
+        #: Topics with a count that waits for one masked subscriber.
+        self._masked_counts: LeaseTable[Topic] = LeaseTable(agenda)
         #: Topics with subscribers that wait for them to load.
         self._loading: LeaseTable[Topic] = LeaseTable(agenda)
         #: The blocks of all and only the connections of users that ever had one.
@@ -193,11 +199,14 @@ class Subscriptions(TopicTable):
             view.subscribers.warned[connection] = None
 
     def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
-        """Send a paused subscriber a snapshot, if the topic has changed since its last one."""
+        """Send a paused subscriber a snapshot, if the topic has changed since its last one.
+
+        One with blocks always gets it. Otherwise it would learn that a hidden user has changed.
+        """
         view = self.want_room(topic)
-        if (
-            connection in view.subscribers.paused
-            and view.subscribers.paused[connection] != view.published.version
+        if connection in view.subscribers.paused and (
+            view.subscribers.paused[connection] != view.published.version
+            or self.blocks.get(connection, NO_BLOCKS).hidden
         ):
             self.subscribe(topic, connection, None, now, once=True)
 
@@ -415,7 +424,7 @@ class Subscriptions(TopicTable):
         if self.is_sweeping or self._chores.is_due:
             return now
         tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
-        return earliest_deadline(*tables, self._resumed, self._invisible)
+        return earliest_deadline(*tables, self._masked_counts, self._resumed, self._invisible)
 
     def run_due(self, now: Now) -> None:
         """Handle the deadlines that are due."""
@@ -433,9 +442,9 @@ class Subscriptions(TopicTable):
             self._loading.release(topic)
         for shard, rooms in self._resumed.take_due(now):
             self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
-        for topic in self._counting.take_expired(now.instant):
-            if topic in self._views:
-                self._touch(self._views[topic], now)
+        for counts in (self._counting, self._masked_counts):
+            for view in self._existing(counts.take_expired(now.instant)):
+                self._touch(view, now)
         for topic in self._loading.take_expired(now.instant):
             self.schedule.hurry(topic, now.instant)
 
@@ -488,11 +497,11 @@ class Subscriptions(TopicTable):
         if not view.subscribers.masks:
             return self._tick_room(view, now)
         may_count = view.topic not in self._counting
-        frames = MaskedTick(view, self.reporter, may_count=may_count).apply(
-            self._tick_room(view, now)
-        )
-        if may_count and any(isinstance(frame.message, Count) for frame in frames):
-            self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
+        floor = self.cursor_floor(now)
+        tick = MaskedTick(view, self.reporter, now.instant, floor, may_count=may_count)
+        frames = tick.apply(self._tick_room(view, now))
+        if tick.waiting_counts:
+            self._masked_counts.renew(view.topic, min(tick.waiting_counts.values()))
         return frames
 
     def _tick_room(self, view: RoomView, now: Now) -> Iterator[Deliver]:
@@ -511,7 +520,8 @@ class Subscriptions(TopicTable):
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        yield from frames_for_resumed(view, upstream, now, *self._resumed.waits_ms())
+        caught_up = self._resumed.caught_up(view, ours)
+        yield from frames_for_resumed(view, upstream, caught_up, now, *self._resumed.waits_ms())
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:
@@ -531,7 +541,7 @@ class Subscriptions(TopicTable):
         count = view.count()
         if count != view.published.count:
             view.published.count = count
-            self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
+            self._counting.renew(view.topic, Instant(now.instant + COUNT_INTERVAL_MS))
             yield Deliver(list(view.subscribers.counts_only), count)
 
     def _first_frames(self, view: RoomView, frame: ViewFrame, now: Now) -> Iterator[Deliver]:
@@ -561,8 +571,8 @@ class Subscriptions(TopicTable):
         need_snapshot: list[ConnectionId] = []
         for connection, pending in fresh.items():
             theirs, keys = pending.cursor, view.subscribers.ranges.get(connection)
-            resumed = self.resumption(view, theirs, now, checked=True)
             blocks = self.blocks.get(connection, NO_BLOCKS)
+            resumed = self.resumption(view, theirs, now, blocks.hidden, checked=True)
             if resumed is None or not blocks.may_resume(theirs or VersionVector()):
                 need_snapshot.append(connection)
             else:
@@ -587,6 +597,7 @@ class Subscriptions(TopicTable):
         view: RoomView,
         theirs: VersionVector | None,
         now: Now,
+        hidden: Collection[str],
         *,
         checked: bool,
     ) -> tuple[Diff, VersionVector] | None:
@@ -596,7 +607,7 @@ class Subscriptions(TopicTable):
         """
         ours = self.published_vector(view)
         theirs = self._resumed.usable(theirs, ours, now, checked=checked)
-        return None if theirs is None else view.resumption(theirs, ours=ours)
+        return None if theirs is None else view.resumption(theirs, ours=ours, hidden=hidden)
 
     def _take_pending(
         self, view: RoomView, *, all_of_them: bool, now: Now

@@ -45,7 +45,7 @@ class PendingSubscriber:
 class Mask:
     """The users that are hidden from one subscriber, and the frames that it was last sent."""
 
-    __slots__ = ("applied", "count", "hidden", "view")
+    __slots__ = ("applied", "count", "count_rests_until", "hidden", "view")
 
     def __init__(self, hidden: Hidden, view: ViewFrame | None) -> None:
         self.hidden = hidden
@@ -54,6 +54,8 @@ class Mask:
         #: None stands for a frame that differs from every other.
         self.view = view
         self.count: Count | None = None
+        #: Its own, since the room's counts also rest after the change of a hidden user.
+        self.count_rests_until = Instant(0)
 
 
 class TopicSubscribers:

@@ -15,6 +15,7 @@ from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
+from presence_actors.core.gateway.masked_cursors import floor_at, refresh_ms
 from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
 from presence_actors.core.gateway.room_view import RoomView
 from presence_actors.core.gateway.sweeps import Sweeps
@@ -71,7 +72,7 @@ class TopicTable:
         self._intent_expiry = IntentExpiry(agenda, knobs.last_seen_ms)
         self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
         self._invisible = InvisibleUsers()
-        self._next_cleanup = Instant(0)
+        self._next_cleanup = self._next_refresh = Instant(0)
         #: The sweeps for housekeeping.
         self._chores = Sweeps()
 
@@ -117,6 +118,10 @@ class TopicTable:
         Unlike `Upstream.is_synced`, this ignores the restart grace period.
         """
         return view.loaded and self._upstream(view).reach.ready
+
+    def cursor_floor(self, now: Now) -> Stamp:
+        """Return the floor for the cursors of watchers with blocks."""
+        return floor_at(now.wall, self._knobs)
 
     def rows_beyond(
         self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
@@ -189,11 +194,22 @@ class TopicTable:
         """Begin a cleanup if one is due. Close the next unused topics, and return them."""
         if now.instant >= self._next_cleanup:
             self._begin_cleanup(now)
+        if now.instant >= self._next_refresh:
+            self._refresh_vectors(now)
         due = self._unwanted.take_expired(now.instant, at_most=limits.WORK_PER_TICK // TOPIC_WORK)
         closed = [topic for topic in due if not self._views[topic].is_wanted]
         for topic in closed:
             self._close(self._views[topic])
         return closed
+
+    def _refresh_vectors(self, now: Now) -> None:
+        """Keep the vectors of quiet shards above `cursor_floor`."""
+        interval_ms = refresh_ms(self._knobs)
+        self._next_refresh = Instant(now.instant + interval_ms)
+        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+            newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
+            if views.rooms and upstream.is_current and now.wall - stamp_wall(newest) > interval_ms:
+                upstream.request_vectors()
 
     def _begin_cleanup(self, now: Now) -> None:
         """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""

@@ -749,7 +749,7 @@ class ReplicaMachine:
         entry = decode_entry(row.value)
         kick = end_request_of(self._store.presence.get, row, since=entry.since)
         if kick is not None and kick.reason == LeaveReason.KICKED:
-            reason = LeaveReason.KICKED
+            reason = kick.shown_reason
         since = None if reason == LeaveReason.ERASED else entry.since
         return encode_value(EndValue(reason, since=since, ephemeral=entry.ephemeral))
 

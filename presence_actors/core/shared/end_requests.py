@@ -57,6 +57,13 @@ class EndRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ref: str | None = None
     #: An explanation for the user.
     text: str = ""
+    #: Whether a kick also revokes the user's tokens. Earlier releases skip this field.
+    is_logout: bool = False
+
+    @property
+    def shown_reason(self) -> LeaveReason:
+        """The reason that watchers see. A logout is a goodbye, as after a revocation alone."""
+        return LeaveReason.LEFT if self.is_logout else LeaveReason(self.reason)
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -71,10 +78,11 @@ def end_request_row(
     until: WallMs,
     ref: str | None = None,
     text: str = "",
+    is_logout: bool = False,
 ) -> Row:
     """Return an end request as an unstamped row."""
     key = _MARK if ref is None else f"{_MARK}/{ref}"
-    value = EndRequest(reason, unsure=False, until=until, ref=ref, text=text)
+    value = EndRequest(reason, unsure=False, until=until, ref=ref, text=text, is_logout=is_logout)
     return Row(
         key=(topic, user, key),
         stamp=Stamp(0),

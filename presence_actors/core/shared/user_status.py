@@ -93,7 +93,7 @@ def fold_user(
         doubt: Returns the last contact if a row's origin or holder is unreachable, otherwise None.
         is_synced: Whether a missing entry means that the user is absent.
         wall: The current time, for the expiry of intents.
-        instead: The goodbye to show, if the user is hidden from the watcher.
+        instead: The goodbye to show, if the user is hidden from the watcher. No record changes it.
         on_rule: Called once, for an explanation of the status.
     """
     records = list(durable)
@@ -129,7 +129,7 @@ def fold_user(
     if on_rule is not None:
         hiding = StatusRule.INVISIBLE if instead is None else StatusRule.BLOCKED
         on_rule(hiding if is_invisible or live else StatusRule.NO_ENTRY, [])
-    goodbye = as_shared(instead or _gone(records, intent), records)
+    goodbye = instead or as_shared(_gone(records, intent), records)
     is_expired = goodbye.until is not None and goodbye.until <= wall
     return StatusFrame(
         user=user,

@@ -189,7 +189,8 @@ class Oracle:
         private = self.stored.binding(access.gateway, privacy_key(user))
         if private is not None and status.status == UserStatus.OFFLINE:
             self.coverage["offline statuses with a private last seen"] += 1
-        if private is not None and status.last_seen is not None:
+        is_frozen = (block_key(user, access.user), status.last_seen) in self.stored.goodbyes
+        if private is not None and status.last_seen is not None and not is_frozen:
             self._object(access, _LAST_SEEN, status, str(private))
         rule = self.hiding(access, user)
         if rule is None:

@@ -63,6 +63,8 @@ class StoredRules:
         self.lifted: dict[Key, Row] = {}
         #: Per key, when a replica last stored a restriction that no replica had before.
         self.restricted_ms: dict[Key, int] = {}
+        #: The key of each block that was ever stored, with the last-seen time that it shows.
+        self.goodbyes: set[tuple[Key, int | None]] = set()
         self._known: set[tuple[Key, int, int]] = set()
         #: The last time that a process was paused, that a gateway could not reach a worker, and
         #: that anything in the cluster was disturbed.
@@ -122,6 +124,8 @@ class StoredRules:
             elif _restricts(row):
                 found[row.key] = [*versions, Restriction(row, worker, now_ms)]
                 _keep_greatest(self.strictest, row)
+                if row.key[2].startswith(rules.HIDES):
+                    self.goodbyes.add((row.key, rules.goodbye_in(row).last_seen))
                 if (row.key, row.epoch, row.stamp) not in self._known:
                     self._known.add((row.key, row.epoch, row.stamp))
                     self.restricted_ms[row.key] = now_ms

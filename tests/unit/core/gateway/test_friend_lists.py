@@ -106,10 +106,10 @@ def test_a_watcher_that_arrives_between_a_change_and_its_tick_gets_the_change_on
 def test_hidden_users_stand_in_a_list_like_absent_ones():
     stage = AccessStage()
     clients = {user: stage.opens(token(user)) for user in ("ann", "ben")}
-    stage.commands(Hide("ann", ["carol"]))
     stage.says(clients["ben"], Intent(status="invisible"))
     for user in clients:
         stage.commands(ShareLastSeen(user, shared=False))
+    stage.commands(Hide("ann", ["carol"]))
     carol, users = watcher(stage), ["ann", "nobody", "ben"]
     effects = stage.says(carol, Sub(users=users)) + stage.ticks()
     assert only(effects, carol) == Statuses(offline=users)

@@ -45,7 +45,7 @@ def changes(stage: AccessStage, connection: int) -> list:
     return stage.says(connection, Set(topic=LOBBY, meta={"at": stage.at})) + stage.ticks()
 
 
-def test_only_a_frame_about_a_hidden_user_is_split() -> None:
+def test_a_frame_about_a_hidden_user_reaches_only_the_others() -> None:
     stage, clients = room_with(Sub(topics=[LOBBY]))
     eve, other = clients["eve"], clients["max"]
     stage.commands(HIDE)
@@ -54,7 +54,7 @@ def test_only_a_frame_about_a_hidden_user_is_split() -> None:
         [("ann", "left")],
         [],
     )
-    assert [one.connections for one in changes(stage, clients["bob"])] == [[eve, other]]
+    assert [one.connections for one in changes(stage, clients["bob"])] == [[other], [eve]]
     assert [one.connections for one in changes(stage, clients["ann"])] == [[other]]
     stage.says(clients["ann"], Set(topic=LOBBY, meta={}))
     both = changes(stage, clients["bob"])
@@ -66,6 +66,26 @@ def test_only_a_frame_about_a_hidden_user_is_split() -> None:
     (diff,) = told(stage.last, eve)
     assert [one.key for one in diff.joins] == ["ann"]
     assert [one.connections for one in changes(stage, clients["ann"])] == [[eve, other]]
+
+
+def test_watchers_with_different_blocks_share_a_frame_about_another_user() -> None:
+    stage, clients = room_with(Sub(topics=[LOBBY]))
+    stage.commands(HIDE)
+    stage.commands(Hide("zoe", ["max"]))
+    (frame,) = changes(stage, clients["bob"])
+    assert frame.connections == [clients["eve"], clients["max"]]
+
+
+def test_a_masked_count_waits_a_second_for_the_one_before() -> None:
+    stage, clients = room_with(Sub(topics=[LOBBY], counts=True))
+    stage.commands(HIDE)
+    stage.passes(1_000)
+    counts = []
+    for user in ("max", "eve"):
+        stage.says(clients[user], Set(topic=LOBBY))
+        counts += told(stage.passes(400), clients["eve"])
+    assert [one.users for one in counts] == [2]
+    assert [one.users for one in told(stage.passes(400), clients["eve"])] == [3]
 
 
 def test_a_snapshot_a_page_and_a_checksum_leave_out_a_hidden_user() -> None:
@@ -83,7 +103,8 @@ def test_a_snapshot_a_page_and_a_checksum_leave_out_a_hidden_user() -> None:
     changes(stage, clients["ann"])
     frames = told(stage.says(eve, Sub(topics=[LOBBY], cursor=diff.cursor)) + stage.ticks(), eve)
     stage.replica.clock = stamp(stage.at + KNOBS.drift_ms_max)
-    frames += told(changes(stage, clients["ann"]), eve)
+    assert told(changes(stage, clients["ann"]), eve) == []
+    frames += told(stage.passes(3_000) + changes(stage, clients["ann"]), eve)
     check = checksum_of([snap.state[0].ref])
     assert [(one.resumed, one.updates, one.check) for one in frames] == [
         (True, [], None),
@@ -127,9 +148,11 @@ def test_a_hidden_user_stays_at_a_goodbye_whose_text_still_expires() -> None:
     stage.says(ann, Intent(status="dnd", text="work"))
     assert told(stage.passes(9_000), eve) == [StatusFrame(**gone)]
     stage.commands(ShareLastSeen("ann", shared=False))
-    assert told(stage.last, eve) == [StatusFrame(user="ann", status="offline")]
+    assert told(stage.last, eve) == []
     stage.commands(LIFT)
     assert [(one.status, one.text) for one in told(stage.last, eve)] == [("dnd", "work")]
+    stage.commands(HIDE)
+    assert told(stage.last, eve) == [StatusFrame(user="ann", status="offline", text="work")]
 
 
 def test_the_unreachable_entry_of_a_hidden_user_makes_no_room_partial() -> None:

@@ -252,6 +252,14 @@ def test_a_kick_can_revoke() -> None:
     assert stage.queries(token("alice"), [], []).refusal.code == ErrorCode.UNAUTHORIZED
 
 
+@pytest.mark.parametrize(("revoke", "reason"), [(True, "left"), (False, "kicked")])
+def test_a_logout_looks_like_a_goodbye(revoke: bool, reason: str) -> None:
+    stage = AccessStage()
+    _, bob = (in_team(stage, stage.opens(token(user))) for user in ("alice", "bob"))
+    stage.commands(Kick("alice", revoke=revoke))
+    assert [leave.reason for diff in told(stage.last, bob) for leave in diff.leaves] == [reason]
+
+
 def test_an_http_session_needs_the_permission_of_its_rooms_unless_an_app_server_posts_it() -> None:
     stage, beat = AccessStage(), Publish("alice", "beat-1", "online", "web", {TEAM: {}}, 60_000)
     limited, shown = token("alice", join=[]), permit("alice", expires=4_000, join=["team:a"])
