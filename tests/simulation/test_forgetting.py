@@ -50,11 +50,19 @@ def issued(monkeypatch) -> dict[str, int]:
 
 def started(seed: int = 1, zones: tuple[str, ...] = (), **options) -> World:
     world = World(cluster(**{"webhook": WEBHOOK, **options}), seed=seed, zones=zones, disks=True)
-    world.webhooks = []
+    #: `newest` is {(zone, user): the number and status that the zone's receiver goes by}.
+    world.webhooks, world.newest, world.accepts = [], {}, True
 
-    def accept(_, notify, answer) -> None:
-        world.webhooks.append((notify.user, notify.status))
-        world.at(world.instant + 5, lambda: answer(NoticeAnswered(notify.shard, notify.id, True)))
+    def accept(worker, notify, answer) -> None:
+        key, result = (
+            (worker[0], notify.user),
+            NoticeAnswered(notify.shard, notify.id, world.accepts),
+        )
+        if world.accepts:
+            world.webhooks.append((notify.user, notify.status))
+            if notify.number > world.newest.get(key, (0,))[0]:
+                world.newest[key] = notify.number, notify.status
+        world.at(world.instant + 5, lambda: answer(result))
 
     world.notified = accept
     until_ready(world)
@@ -123,6 +131,10 @@ def traces(world: World, user: str = ALICE) -> set[str]:
     return {key[2].partition("/")[0] for key in keys if user in "".join(key)}
 
 
+def reported(world: World) -> set[str]:
+    return {status for (_, user), (_, status) in world.newest.items() if user == ALICE}
+
+
 def backup(world: World) -> list[Row]:
     rows = [row for stored in world.disks.files[W[0]].read() for row in stored.records]
     return list({row.key: row for row in rows}.values())
@@ -135,7 +147,7 @@ def restore(world: World, records: list[Row]) -> None:
     world.run(SAVED_MS)
 
 
-def test_forgetting_ends_the_sessions_and_leaves_no_record_and_no_further_webhook() -> None:
+def test_forgetting_ends_the_sessions_leaves_no_record_and_sends_one_last_offline() -> None:
     world = started()
     live_a_life(world)
     bob, alice = watch(world, [0], name="bob", users=[ALICE]), arrive(world, ALICE, [1])
@@ -154,8 +166,34 @@ def test_forgetting_ends_the_sessions_and_leaves_no_record_and_no_further_webhoo
     world.run(2 * SAVED_MS)
     again = act(world, Forget(ALICE), G[1])
     assert arrive(world, ALICE, [0]).link is None
-    assert (again.at, again.awaited, world.webhooks, traces(world)) == (first.at, [], [], set())
+    assert (again.at, again.awaited, traces(world)) == (first.at, [], set())
+    assert world.webhooks == [(ALICE, "offline")]
     assert act(world, Forget("bob", only_reports=True)).at is None
+
+
+@pytest.mark.parametrize("sender_dies", [False, True])
+def test_the_last_offline_outlasts_a_failing_receiver(sender_dies: bool) -> None:
+    world = started()
+    arrive(world, ALICE, [1])
+    world.run(2 * SAVED_MS)
+    world.accepts = False
+    forget(world)
+    assert (reported(world), traces(world)) == ({"online"}, set())
+    if sender_dies:
+        world.kill(W[0], restart_after_ms=3_000)
+    world.accepts = True
+    world.run(10_000)
+    assert world.webhooks == [(ALICE, "online"), (ALICE, "offline")]
+
+
+def test_forgetting_an_invisible_user_sends_no_webhook() -> None:
+    world = started()
+    alice = arrive(world, ALICE, [1])
+    world.run(2 * SAVED_MS)
+    alice.ask(Intent(status="invisible"))
+    world.run(2 * SAVED_MS)
+    forget(world)
+    assert world.webhooks == [(ALICE, "online"), (ALICE, "offline")]
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -180,6 +218,7 @@ def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed:
     world.heal()
     assert until_done(world).at == at
     assert (traces(world), laptop.link, joins(carol)) == (set(), None, [])
+    assert reported(world) == {"offline"}
     assert carol.machine.statuses[ALICE] == NEVER_SEEN
 
 
@@ -266,7 +305,7 @@ def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again(issue
     assert (until_done(world).at, old.link) == (first, None)
     assert (in_room(carol), carol.machine.statuses[ALICE].text) == ([ALICE], "new")
     world.run(2 * SAVED_MS)
-    assert [status for user, status in world.webhooks if user == ALICE][-1] == "dnd"
+    assert reported(world) == {"dnd"}
     new.freeze()
     crashed = world.now.wall
     restart(world)
@@ -310,7 +349,7 @@ def test_random_faults_leave_no_trace_of_a_forgotten_user(seed: int, issued) -> 
     world.heal()
     world.run(ALL_OVER_MS)
     forget(world)
-    assert traces(world) == set()
+    assert (traces(world), reported(world)) == (set(), {"offline"})
     workers = [world.worker(index, zone) for zone in "ab" for index in (0, 1)]
     for shard in range(world.config.shards):
         maps = [worker.replica(shard).maps()[DURABLE] for worker in workers]

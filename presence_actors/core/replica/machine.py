@@ -802,8 +802,8 @@ class ReplicaMachine:
 
     def _on_dropped(self, records: list[Row]) -> None:
         self._invisible.drop(records)
-        if self._notifications is not None and self.is_ready:
-            self._notifications.note_dropped(records, self._now)
+        if self._notifications is not None:
+            self._notifications.note_dropped(records, self._now, is_synced=self.is_ready)
 
     def _check_holders(self, changed: Sequence[tuple[Row, str]]) -> None:
         """Tell gateways of rows that superseded theirs, and end rows that they do not hold."""

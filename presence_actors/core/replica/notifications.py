@@ -23,7 +23,7 @@ time.
 * Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or the
   replica is not synced). During a silence `offline` has `as_of`, which alone causes nothing.
 * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
-* Nothing more is sent about a forgotten user, unless the user signs up again.
+* A forgotten user gets one last `offline` (`farewells`), and no more until signing up again.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
 from presence_actors.core.messages import DURABLE, PRESENCE, Reach
+from presence_actors.core.replica.farewells import Farewell, Farewells
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.end_requests import is_end_request
@@ -109,9 +110,10 @@ _NOTHING_SENT = (0, "", False)
 class _Delivery:
     """A notification that is in flight or waiting for a retry."""
 
-    __slots__ = ("attempts", "began", "is_waiting", "notify")
+    __slots__ = ("attempts", "began", "is_farewell", "is_waiting", "notify")
 
-    def __init__(self, notify: Notify, began: Instant) -> None:
+    def __init__(self, notify: Notify, began: Instant, *, is_farewell: bool = False) -> None:
+        self.is_farewell = is_farewell
         self.notify = notify
         self.began = began
         self.attempts = 0
@@ -152,6 +154,7 @@ class Notifications:
         #: whether it was accepted.
         self._last_sent: dict[_UserKey, tuple[int, str, bool]] = {}
         self._deliveries: dict[_UserKey, _Delivery] = {}
+        self._farewells = Farewells(knobs.horizon_ms)
         #: When each delivery is retried or times out.
         self._retries: LeaseTable[_UserKey] = LeaseTable()
         #: The end of a pause that the receiver requested, and whether it is permanently gone.
@@ -226,12 +229,34 @@ class Notifications:
         elif kind == NOTIFIED_KEY and not is_known_offline(decode_notified(value), self._zone):
             self._schedule_check(key, now)
 
-    def note_dropped(self, records: list[Row], now: Now) -> None:
+    def note_dropped(self, records: list[Row], now: Now, *, is_synced: bool) -> None:
         """Take the records that the durable map has dropped."""
         for row in records:
-            if row.key[2] == NOTIFIED_KEY and not self._markers.erases(row):
+            if row.key[2] == NOTIFIED_KEY and self._markers.erases(row):
+                self._note_erased(row, now)
+            elif row.key[2] == NOTIFIED_KEY:
                 self._last_sent.pop(row.key[:2], None)
-        self.note(DURABLE, records, now)
+        if is_synced:
+            self.note(DURABLE, records, now)
+
+    def _note_erased(self, record: Row, now: Now) -> None:
+        """Owe app servers a last `offline`, unless they know the forgotten user as offline."""
+        key, last, number = (
+            record.key[:2],
+            decode_notified(record.value),
+            epoch_resume(record.epoch),
+        )
+        if is_known_offline(last, self._zone):
+            return
+        at = self._markers.forgotten_at(*key) or now.wall
+        previous = last.previous if last.status == UserStatus.OFFLINE else last.status
+        farewell = Farewell(
+            max(number + 1, at // _MS_PER_SECOND),
+            NotifiedValue(UserStatus.OFFLINE, ANNOUNCED, previous, at),
+            is_own=self._last_sent.get(key, _NOTHING_SENT)[0] == number,
+        )
+        self._farewells.add(key, farewell, now.instant)
+        self._checks.renew(key, now.instant)
 
     def note_file(self, records: Iterable[Row]) -> None:
         """Take a file's records. Their senders are gone, and cannot dispute a number themselves."""
@@ -317,14 +342,12 @@ class Notifications:
         """
         self._dispute_filed(is_synced=is_synced)
         self._read_on(now)
-        self._silence.note(reach.silences(), now.instant)
-        since, knobs = self._silence.since, self._knobs
-        if since is not None and now.wall - since < knobs.unreachable_ms_max:
-            until = Instant(now.instant + knobs.lost_grace_ms)
-            self._returns_until = max(self._returns_until, until)
-        for key in self._take_expired_intents(now):
-            self._schedule_check(key, now)
+        self._note_reach(reach, now)
         is_sender = is_sender and not self._is_receiver_gone
+        taken_over = self._farewells.note_role(is_sender=is_sender)
+        for key in (*self._take_expired_intents(now), *taken_over):
+            self._schedule_check(key, now)
+        self._farewells.drop_ended(now.instant, waiting=self._checks)
         out: list[Notify] = []
         status_of = partial(self._status_of, reach=reach, now=now, is_synced=is_synced)
         for key in self._retries.take_expired(now.instant):
@@ -336,12 +359,16 @@ class Notifications:
             [*self._checks.take_expired(now.instant, at_most=_STEP), *waiting]
         ):
             self._backlog.pop(key, None)
-            if self._drop_if_forgotten(key):
-                continue
+            is_forgotten = self._drop_if_forgotten(key)
             if key in self._deliveries:
                 continue  # Checked again when that delivery ends.
             status = status_of(key)
-            if status is None:
+            farewell = self._farewells.owed(key)
+            if farewell and (is_forgotten or self._has_left_unreported(key, status)):
+                out += self._send_farewell(key, farewell, now)
+            elif is_forgotten:
+                continue
+            elif status is None:
                 self._schedule_check(key, now)
             elif self._is_delivered(key, status):
                 self._differs_since.pop(key, None)
@@ -359,6 +386,28 @@ class Notifications:
                 out.append(self._send(key, delivery, now))
         return out
 
+    def _note_reach(self, reach: Reach, now: Now) -> None:
+        self._silence.note(reach.silences(), now.instant)
+        since, knobs = self._silence.since, self._knobs
+        if since is not None and now.wall - since < knobs.unreachable_ms_max:
+            until = Instant(now.instant + knobs.lost_grace_ms)
+            self._returns_until = max(self._returns_until, until)
+
+    def _has_left_unreported(self, key: _UserKey, status: UserStatus | None) -> bool:
+        """Return whether a user who signed up again is offline, and has no new record."""
+        return status == UserStatus.OFFLINE and not self._last_notified(key)[1]
+
+    def _send_farewell(self, key: _UserKey, farewell: Farewell, now: Now) -> list[Notify]:
+        if self._is_receiver_gone:
+            return []
+        if now.instant < self._paused_until or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
+            self._checks.renew(key, Instant(now.instant + NOTIFICATION_RETRY_MS_MIN))
+            return []
+        farewell.is_sent = True
+        notify = self._notify(key, farewell.number, farewell.notified)
+        delivery = self._deliveries[key] = _Delivery(notify, now.instant, is_farewell=True)
+        return [self._send(key, delivery, now)]
+
     def _run_retry(
         self,
         key: _UserKey,
@@ -373,11 +422,13 @@ class Notifications:
         delivery = self._deliveries[key]
         if not delivery.is_waiting:
             self._fail(key, delivery, "no answer", now)
-        elif not is_sender:
+        elif not is_sender and (self._is_receiver_gone or not delivery.is_farewell):
             del self._deliveries[key]
             self._backlog[key] = None
         elif now.instant < self._paused_until:
             self._back_off(key, delivery, now)
+        elif delivery.is_farewell:
+            return [self._send(key, delivery, now)]
         elif (status := status_of(key)) is not None and self._is_delivered(key, status):
             del self._deliveries[key]
         else:
@@ -392,9 +443,13 @@ class Notifications:
         markers = self._markers
         if markers.forgotten_at(*key) is None or self._last_notified(key)[1]:
             return False
+        if key in self._deliveries and self._deliveries[key].is_farewell:
+            return False
         if not all(map(markers.ends, self._store.presence.topic_rows(key[0]))):
             return False
-        for table in (self._differs_since, self._last_sent, self._deliveries, self._unwritten):
+        if (*key, NOTIFIED_KEY) not in self._store.durable:  # `_note_erased` needs it until then.
+            self._last_sent.pop(key, None)
+        for table in (self._differs_since, self._deliveries, self._unwritten):
             table.pop(key, None)
         self._retries.release(key)
         self._intent_expiries.release(key)
@@ -509,9 +564,8 @@ class Notifications:
 
     def _announce(self, key: _UserKey, status: UserStatus, now: Now) -> Notify:
         """Record and return the notification for `status`: the announced one, or a new one."""
-        topic, user = key
         notified, number = self._last_notified(key)
-        sent, _, _ = self._last_sent.get(key, _NOTHING_SENT)
+        sent = max(self._last_sent.get(key, _NOTHING_SENT)[0], self._farewells.number_of(key))
         is_outdated = notified.status != status or number < max(sent, self._least, 1)
         if is_outdated or notified.state == DISPUTED:
             at = self._changed_at(key) or now.wall
@@ -520,6 +574,10 @@ class Notifications:
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
             self._record(key, number, notified)
         self._last_sent[key] = (number, status, False)
+        return self._notify(key, number, notified)
+
+    def _notify(self, key: _UserKey, number: int, notified: NotifiedValue) -> Notify:
+        (topic, user), status = key, UserStatus(notified.status)
         identity = "\x00".join((topic, user, str(number), status))
         return Notify(
             shard=self._shard,
@@ -560,6 +618,7 @@ class Notifications:
             # The record stays `ANNOUNCED`: a later incarnation may have a working receiver.
             del self._deliveries[key]
             self._retries.release(key)
+            self._drop_if_forgotten(key)
         else:
             self._settle(key, delivery, now)
 
@@ -577,6 +636,8 @@ class Notifications:
         del self._deliveries[key]
         self._retries.release(key)
         self._schedule_check(key, now)
+        if delivery.is_farewell:
+            return
         notify, (stored, number) = delivery.notify, self._last_notified(key)
         self._last_sent[key] = (notify.number, notify.status, True)
         zones = stored.zones if number == notify.number else {}

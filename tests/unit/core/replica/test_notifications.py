@@ -17,6 +17,7 @@ from presence_actors.core.limits import (
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_SPAN_MS_MAX,
 )
+from presence_actors.core.markers import Marker, marker_row
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import (
@@ -260,3 +261,21 @@ def test_a_number_that_a_file_has_for_another_status_is_followed_by_a_greater_on
     stage.machine.adopt([filed], at(stage.at))
     again = [(one.status, one.number) for one in stage.waits(2 * DEBOUNCE + 100)]
     assert again == ([] if status == "online" else [("online", first.number + 1)])
+
+
+def test_the_last_offline_of_a_forgotten_user_keeps_a_pause_and_leaves_no_record() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (online,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, online.id, taken=False, retry_after_ms=5_000))
+    marker = Marker(WALL + stage.at, b"secret")
+    stage.operates(durable=[marker_row("default", "alice", marker, kept_ms=10**9)])
+    assert stage.waits(4_900) == []
+    (last,) = stage.waits(1_200)
+    assert (last.status, last.previous, last.at) == ("offline", "online", marker.at)
+    assert last.number > online.number
+    stage.answers(last, taken=False)
+    assert stage.waits(2_000) == [last]
+    stage.answers(last)
+    assert stage.waits(3 * DEBOUNCE) == []
+    assert not stage.machine.maps()[DURABLE].topic_rows(OWN)
