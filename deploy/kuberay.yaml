@@ -29,6 +29,13 @@ spec:
           - name: ray
             image: &image presence:0.1.0
             envFrom: &ray-settings [{configMapRef: {name: presence-ray}}]
+            env: &ray-overrides
+              # KubeRay sets this to 600 s unless `env` has it, and `env` overrides `envFrom`.
+              - name: RAY_gcs_rpc_server_reconnect_timeout_s
+                valueFrom:
+                  configMapKeyRef: {name: presence-ray, key: RAY_gcs_rpc_server_reconnect_timeout_s}
+              # After SIGTERM, Ray would wait 30 s for actors that never end by themselves.
+              - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "0"}
             # KubeRay's own probes need Ray's dashboard agent, which the image lacks.
             readinessProbe: &raylet {tcpSocket: {port: 6380}, periodSeconds: 2}
             livenessProbe: &raylet-alive {tcpSocket: {port: 6380}, initialDelaySeconds: 120}
@@ -52,13 +59,31 @@ spec:
             securityContext: {fsGroup: 1000}
             affinity:
               podAntiAffinity:
-                requiredDuringSchedulingIgnoredDuringExecution:
-                  - topologyKey: kubernetes.io/hostname
-                    labelSelector: {matchLabels: {app: presence, role: worker}}
+                preferredDuringSchedulingIgnoredDuringExecution:
+                  - weight: 100
+                    podAffinityTerm:
+                      topologyKey: kubernetes.io/hostname
+                      labelSelector: {matchLabels: {app: presence, role: worker}}
+            terminationGracePeriodSeconds: 120
             containers:
               - name: ray
                 image: *image
                 envFrom: *ray-settings
+                env: *ray-overrides
+                # Drains the gateways that listen in this pod. Without the head, that times out.
+                lifecycle:
+                  preStop:
+                    exec:
+                      command:
+                        - bash
+                        - -c
+                        - |
+                          for index in 0 1 2; do
+                            if (: </dev/tcp/127.0.0.1/$((4000 + index))) 2>/dev/null; then
+                              timeout -k 5 40 presence drain g$index --address auto &
+                            fi
+                          done
+                          wait
                 readinessProbe: *raylet
                 livenessProbe: *raylet-alive
                 resources:
@@ -68,6 +93,8 @@ spec:
               - name: nginx
                 image: docker.io/library/nginx:1.28-alpine
                 readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2}
+                # Carries the clients' connections until the drain is over.
+                lifecycle: {preStop: {exec: {command: [sleep, "45"]}}}
                 volumeMounts: [{name: nginx, mountPath: /etc/nginx}]
           volumes:
             - &nginx {name: nginx, configMap: {name: presence-nginx}}
@@ -131,6 +158,15 @@ spec:
             sources:
               - configMap: {name: presence}
               - secret: {name: presence, items: [{key: jwt.key, path: jwt.key}]}
+---
+# One eviction at a time. `maxUnavailable` would need an owner that Kubernetes can scale.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: presence
+spec:
+  minAvailable: 2
+  selector: {matchLabels: {app: presence, role: worker}}
 ---
 # Point your ingress at this service.
 apiVersion: v1

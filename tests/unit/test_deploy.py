@@ -55,3 +55,28 @@ def test_the_manifest_has_a_pod_a_volume_and_a_proxied_port_for_each_node() -> N
     ports = [int(port) for port in re.findall(r"server 127.0.0.1:(\d+)", MANIFEST)]
     assert ports == [OPTIONS["port"] + index for index in range(OPTIONS["nodes"])]
     assert len(ports) == len(pods)
+
+
+def test_the_images_python_has_ray_for_the_cleanup_job_of_kuberay() -> None:
+    image = text_of(DEPLOY / "Containerfile")
+    environment = re.search(r"-m venv (\S+)", image)[1]
+    assert f"\nENV PATH={environment}/bin:$PATH\n" in image.rpartition("\nFROM ")[2]
+
+
+def test_pods_wait_for_the_head_may_share_a_host_and_are_evicted_one_by_one() -> None:
+    kinds = {one["kind"]: one.get("spec") for one in yaml.safe_load_all(MANIFEST)}
+    groups, budget = kinds["RayCluster"]["workerGroupSpecs"], kinds["PodDisruptionBudget"]
+    assert budget["minAvailable"] == len(groups) - 1
+    for template in (group["template"] for group in groups):
+        assert budget["selector"]["matchLabels"] == template["metadata"]["labels"]
+        pod, wait = template["spec"], "RAY_gcs_rpc_server_reconnect_timeout_s"
+        assert all(rule.startswith("preferred") for rule in pod["affinity"]["podAntiAffinity"])
+        settings = {one["name"]: one for one in pod["containers"][0]["env"]}
+        assert settings[wait]["valueFrom"]["configMapKeyRef"]["key"] == wait in RAY_SETTINGS
+        assert settings["RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"]["value"] == "0"
+        drain, proxy_s = (
+            one["lifecycle"]["preStop"]["exec"]["command"][-1] for one in pod["containers"]
+        )
+        assert f"in {' '.join(map(str, range(OPTIONS['nodes'])))};" in drain
+        drain_s = int(re.search(r"(\d+) presence drain", drain)[1])
+        assert drain_s <= int(proxy_s) < pod["terminationGracePeriodSeconds"]

@@ -82,3 +82,26 @@ def test_the_panels_have_distinct_ids_and_titles_and_do_not_overlap() -> None:
     ]
     assert len(cells) == len(set(cells))
     assert max(x for x, _ in cells) == 23
+
+
+def test_the_top_row_is_not_green_once_all_gateways_are_dead(tmp_path: Path) -> None:
+    for panel in json.loads(DASHBOARD.read_text())["panels"]:
+        if panel["type"] == "stat":
+            assert all(target.get("instant") for target in panel["targets"]), panel["title"]
+            # A panel without data has the colour of the first step.
+            assert panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"] != "green"
+    (query,) = dashboard_queries(zone="a")["Gateways up"]
+    scrapes = {"a/g0": "1 0 0 stale", "a/g1": "1 1 0 stale", "b/g0": "1 1 1 1"}
+    case = {
+        "interval": "1m",
+        "input_series": [
+            {"series": f'up{{job="presence", gateway="{name}"}}', "values": values}
+            for name, values in scrapes.items()
+        ],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": f"{at}m", "exp_samples": [{"labels": "{}", "value": up}]}
+            for at, up in enumerate([1, 0.5, 0, 0])
+        ],
+    }
+    (tmp_path / "up.yml").write_text(yaml.safe_dump({"tests": [case]}))
+    promtool("test", "rules", tmp_path / "up.yml")
