@@ -47,6 +47,8 @@ spec:
   workerGroupSpecs:
     - &group
       groupName: machine-0
+      # Brings a node back to the pod with its volume.
+      labels: {presence-machine: machine-0}
       replicas: 1
       minReplicas: 1
       maxReplicas: 1
@@ -101,6 +103,7 @@ spec:
             - {name: data, persistentVolumeClaim: {claimName: presence-0}}
     - <<: *group
       groupName: machine-1
+      labels: {presence-machine: machine-1}
       template:
         metadata: *worker
         spec:
@@ -108,6 +111,7 @@ spec:
           volumes: [*nginx, {name: data, persistentVolumeClaim: {claimName: presence-1}}]
     - <<: *group
       groupName: machine-2
+      labels: {presence-machine: machine-2}
       template:
         metadata: *worker
         spec:
