@@ -496,8 +496,7 @@ class Subscriptions(TopicTable):
             return self.audiences.publish(view, now, is_early=is_early)
         if not view.subscribers.masks:
             return self._tick_room(view, now)
-        may_count = view.topic not in self._counting
-        floor = self.cursor_floor(now)
+        may_count, floor = view.topic not in self._counting, self.cursor_floor(now)
         tick = MaskedTick(view, self.reporter, now.instant, floor, may_count=may_count)
         frames = tick.apply(self._tick_room(view, now))
         if tick.waiting_counts:

@@ -7,12 +7,14 @@ becomes the sender in that time sends it again, under the same id.
 
 from __future__ import annotations
 
-from collections.abc import Container
 from dataclasses import dataclass
 
-from presence_actors.core.instants import Instant
+from msgspec.structs import replace
+
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import NotifiedValue
+from presence_actors.core.vocabulary import UserStatus
 
 __all__ = ["Farewell", "Farewells"]
 
@@ -29,6 +31,13 @@ class Farewell:
     #: Whether this replica sent the erased notification, of which the sender may never hear.
     is_own: bool
     is_sent: bool = False
+
+    @classmethod
+    def after(cls, number: int, last: NotifiedValue, at: WallMs, *, is_own: bool) -> Farewell:
+        """Return what follows the last notification about a user who was forgotten `at`."""
+        previous = last.previous if last.status == UserStatus.OFFLINE else last.status
+        notified = replace(last, status=UserStatus.OFFLINE, previous=previous, at=at)
+        return cls(max(number + 1, at // 1_000), notified, is_own)
 
 
 class Farewells:
@@ -60,7 +69,7 @@ class Farewells:
         is_new, self._is_sender = is_sender and not self._is_sender, is_sender
         return list(self._by_user) if is_new else []
 
-    def drop_ended(self, now: Instant, *, waiting: Container[_UserKey]) -> None:
+    def drop_ended(self, now: Instant, *, waiting: LeaseTable[_UserKey]) -> None:
         """Drop the farewells that have been kept long enough, unless they are `waiting`."""
         for key in self._ends.take_expired(now):
             if key in waiting and self.owed(key):

@@ -28,7 +28,6 @@ time.
 
 from __future__ import annotations
 
-import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -55,13 +54,13 @@ from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
     NOTIFICATION_ANSWER_MS_MAX,
-    NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_RETRY_MS_MIN,
     NOTIFICATION_SPAN_MS_MAX,
     NOTIFICATIONS_IN_FLIGHT_MAX,
 )
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
 from presence_actors.core.messages import DURABLE, PRESENCE, Reach
+from presence_actors.core.replica.deliveries import Delivery, notification
 from presence_actors.core.replica.farewells import Farewell, Farewells
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
@@ -96,8 +95,6 @@ _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
 _DEBOUNCES_MAX = 10
-#: Enough to reach the longest backoff.
-_DOUBLINGS_MAX = NOTIFICATION_RETRY_MS_MAX.bit_length()
 _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLINE)
 
 
@@ -105,20 +102,6 @@ _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLI
 ANNOUNCED, ACCEPTED, DISPUTED = range(3)
 _NEVER_NOTIFIED = NotifiedValue(UserStatus.OFFLINE, ACCEPTED, UserStatus.OFFLINE, WallMs(0))
 _NOTHING_SENT = (0, "", False)
-
-
-class _Delivery:
-    """A notification that is in flight or waiting for a retry."""
-
-    __slots__ = ("attempts", "began", "is_farewell", "is_waiting", "notify")
-
-    def __init__(self, notify: Notify, began: Instant, *, is_farewell: bool = False) -> None:
-        self.is_farewell = is_farewell
-        self.notify = notify
-        self.began = began
-        self.attempts = 0
-        #: Set by a failed attempt, cleared by the next one.
-        self.is_waiting = False
 
 
 class Notifications:
@@ -153,7 +136,7 @@ class Notifications:
         #: Per user, the last notification that this replica sent: its number, its status, and
         #: whether it was accepted.
         self._last_sent: dict[_UserKey, tuple[int, str, bool]] = {}
-        self._deliveries: dict[_UserKey, _Delivery] = {}
+        self._deliveries: dict[_UserKey, Delivery] = {}
         self._farewells = Farewells(knobs.horizon_ms)
         #: When each delivery is retried or times out.
         self._retries: LeaseTable[_UserKey] = LeaseTable()
@@ -241,22 +224,12 @@ class Notifications:
 
     def _note_erased(self, record: Row, now: Now) -> None:
         """Owe app servers a last `offline`, unless they know the forgotten user as offline."""
-        key, last, number = (
-            record.key[:2],
-            decode_notified(record.value),
-            epoch_resume(record.epoch),
-        )
-        if is_known_offline(last, self._zone):
-            return
-        at = self._markers.forgotten_at(*key) or now.wall
-        previous = last.previous if last.status == UserStatus.OFFLINE else last.status
-        farewell = Farewell(
-            max(number + 1, at // _MS_PER_SECOND),
-            NotifiedValue(UserStatus.OFFLINE, ANNOUNCED, previous, at),
-            is_own=self._last_sent.get(key, _NOTHING_SENT)[0] == number,
-        )
-        self._farewells.add(key, farewell, now.instant)
-        self._checks.renew(key, now.instant)
+        key, last = record.key[:2], decode_notified(record.value)
+        if not is_known_offline(last, self._zone):
+            at, number = self._markers.forgotten_at(*key) or now.wall, epoch_resume(record.epoch)
+            is_own = self._last_sent.get(key, _NOTHING_SENT)[0] == number
+            self._farewells.add(key, Farewell.after(number, last, at, is_own=is_own), now.instant)
+            self._checks.renew(key, now.instant)
 
     def note_file(self, records: Iterable[Row]) -> None:
         """Take a file's records. Their senders are gone, and cannot dispute a number themselves."""
@@ -362,9 +335,9 @@ class Notifications:
             is_forgotten = self._drop_if_forgotten(key)
             if key in self._deliveries:
                 continue  # Checked again when that delivery ends.
-            status = status_of(key)
-            farewell = self._farewells.owed(key)
-            if farewell and (is_forgotten or self._has_left_unreported(key, status)):
+            status = UserStatus.OFFLINE if is_forgotten else status_of(key)
+            farewell = None if self._is_receiver_gone else self._farewells.owed(key)
+            if farewell and status == UserStatus.OFFLINE and not self._last_notified(key)[1]:
                 out += self._send_farewell(key, farewell, now)
             elif is_forgotten:
                 continue
@@ -380,9 +353,7 @@ class Notifications:
                 self._backlog[key] = None
             else:
                 del self._differs_since[key]
-                delivery = self._deliveries[key] = _Delivery(
-                    self._announce(key, status, now), now.instant
-                )
+                delivery = Delivery(self._announce(key, status, now), now.instant)
                 out.append(self._send(key, delivery, now))
         return out
 
@@ -393,20 +364,13 @@ class Notifications:
             until = Instant(now.instant + knobs.lost_grace_ms)
             self._returns_until = max(self._returns_until, until)
 
-    def _has_left_unreported(self, key: _UserKey, status: UserStatus | None) -> bool:
-        """Return whether a user who signed up again is offline, and has no new record."""
-        return status == UserStatus.OFFLINE and not self._last_notified(key)[1]
-
     def _send_farewell(self, key: _UserKey, farewell: Farewell, now: Now) -> list[Notify]:
-        if self._is_receiver_gone:
-            return []
         if now.instant < self._paused_until or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
             self._checks.renew(key, Instant(now.instant + NOTIFICATION_RETRY_MS_MIN))
             return []
         farewell.is_sent = True
-        notify = self._notify(key, farewell.number, farewell.notified)
-        delivery = self._deliveries[key] = _Delivery(notify, now.instant, is_farewell=True)
-        return [self._send(key, delivery, now)]
+        notify = notification(self._shard, key, farewell.number, farewell.notified)
+        return [self._send(key, Delivery(notify, now.instant, is_farewell=True), now)]
 
     def _run_retry(
         self,
@@ -426,7 +390,7 @@ class Notifications:
             del self._deliveries[key]
             self._backlog[key] = None
         elif now.instant < self._paused_until:
-            self._back_off(key, delivery, now)
+            self._retries.renew(key, delivery.back_off(max(now.instant, self._paused_until)))
         elif delivery.is_farewell:
             return [self._send(key, delivery, now)]
         elif (status := status_of(key)) is not None and self._is_delivered(key, status):
@@ -574,46 +538,23 @@ class Notifications:
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
             self._record(key, number, notified)
         self._last_sent[key] = (number, status, False)
-        return self._notify(key, number, notified)
+        return notification(self._shard, key, number, notified)
 
-    def _notify(self, key: _UserKey, number: int, notified: NotifiedValue) -> Notify:
-        (topic, user), status = key, UserStatus(notified.status)
-        identity = "\x00".join((topic, user, str(number), status))
-        return Notify(
-            shard=self._shard,
-            id=hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(),
-            namespace=topic.partition("/")[0],
-            user=UserId(user),
-            status=status,
-            previous=UserStatus(notified.previous),
-            number=number,
-            at=notified.at,
-        )
-
-    def _send(self, key: _UserKey, delivery: _Delivery, now: Now) -> Notify:
+    def _send(self, key: _UserKey, delivery: Delivery, now: Now) -> Notify:
+        self._deliveries[key] = delivery
         delivery.attempts += 1
         delivery.is_waiting = False
         self._retries.renew(key, Instant(now.instant + NOTIFICATION_ANSWER_MS_MAX))
         as_of = self._silence.since if delivery.notify.status == UserStatus.OFFLINE else None
         return msgspec.structs.replace(delivery.notify, as_of=as_of)
 
-    def _fail(self, key: _UserKey, delivery: _Delivery, reason: str, now: Now) -> None:
+    def _fail(self, key: _UserKey, delivery: Delivery, reason: str, now: Now) -> None:
         self._failed += 1
         if now.instant - delivery.began < NOTIFICATION_SPAN_MS_MAX and not self._is_receiver_gone:
-            self._back_off(key, delivery, now)
+            self._retries.renew(key, delivery.back_off(max(now.instant, self._paused_until)))
             return
         self._dead_total += 1
-        notify = delivery.notify
-        self._dead.append(
-            DeadNotice(
-                id=notify.id,
-                namespace=notify.namespace,
-                user=notify.user,
-                status=notify.status,
-                at=notify.at,
-                reason=reason,
-            )
-        )
+        self._dead.append(delivery.as_dead(reason))
         if self._is_receiver_gone:
             # The record stays `ANNOUNCED`: a later incarnation may have a working receiver.
             del self._deliveries[key]
@@ -622,16 +563,7 @@ class Notifications:
         else:
             self._settle(key, delivery, now)
 
-    def _back_off(self, key: _UserKey, delivery: _Delivery, now: Now) -> None:
-        """Schedule a retry with exponential backoff and jitter."""
-        delivery.is_waiting = True
-        doublings = min(delivery.attempts - 1, _DOUBLINGS_MAX)
-        wait_ms = min(NOTIFICATION_RETRY_MS_MIN << doublings, NOTIFICATION_RETRY_MS_MAX)
-        # The jitter derives from the id, so that runs are deterministic.
-        wait_ms += wait_ms * int(delivery.notify.id[:2], 16) // 1_024
-        self._retries.renew(key, Instant(max(now.instant, self._paused_until) + wait_ms))
-
-    def _settle(self, key: _UserKey, delivery: _Delivery, now: Now) -> None:
+    def _settle(self, key: _UserKey, delivery: Delivery, now: Now) -> None:
         """End a delivery, and record the notification as delivered unless it is outdated."""
         del self._deliveries[key]
         self._retries.release(key)
