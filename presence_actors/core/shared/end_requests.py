@@ -90,7 +90,8 @@ def end_request_row(
         epoch=0,
         status=REMOVED,
         holder="",
-        value=_ENCODER.encode(value),
+        # Any other request keeps the bytes that earlier releases write.
+        value=_ENCODER.encode(value if is_logout else msgspec.structs.astuple(value)[:-1]),
     )
 
 

@@ -121,7 +121,7 @@ def test_keys_are_fetched_through_the_proxy(proxy):
     async def story():
         async with proxy("https"), KeyServer(jwks(KeyPair("one"))) as server:
             cache = KeyCache("jwks", far(server.url, "https"))
-            assert await cache._load()
+            assert await cache.load()
             assert cache.matching("one")
 
     asyncio.run(story())
