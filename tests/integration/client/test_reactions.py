@@ -2,6 +2,7 @@
 
 A scripted gateway welcomes the client, and then the event happens. If the client comes back with a
 token that was not refused, the gateway closes with `BACK`. So each case ends with one code.
+The JavaScript client's turn is in `tests/integration/node/test_js_package.py`.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import json
 import random
 import re
 from collections.abc import Iterator
@@ -22,7 +22,6 @@ from aiohttp.test_utils import TestServer
 
 from presence_actors import Ended, LoggedOut, SessionLost, connect
 from presence_actors.wire.native import SUBPROTOCOL
-from tests.integration.node.conftest import JS_FOLDER, js_package  # noqa: F401  # a fixture
 from tests.project_files import ROOT, text_of
 
 pytestmark = pytest.mark.sockets
@@ -151,18 +150,11 @@ async def python(plays: list[tuple]) -> list[int]:
     return await asyncio.gather(*itertools.starmap(end_in_python, plays))
 
 
-async def javascript(plays: list[tuple]) -> list[int]:
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(
-        "node", JS_FOLDER / "test" / "reactions.mjs", stdin=pipe, stdout=pipe
-    )
-    return json.loads((await process.communicate(json.dumps(plays).encode()))[0])
+def test_the_python_client_reacts_as_the_table_says():
+    check_table(python)
 
 
-@pytest.mark.parametrize("client", [python, pytest.param(javascript, marks=pytest.mark.node)])
-def test_each_client_reacts_as_the_table_says(client, request):
-    if client is javascript:
-        request.getfixturevalue("js_package")
+def check_table(client) -> None:
     names, played, expected = zip(*cases(), strict=True)
 
     async def handle(request: web.Request) -> web.StreamResponse:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
 import subprocess
 import sys
 
 import pytest
 
+from tests.integration.client.test_reactions import check_table
 from tests.integration.node.conftest import JS_FOLDER
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
@@ -33,3 +36,15 @@ def test_application_code_matches_the_type_declarations(js_package: None) -> Non
 def test_the_client_passes_its_own_tests(js_package: None, name: str) -> None:
     """Covers a virtual clock, a recorded transcript, the client's size and real gateways."""
     _run("node", "--test", f"test/{name}.test.mjs")
+
+
+async def javascript(plays: list[tuple]) -> list[int]:
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        "node", JS_FOLDER / "test" / "reactions.mjs", stdin=pipe, stdout=pipe
+    )
+    return json.loads((await process.communicate(json.dumps(plays).encode()))[0])
+
+
+def test_the_client_reacts_as_the_table_says(js_package: None) -> None:
+    check_table(javascript)
