@@ -59,7 +59,10 @@ class FriendLists:
         """Send the statuses of the queued users, now or in turn, and then their changes."""
         if not connection.friends.queued:
             return
-        if self._turns or self._left <= 0:
+        # The next tick closes a connection with an expired token before it serves any list.
+        expires = connection.identity.expires
+        is_expired = expires is not None and expires <= self._context.now.wall
+        if self._turns or self._left <= 0 or is_expired:
             self._line_up(connection_id, connection)
         else:
             self._serve(connection_id, connection)

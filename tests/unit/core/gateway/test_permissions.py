@@ -244,6 +244,15 @@ def test_a_permit_can_be_revoked_by_its_id() -> None:
     assert "revoked" in stage.shows(alice, shown).message
 
 
+def test_a_token_that_has_expired_since_the_last_tick_gets_no_status() -> None:
+    stage = AccessStage()
+    stage.opens(token("bob"))
+    alice = stage.opens(Identity("default", "alice", expires=WALL + stage.at + 300))
+    stage.at += 300
+    frames = told(stage.says(alice, Sub(users=["bob"])) + stage.ticks(), alice)
+    assert [frame.code for frame in frames] == [ErrorCode.TOKEN_EXPIRED]
+
+
 def test_a_kick_can_revoke() -> None:
     stage = AccessStage()
     stage.opens(token("alice"))
