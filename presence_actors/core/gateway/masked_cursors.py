@@ -59,19 +59,25 @@ class RowsByStamp:
 
     def masked(self, vector: VersionVector, hidden: Collection[str], floor: Stamp) -> VersionVector:
         """Return `vector`, lowered to the floor or to the newest visible row that it covers."""
-        return VersionVector.of_positive(
-            {
-                origin: min(stamp, self._newest(origin, stamp, hidden, floor))
-                for origin, stamp in vector.pairs()
-            }
-        )
+        stamps: dict[Origin, Stamp] = {}
+        for origin, stamp in vector.pairs():
+            row = self._newest(origin, stamp, hidden, floor)
+            stamps[origin] = min(stamp, floor) if row is None else row.stamp
+        return VersionVector.of_positive(stamps)
 
-    def _newest(self, origin: Origin, up_to: Stamp, hidden: Collection[str], floor: Stamp) -> Stamp:
+    def newest_users(self, vector: VersionVector) -> list[str]:
+        """Return the users of the newest covered rows. Hiding only others changes no cursor."""
+        rows = (self._newest(origin, stamp, (), Stamp(0)) for origin, stamp in vector.pairs())
+        return [row.key[1] for row in rows if row is not None]
+
+    def _newest(
+        self, origin: Origin, up_to: Stamp, hidden: Collection[str], floor: Stamp
+    ) -> Row | None:
         rows = self._by_origin.get(origin, ())
         for index in reversed(range(bisect_right(rows, up_to, key=_STAMP))):
             row = rows[index]
             if row.stamp <= floor:
                 break
             if row.key[1] not in hidden and self._rows.get(row.key) is row:
-                return row.stamp
-        return floor
+                return row
+        return None

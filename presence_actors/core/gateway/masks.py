@@ -1,8 +1,8 @@
 """Removes hidden users from the frames of one tick, for the subscribers that have blocks.
 
-A room's frames are built once, as if there were no blocks. A subscriber with a `Mask` stays among
-the recipients of a frame unless that frame involves a user that is hidden from it. It then gets its
-own frame, or none if nothing that it may see has changed. Its cursors are masked too.
+A room's frames are built once, as if there were no blocks. Subscribers with a `Mask` get them with
+other cursors (`masked_cursors`). If a frame involves a user that is hidden from one, it gets its
+own frame, or none if nothing that it may see has changed.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from itertools import filterfalse
 
 from msgspec.structs import replace
 
@@ -101,6 +102,8 @@ class MaskedTick:
         self._reporter = reporter
         self._now = now
         self._floor = floor
+        #: The cursors of this tick, decoded.
+        self._vectors: dict[str, VersionVector] = {}
         self._may_count = may_count
         #: {subscriber with a count that has to wait: until when}.
         self.waiting_counts: dict[ConnectionId, Instant] = {}
@@ -120,7 +123,6 @@ class MaskedTick:
         """Return the frames of the tick as each subscriber may see them."""
         masked = [part for frame in list(frames) for part in self._split(frame)]
         masked += self._own_frames()
-        masked = [part for frame in masked for part in self._with_cursors(frame)]
         for connection in self._lifted:
             # A count may have to wait for a later tick.
             is_counted = self._may_count and connection not in self.waiting_counts
@@ -128,37 +130,39 @@ class MaskedTick:
                 del self._masks[connection]
         return masked
 
-    def _with_cursors(self, frame: Deliver) -> Iterator[Deliver]:
-        """Split a frame by the cursors of its recipients. Most masked ones share theirs."""
-        message, view = frame.message, self._view
-        if not isinstance(message, Diff | Snap) or message.cursor is None:
-            yield frame
+    def _with_cursors(self, masked: list[ConnectionId], frame: ServerMessage) -> Iterator[Deliver]:
+        """Yield a frame for masked subscribers, grouped by their cursors. Most share theirs."""
+        if not isinstance(frame, Diff | Snap) or frame.cursor is None:
+            yield Deliver(masked, frame)
             return
-        if plain := [one for one in frame.connections if one not in self._masks]:
-            yield Deliver(plain, message)
-        keys = view.subscribers.ranges.get(frame.connections[0])
-        vector = read_cursor(message.cursor, keys).get(view.shard, VersionVector())
-        groups: dict[VersionVector, list[ConnectionId]] = {}
-        for connection in filter(self._masks.__contains__, frame.connections):
-            own = view.masked(vector, self._masks[connection].hidden, self._floor)
-            groups.setdefault(own, []).append(connection)
-        for own, group in groups.items():
-            cursor = write_cursor({view.shard: own}, mark=read_mark(message.cursor))
-            yield Deliver(group, replace(message, cursor=cursor))
+        view, mark = self._view, read_mark(frame.cursor)
+        if (vector := self._vectors.get(frame.cursor)) is None:
+            vectors = read_cursor(frame.cursor, view.subscribers.ranges.get(masked[0]))
+            vector = self._vectors[frame.cursor] = vectors.get(view.shard, VersionVector())
+        newest = view.by_stamp().newest_users(vector)
+        groups: dict[ConnectionId | None, list[ConnectionId]] = {}
+        for connection in masked:
+            hidden = self._masks[connection].hidden
+            shares = hidden and hidden.keys().isdisjoint(newest)
+            groups.setdefault(None if shares else connection, []).append(connection)
+        for group in groups.values():
+            own = view.masked(vector, self._masks[group[0]].hidden, self._floor)
+            yield Deliver(group, replace(frame, cursor=write_cursor({view.shard: own}, mark=mark)))
 
     # The shared frames.
 
     def _split(self, frame: Deliver) -> Iterator[Deliver]:
-        message = frame.message
+        message, has_mask = frame.message, self._masks.__contains__
+        if plain := [*filterfalse(has_mask, frame.connections)]:
+            yield Deliver(plain, message)
+        is_for_all = len(plain) + len(self._masks) == len(frame.connections)
+        masked = [*(self._masks if is_for_all else filter(has_mask, frame.connections))]
         affected = self._affected_by(message)
-        rest = frame.connections
-        if affected:
-            rest = [one for one in rest if one not in affected]
-        if rest:
-            yield Deliver(rest, message)
-        for connection in filter(affected.__contains__, frame.connections) if affected else ():
+        if rest := [one for one in masked if one not in affected]:
+            yield from self._with_cursors(rest, message)
+        for connection in filter(affected.__contains__, masked):
             for own in self._own_version(connection, self._masks[connection], message):
-                yield Deliver([connection], own)
+                yield from self._with_cursors([connection], own)
 
     def _affected_by(self, message: ServerMessage) -> dict[ConnectionId, None]:
         """Return the subscribers that may need their own version of a frame."""
@@ -215,7 +219,8 @@ class MaskedTick:
                 frames = [*self._change_of(connection, mask), *self._view_frame(connection, mask)]
             else:
                 continue
-            yield from (Deliver([connection], frame) for frame in frames)
+            for frame in frames:
+                yield from self._with_cursors([connection], frame)
 
     def _change_of(self, connection: ConnectionId, mask: Mask) -> Iterator[Diff]:
         """Yield the leaves of the users that became hidden, and the joins of the others, once."""

@@ -257,12 +257,14 @@ class RoomView(TopicView):
 
     def masked(self, vector: VersionVector, hidden: Collection[str], floor: Stamp) -> VersionVector:
         """Return the vector for the cursor of a watcher (`masked_cursors`)."""
-        if not hidden:
-            return vector
+        return self.by_stamp().masked(vector, hidden, floor) if hidden else vector
+
+    def by_stamp(self) -> RowsByStamp:
+        """Return the index of the rows."""
         index = self._by_stamp or RowsByStamp(self.rows[PRESENCE])
         if self.rows is not NO_ROWS:
             self._by_stamp = index
-        return index.masked(vector, hidden, floor)
+        return index
 
     def resumption(
         self, theirs: VersionVector, *, ours: VersionVector, hidden: Collection[str] = ()
