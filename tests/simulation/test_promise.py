@@ -18,7 +18,7 @@ from presence_actors.sim.promise.record import Cut, Look, look_of
 from presence_actors.sim.run import run_seed
 from presence_actors.sim.world import Client, World
 from tests.project_files import ROOT
-from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses
+from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses, watch
 
 pytestmark = pytest.mark.simulation
 
@@ -291,3 +291,15 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
         "stream",
         "webhook",
     }
+
+
+def test_a_restart_behind_a_cut_becomes_known_even_if_no_link_reopens():
+    world = World(ClusterConfig(shards=1), seed=1, zones=("a", "b"))
+    world.run(3_000)
+    watcher = watch(world, [0], users=["absent"])
+    world.cut(*([name for name in world.processes if name[0] == zone] for zone in "ab"))
+    world.kill("b/g0", restart_after_ms=100)
+    world.run(4_000)
+    assert not watcher.machine.status("absent").certain
+    world.heal()
+    assert world.run_until(lambda: watcher.machine.status("absent").certain, 45_000)

@@ -383,6 +383,8 @@ class WorkerMachine:
             if replica.is_sending:
                 self._sending[shard] = None
         batch.take(self._streams.take_segments(now.instant))
+        if self._zones.has_others and (peer := self._zones.take_turn(now.instant)):
+            batch.take([Send(peer, list(self._zones.reports()))])
         if disk is not None:
             batch.take(disk.tick(now))
         self._history.run_due(now)

@@ -3,7 +3,8 @@
 A zone is one Ray cluster and one failure domain. Zones discover each other only over peer links.
 Newly linked workers exchange a `ZoneReport` for every zone, keep the newest of each, and forward
 the new ones. A new zone therefore needs the address of just one worker, and every worker learns the
-address of one that moved.
+address of one that moved. A link may drop a report and stay open, so each worker also repeats the
+reports now and then, to one worker of another zone at a time.
 
 A zone's supervisor keeps a copy of the reports. If all workers restart during a partition, they
 still know which peers are missing.
@@ -14,13 +15,17 @@ Between zones, as within one, the worker with the smaller name dials.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.instants import Instant
 from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import Layout, ZoneReport
 
 __all__ = ["ZoneDirectory"]
+
+_REPEAT_MS: Final = 20_000
 
 
 class ZoneDirectory:
@@ -35,6 +40,8 @@ class ZoneDirectory:
         self.targets: dict[NodeName, tuple[str, int]] = {}
         #: Whether there is another zone that is not retired.
         self.has_others = False
+        #: The number of the interval in which `take_turn` was called last.
+        self._round: int | None = None
 
     def note_cluster(self, event: ClusterChanged) -> bool:
         """Record the state of our own zone, and return whether its report changed."""
@@ -89,6 +96,17 @@ class ZoneDirectory:
         skip = (name_of(besides), name_of(self._node))
         names = [worker.name for report in self._reports.values() for worker in report.workers]
         return sorted(name for name in names if name not in skip)
+
+    def take_turn(self, now: Instant) -> NodeName | None:
+        """Return the worker to which the reports are due again, if any."""
+        before, self._round = self._round, now // _REPEAT_MS
+        if before is None or before == self._round or self._zone not in self._reports:
+            return None
+        theirs = [worker.name for _, workers in self.others() for worker in workers]
+        rank = sum(
+            worker.name < name_of(self._node) for worker in self._reports[self._zone].workers
+        )
+        return theirs[(before + rank) % len(theirs)] if theirs else None
 
     def _update_targets(self) -> None:
         mine = name_of(self._node)
