@@ -13,7 +13,7 @@ from tests.project_files import ROOT, text_of
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
-def write_json(report, folder, _timings):
+def write_json(report, folder, _timings, **_):
     (folder / "report.json").write_bytes(encode_report(report))
 
 
