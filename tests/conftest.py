@@ -5,6 +5,7 @@ would be slow and flaky. The guards fail such a test at once, and name the folde
 """
 
 import asyncio
+import gc
 import os
 import signal
 import socket
@@ -28,6 +29,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # Always cache bytecode. Otherwise each process that a test starts recompiles the source.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+# With the default of 700, the collector takes a tenth of the tests' time.
+gc.set_threshold(50_000)
 
 TESTS = Path(__file__).parent
 PURE_FOLDERS = ("unit", "property", "simulation")
@@ -76,6 +80,11 @@ settings.load_profile(_profile_name())
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the tiers before `-m` selects by them."""
     mark_tiers(items)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the modules and the tests out of all later collections."""
+    gc.freeze()
 
 
 def pytest_configure(config: pytest.Config) -> None:

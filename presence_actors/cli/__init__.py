@@ -5,6 +5,7 @@ server and the client lazily, so that `--help` stays fast. An expected failure m
 and no stack trace. The tests are in `tests/unit/cli` and `tests/integration/cli`.
 """
 
+import gc
 import signal
 import sys
 from typing import Annotated, Any, Final
@@ -43,6 +44,8 @@ _INTERRUPTED_STATUS: Final = 130
 #: Exit status of a program killed by SIGPIPE. The signal itself stays ignored, because a closed
 #: socket would also raise it.
 _BROKEN_PIPE_STATUS: Final = 128 + signal.SIGPIPE
+#: Imports create many objects and no garbage, so frequent collections only slow a command's start.
+_COLLECT_AFTER_OBJECTS: Final = 50_000
 
 #: The commands under each heading of `presence --help`, in order.
 _SECTIONS: Final = {
@@ -119,6 +122,7 @@ def options(
 
 def main() -> None:
     """Run a command. Print an expected failure as one line on standard error."""
+    gc.set_threshold(_COLLECT_AFTER_OBJECTS)
     # Turn SIGTERM into an exception, so that a half-started cluster is cleaned up.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
     try:
