@@ -175,13 +175,10 @@ class ClientRequests:
                     connection_id, connection, message, self._context.now
                 )
                 self._context.effects.extend(effects)
-            case Bye(linger_ms=0):
-                self._connections.on_disconnected(connection_id, orderly=True)
             case Bye():
                 session.linger_ms = min(message.linger_ms, self._knobs.grace_connection_ms)
-                self._connections.on_disconnected(
-                    connection_id, orderly=False, cause=Cause.LINGERING
-                )
+                cause = Cause.LINGERING if session.linger_ms else None
+                self._connections.on_disconnected(connection_id, orderly=cause is None, cause=cause)
             case Hello() | ShowPermit():
                 pass  # `on_frame` handles the first, and the driver turns the second into an event.
 
