@@ -161,18 +161,19 @@ def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path
             asyncio.timeout(STEP_SECONDS),
         ):
             leaving = cluster.urls[0].replace("ws", "http")
-            await http.post(f"{leaving}/v1/heartbeat", json=door)
+            await (await http.post(f"{leaving}/v1/heartbeat", json=door)).read()
             old = await http.get(f"{leaving}/v1/events?topics=lobby")
             await old.content.readuntil(b"event: snap")
             cluster.drivers[0].drain("as the story has it")
             assert re.findall("event: (.*)", await old.text())[-2:] == ["beat", "close"]
             # Once a stream is open, nginx prefers the draining gateway: it has fewer connections.
             streams = [await http.get(f"{url}/v1/events?topics=lobby") for _ in range(2)]
-            await http.post(f"{url}/v1/heartbeat", json=door)
+            await (await http.post(f"{url}/v1/heartbeat", json=door)).read()
             async with connect(url, "dev:bob") as bob:
                 await bob.join("lobby")
                 for stream in streams:
-                    events = await stream.content.readuntil(b'"bob"')
+                    async with stream:
+                        events = await stream.content.readuntil(b'"bob"')
                     assert events.count(b'"ann"') == 1
                     assert b"leaves" not in events
 
