@@ -82,11 +82,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     mark_tiers(items)
 
 
-def pytest_collection_finish() -> None:
-    """Keep the modules and the tests out of all later collections."""
-    gc.freeze()
-
-
 def pytest_configure(config: pytest.Config) -> None:
     """With a plain `--cov`, limit the measurement to the tests that count."""
     if config.getoption("cov_source", None) == [True]:

@@ -36,11 +36,12 @@ def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_progr
                 client = connect(cluster.urls[1], f"dev:{name}", device="desktop")
                 await stack.enter_async_context(client)
                 await asyncio.gather(*map(client.join, ROOMS))
-            await http.post(
+            posted = await http.post(
                 f"{dying}/v1/heartbeat",
                 headers={"Authorization": "Bearer dev:zoe.featherstonehaugh"},
                 json={"session": "door", "rooms": {"lobby": {}}},
             )
+            await posted.read()
             await page.show(width=375, height=667)
             await page.open(dying)
             await page.until(

@@ -177,6 +177,8 @@ def test_a_broadcast_without_a_payload_reaches_another_gateway_whole(play: Play)
                 await socket.receive_json(timeout=STEP_SECONDS)
             await sender.send_json(["1", "2", LOBBY, "broadcast", sent])
             assert (await listener.receive_json(timeout=STEP_SECONDS))[4] == sent
+            await sender.close()
+            await listener.close()
 
     play(story)
 
