@@ -366,9 +366,11 @@ class Cluster(ClusterChanges, ClusterFaults):
         workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
         deadline = time.monotonic() + _SAVE_SECONDS
         while True:
-            unsaved = unsaved_records(self._inspect_seats(workers, "report").values(), self.config)
-            if unsaved is None or time.monotonic() > deadline:
-                return unsaved
+            is_last = time.monotonic() > deadline
+            reports = self._inspect_seats(workers, "report").values()
+            # A peer saves later than the worker that took a change, so its disk may yet fail too.
+            if is_last or not any(one and one.disk and one.disk.trouble for one in reports):
+                return unsaved_records(reports, self.config)
             time.sleep(_POLL_SECONDS)
 
     def _end(self, *, checks_disks: bool = False) -> str | None:
