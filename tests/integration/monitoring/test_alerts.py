@@ -313,5 +313,6 @@ def test_rays_control_service_gone_and_a_worker_that_stays_dead(zones: Zones) ->
         worker.kill()
         zones.fires("PresenceProcessSilent", "worker-1 of zone a does not answer")
         zones.says("worker-1 does not answer: its process is not running; once Ray is back")
+    # A trouble is known before its alert fires, so calm alone does not mean that all is well.
+    until(lambda: zones.operator.run("status").returncode == 0, within_s=20, what="all is well")
     zones.is_calm()
-    zones.run("status")
