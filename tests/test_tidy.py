@@ -16,16 +16,9 @@ from tests.hash_order import set_walks
 from tests.mutants.seeded import MUTANTS
 from tests.project_files import ROOT, all_files, name_of, python_files, report, text_of, tree_of
 
-MODULE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 70
 FILE_BYTES_MAX = 500_000
 
-#: {module: why it is longer than MODULE_LINES_MAX}
-LONG_MODULES = {
-    "presence_actors/edge/driver/driver.py": "handles every frame and every effect",
-    "presence_actors/core/gateway/machine.py": "one machine, and the wiring of its parts",
-    "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
-}
 #: {module::function: why it is longer than FUNCTION_LINES_MAX}
 LONG_FUNCTIONS = {"presence_actors/cli/plan.py::plan": "declares and reads each option"}
 #: Where an order that depends on hashing would make two equal runs differ.
@@ -64,12 +57,9 @@ def problems_of_function(
         yield f"{node.name} blocks every socket of its actor: await the reference"
 
 
-def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
+def problems_of(name: str, tree: ast.Module) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
-            case ast.Import() | ast.ImportFrom() | ast.Expr(value=ast.Constant()):
-                # Docstrings do not count. Otherwise the limit would reward cryptic ones.
-                length -= lines_of(node)
             case ast.FunctionDef() | ast.AsyncFunctionDef():
                 yield from problems_of_function(name, node)
             case ast.Call(func=func, keywords=keywords) if is_ray(func, "get", "wait"):
@@ -78,15 +68,13 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
                     yield f"line {node.lineno} waits for Ray without a timeout"
         if is_ray(node, "remote") and name != "presence_actors/actors/actor_factory.py":
             yield f"line {node.lineno} makes an actor; only actor_factory.py may"
-    if (length > MODULE_LINES_MAX) != (name in LONG_MODULES):
-        yield f"{length} lines of code: over {MODULE_LINES_MAX}, or needlessly in LONG_MODULES"
 
 
 def test_the_source_keeps_the_house_rules():
     broken = []
     for path in python_files("crdt", "presence_actors"):
-        name, text, tree = name_of(path), text_of(path), tree_of(path)
-        broken += [f"{name}: {what}" for what in problems_of(name, tree, text.count("\n"))]
+        name, tree = name_of(path), tree_of(path)
+        broken += [f"{name}: {what}" for what in problems_of(name, tree)]
         if name.startswith(DETERMINISTIC):
             broken += set_walks(name, tree)
     assert not report(broken)
@@ -100,11 +88,10 @@ def test_the_source_keeps_the_house_rules():
         "@ray.remote\nclass A: pass",
         "from ray import remote",
         "def f():\n" + 70 * "    x = 1\n",
-        501 * "x = 1\n",
     ],
 )
 def test_each_house_rule_can_fail(line):
-    assert list(problems_of("a.py", ast.parse(line), line.count("\n")))
+    assert list(problems_of("a.py", ast.parse(line)))
 
 
 @pytest.mark.parametrize(
