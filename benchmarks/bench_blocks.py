@@ -21,14 +21,14 @@ import msgspec
 from rich.console import Console
 
 from benchmarks.lone_gateway import Gateway, LoneGateway
-from presence_actors.bench.errors import InvalidRun
-from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.core.commands import Hide
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.lab.bench.errors import InvalidRun
+from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
 from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.wire.native import NativeAdapter, encode_client
 

@@ -29,17 +29,17 @@ from benchmarks.cluster_heartbeats import measure_heartbeats
 from benchmarks.cluster_plan import CLIENTS, PARTS, RATES, ROOM_SIZE, Plan
 from benchmarks.cluster_tables import print_results
 from benchmarks.load import Load
-from presence_actors.bench import node_redis
-from presence_actors.bench.c_load import running_c_load
-from presence_actors.bench.commands import Command, Connect, Result
-from presence_actors.bench.errors import InvalidRun, Skipped
-from presence_actors.bench.figures import write_figures
-from presence_actors.bench.local_cluster import running_cluster
-from presence_actors.bench.plan import CHANGES_PER_CLIENT_MAX
-from presence_actors.bench.processes import Processes
-from presence_actors.bench.raw_build import build_c
-from presence_actors.bench.service import Service
 from presence_actors.errors import PresenceError
+from presence_actors.lab.bench import node_redis
+from presence_actors.lab.bench.commands import Command, Connect, Result
+from presence_actors.lab.bench.errors import InvalidRun, Skipped
+from presence_actors.lab.bench.figures import write_figures
+from presence_actors.lab.bench.local_cluster import running_cluster
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.plan import CHANGES_PER_CLIENT_MAX
+from presence_actors.lab.bench.programs import build_c
+from presence_actors.lab.bench.rooms_load import running_c_load
+from presence_actors.lab.bench.service import Service
 
 #: At higher rates the load generator in Python would measure itself.
 PYTHON_RATE_MAX: Final = 500.0

@@ -22,8 +22,6 @@ from typing import Any, Final
 from rich.console import Console
 
 from crdt import KeyHasher
-from presence_actors.bench.errors import InvalidRun
-from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Send
 from presence_actors.core.events import (
@@ -34,9 +32,10 @@ from presence_actors.core.events import (
     HeartbeatsReceived,
     MessagesReceived,
 )
+from presence_actors.core.explanation import Cause, Recorded
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.gateway.session_history import SessionHistory
-from presence_actors.core.gateway.sessions import mint_session
+from presence_actors.core.gateway.sessions.registry import SessionHistory
+from presence_actors.core.gateway.sessions.session import mint_session
 from presence_actors.core.ids import (
     ConnectionId,
     NodeName,
@@ -45,14 +44,15 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.markers import Marker, Markers, marker_row
 from presence_actors.core.messages import Worker
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.transition_ring import TransitionRing
-from presence_actors.core.transitions import Cause, Recorded
+from presence_actors.core.shared.rules import Marker, Markers, marker_row
+from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.vocabulary import Hello, Identity, Patch, Set, Sub
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE
+from presence_actors.lab.bench.errors import InvalidRun
+from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
 
 _EPOCH_MS: Final = 1_800_000_000_000
 _CLIENTS: Final = 1_000

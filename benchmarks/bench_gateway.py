@@ -22,9 +22,9 @@ from benchmarks.gateway_in_cluster import cluster_rows
 from benchmarks.gateway_plans import FULL, QUICK
 from benchmarks.gateway_rows import Row
 from benchmarks.gateway_sections import SECTIONS, Bench
-from presence_actors.bench.errors import Skipped
-from presence_actors.bench.raw_build import build_c, build_node
 from presence_actors.errors import PresenceError
+from presence_actors.lab.bench.errors import Skipped
+from presence_actors.lab.bench.programs import build_c, build_node
 
 _SOURCES = Path(__file__).parent / "raw"
 

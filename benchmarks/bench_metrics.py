@@ -20,18 +20,18 @@ from urllib.parse import urlsplit
 import msgspec
 from rich.console import Console
 
-from benchmarks.stored_users import write_files
+from benchmarks.bench_storage import write_files
 from crdt import Origin, Row
 from crdt.hlc import pack_stamp
-from presence_actors.bench.errors import InvalidRun
-from presence_actors.bench.figures import Figure, print_figures, write_figures
-from presence_actors.bench.local_cluster import default_config, running_cluster
-from presence_actors.core.client_entries import entry_of
-from presence_actors.core.gateway.change_delays import ChangeDelays
-from presence_actors.core.gateway.room_view import RoomView
+from presence_actors.core.entries import entry_of
+from presence_actors.core.gateway.topics.rooms import RoomView
+from presence_actors.core.gateway.topics.schedule import ChangeDelays
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
+from presence_actors.lab.bench.errors import InvalidRun
+from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
+from presence_actors.lab.bench.local_cluster import default_config, running_cluster
 
 _CHANGES: Final = 1_000_000
 _SCRAPES: Final = 50

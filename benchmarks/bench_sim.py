@@ -25,11 +25,11 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Patch, Set, Sub, Unset
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
+from presence_actors.lab.sim.cluster.world import Client, World
 
 #: The number of events in one round of the baseline.
 BARE_EVENTS: Final = 200_000

@@ -18,8 +18,8 @@ from typing import Annotated
 import psutil
 import typer
 
-from presence_actors.actors import local_ray
-from presence_actors.actors.state_folder import StateFolder
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.state_folder import StateFolder
 
 
 def presence(*words: str) -> subprocess.CompletedProcess[str]:

@@ -1,16 +1,13 @@
-"""Measures what storage costs: CPU beside a cluster without it, and the time to start.
-
-    python -m benchmarks.bench_storage [--quick] [--only cpu|start] [--json FILE]
-
-README.md in this folder explains each figure and how it is measured. No process is left running.
-"""
+"""Measures what storage costs: CPU beside a cluster without it, and the time to start."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
 import contextlib
+import os
 import random
+import shutil
 import statistics
 import sys
 import tempfile
@@ -23,21 +20,103 @@ import msgspec
 from rich.console import Console
 
 from benchmarks.cluster_plan import CLIENTS, MAIN_RATE, ROOM_SIZE
-from benchmarks.stored_users import RECORDS_PER_USER, user_name, write_files
+from crdt import Origin, Row, Stamp, VersionVector, pack_epoch
+from crdt.hlc import pack_stamp
 from presence_actors.actors.backup import read_backup, restore
-from presence_actors.bench.c_load import running_c_load
-from presence_actors.bench.changes import random_senders
-from presence_actors.bench.commands import ChangeLoad, Connect
-from presence_actors.bench.errors import InvalidRun, Skipped
-from presence_actors.bench.figures import Figure, print_figures, write_figures
-from presence_actors.bench.local_cluster import LocalCluster, default_config, running_cluster
-from presence_actors.bench.processes import Processes
-from presence_actors.bench.raw_build import build_c
-from presence_actors.bench.service import Service
 from presence_actors.client import connect
-from presence_actors.config import NO_DATA
+from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.core.epochs import intent_epoch
+from presence_actors.core.ids import ShardId, user_topic
+from presence_actors.core.instants import WallMs
+from presence_actors.core.replica.records.notifications import ACCEPTED
+from presence_actors.core.shared.placement import shard_of
+from presence_actors.core.stored import ShardChanges, ShardKey
+from presence_actors.core.values import (
+    FOR_ALL,
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
+    Goodbye,
+    IntentValue,
+    LastSeenValue,
+    NotifiedValue,
+    encode_value,
+)
 from presence_actors.core.views import WorkerView
 from presence_actors.errors import PresenceError
+from presence_actors.lab.bench.commands import ChangeLoad, Connect
+from presence_actors.lab.bench.errors import InvalidRun, Skipped
+from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
+from presence_actors.lab.bench.local_cluster import LocalCluster, default_config, running_cluster
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.programs import build_c
+from presence_actors.lab.bench.rooms_load import random_senders, running_c_load
+from presence_actors.lab.bench.service import Service
+from presence_actors.runtime.clock import SystemClock
+from presence_actors.storage.record_file import RecordFile
+
+__all__ = ["RECORDS_PER_USER", "user_name", "write_files"]
+
+# Writes the files of a stopped cluster that has many users.
+
+RECORDS_PER_USER: Final = 3
+_DAY_MS: Final = 86_400_000
+_INVISIBLE_EVERY: Final = 100
+
+
+def user_name(number: int) -> str:
+    """Return the id of a user."""
+    return f"user-{number:07}"
+
+
+def write_files(folder: Path, config: ClusterConfig, users: int, *, webhooks: bool = True) -> int:
+    """Write the files of two workers that have every shard. Return the size of one in bytes.
+
+    Each user has an intent with a text, a last-seen time and, with `webhooks`, a webhook record.
+    """
+    at = WallMs(SystemClock().now().wall - _DAY_MS)
+    origin = Origin(f"{config.zone}/w0/{at:012x}{0:016x}")
+    by_shard: dict[ShardId, list[int]] = {}
+    for number in range(users):
+        shard = shard_of(user_topic("default", user_name(number)), shards=config.shards)
+        by_shard.setdefault(shard, []).append(number)
+    folder.mkdir(parents=True)
+    with RecordFile(folder / f"{config.zone}.w0.sqlite") as file:
+        for shard, numbers in by_shard.items():
+            rows = [
+                row
+                for number in numbers
+                for row in _records(number, origin, at)
+                if webhooks or row.key[2] != NOTIFIED_KEY
+            ]
+            vector = VersionVector({origin: max(row.stamp for row in rows)})
+            file.write([ShardChanges(ShardKey(config.shards, shard), rows, vector)])
+    shutil.copy(file.path, folder / f"{config.zone}.w1.sqlite")
+    os.sync()  # Otherwise the kernel would write the files during the measurement.
+    return file.path.stat().st_size
+
+
+def _records(number: int, origin: Origin, at: WallMs) -> Iterator[Row]:
+    user, turn = user_name(number), int(number % _INVISIBLE_EVERY == 0)
+    intent = IntentValue("dnd", f"back at {number % 24}:00", "", None)
+    if turn:
+        intent = IntentValue("invisible", "", "", None, Goodbye(at, "left"))
+    records: tuple[tuple[str, int, str, IntentValue | LastSeenValue | NotifiedValue], ...] = (
+        (INTENT_KEY, intent_epoch(turn, at), FOR_ALL * turn, intent),
+        (LAST_SEEN_KEY, at, "", LastSeenValue(at, "left")),
+        (NOTIFIED_KEY, pack_epoch(1, ACCEPTED), "", NotifiedValue("offline", ACCEPTED, "dnd", at)),
+    )
+    for place, (kind, epoch, holder, value) in enumerate(records):
+        stamp = Stamp(pack_stamp(at, 0) + RECORDS_PER_USER * number + place)
+        key = (user_topic("default", user), user, kind)
+        yield Row(key, stamp, origin, epoch, 1, holder, encode_value(value))
+
+
+# Measures what storage costs: CPU beside a cluster without it, and the time to start.
+#
+#     python -m benchmarks.bench_storage [--quick] [--only cpu|start] [--json FILE]
+#
+# README.md in this folder explains each figure and how it is measured. No process is left running.
 
 #: Sessions per second that each set an intent and then end.
 VISITS_PER_SECOND: Final = 100

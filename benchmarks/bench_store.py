@@ -57,7 +57,7 @@ from crdt import (
     Stamp,
     VersionVector,
 )
-from crdt.key_index import KeyIndex
+from crdt.table.indexes import KeyIndex
 
 BATCH = 10_000
 MISSING = 1_000

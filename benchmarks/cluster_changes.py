@@ -11,10 +11,10 @@ import msgspec
 import numpy as np
 
 from benchmarks.cluster_plan import Plan
-from presence_actors.bench.changes import account, random_senders
-from presence_actors.bench.commands import ChangeLoad, Idle
-from presence_actors.bench.processes import Usage
-from presence_actors.bench.service import Group, Service
+from presence_actors.lab.bench.commands import ChangeLoad, Idle
+from presence_actors.lab.bench.meters import Usage
+from presence_actors.lab.bench.rooms_load import account, random_senders
+from presence_actors.lab.bench.service import Group, Service
 
 __all__ = ["Changes", "Run", "measure_runs"]
 

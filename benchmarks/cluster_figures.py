@@ -11,8 +11,8 @@ import msgspec
 from benchmarks.cluster_changes import Changes, Run
 from benchmarks.cluster_heartbeats import Heartbeats
 from benchmarks.cluster_plan import MAIN_RATE, ROOM_SIZE, Plan
-from presence_actors.bench.figures import Figure
-from presence_actors.bench.node_redis import NAME as BASELINE
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.node_redis import NAME as BASELINE
 
 __all__ = [
     "IDLE",

@@ -12,10 +12,10 @@ import msgspec
 from benchmarks.cluster_plan import ROOM_SIZE, Plan
 from benchmarks.load import Load
 from benchmarks.yardsticks import Kind, Yardstick
-from presence_actors.bench.commands import Connect, HeartbeatLoad, Idle, Saturate
-from presence_actors.bench.local_cluster import LocalCluster
-from presence_actors.bench.processes import Processes
-from presence_actors.bench.service import Service
+from presence_actors.lab.bench.commands import Connect, HeartbeatLoad, Idle, Saturate
+from presence_actors.lab.bench.local_cluster import LocalCluster
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.service import Service
 
 __all__ = ["Beats", "Heartbeats", "measure_heartbeats"]
 

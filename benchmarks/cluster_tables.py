@@ -22,8 +22,8 @@ from benchmarks.cluster_figures import (
 )
 from benchmarks.cluster_plan import MAIN_RATE, ROOM_SIZE
 from benchmarks.cluster_targets import Verdict, judge
-from presence_actors.bench.figures import Figure, number, print_figures
-from presence_actors.bench.node_redis import NAME as BASELINE
+from presence_actors.lab.bench.figures import Figure, number, print_figures
+from presence_actors.lab.bench.node_redis import NAME as BASELINE
 
 __all__ = ["print_results"]
 

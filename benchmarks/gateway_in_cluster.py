@@ -9,7 +9,7 @@ import numpy as np
 
 from benchmarks.crowd import Clients
 from benchmarks.gateway_rows import Aim, Row
-from presence_actors.bench.local_cluster import running_cluster
+from presence_actors.lab.bench.local_cluster import running_cluster
 
 __all__ = ["ClusterPlan", "cluster_rows"]
 

@@ -20,7 +20,8 @@ import msgspec
 import uvloop
 
 from benchmarks.websocket_client import Socket, client_frame, open_plain, open_websocket
-from presence_actors.bench.commands import (
+from presence_actors.core.vocabulary import Hello, Patch, Set, Sub
+from presence_actors.lab.bench.commands import (
     ChangeLoad,
     Command,
     Connect,
@@ -29,8 +30,7 @@ from presence_actors.bench.commands import (
     Result,
     Saturate,
 )
-from presence_actors.bench.errors import InvalidRun
-from presence_actors.core.vocabulary import Hello, Patch, Set, Sub
+from presence_actors.lab.bench.errors import InvalidRun
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
 __all__ = ["Load"]

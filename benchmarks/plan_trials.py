@@ -1,15 +1,390 @@
-"""The clusters and workloads that calibrate the capacity model, and those that check it."""
+"""Measures the CPU, memory and bytes of real clusters under workloads of the capacity model."""
 
 from __future__ import annotations
 
-from typing import Final
+import asyncio
+import contextlib
+import itertools
+import random
+import time
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
+import msgspec
+import psutil
+import uvloop
 from msgspec.structs import replace
 
-from benchmarks.plan_samples import Trial
-from presence_actors.capacity.inputs import Size, Workload
+from benchmarks.websocket_client import Socket, client_frame, open_websocket
+from crdt import Rows, VersionVector
+from presence_actors.actors.backup import restore
+from presence_actors.config import Knobs
+from presence_actors.core.ids import ShardId, user_topic
+from presence_actors.core.replica.records.user_records import last_seen_record
+from presence_actors.core.stored import Restored, Sessions, ShardKey, StoredShard
+from presence_actors.core.vocabulary import (
+    STATUSES_CAP,
+    Bye,
+    ClientMessage,
+    Hello,
+    Patch,
+    Ping,
+    Set,
+    Sub,
+)
+from presence_actors.lab.bench.errors import InvalidRun
+from presence_actors.lab.bench.local_cluster import LocalCluster, running_cluster
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.capacity.model import Resource, Size, Workload
+from presence_actors.runtime.clock import SystemClock
+from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
-__all__ = ["CALIBRATION", "CHECKS"]
+__all__ = ["CALIBRATION", "CHECKS", "Population", "Run", "Sample", "Trial", "measure"]
+
+# Plays a `Workload` of the capacity model with minimal clients, and counts their bytes.
+
+#: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
+_CONNECTING_MAX: Final = 40
+_CONNECT_S: Final = 60.0
+_FIRST_FRAMES: Final = (b'{"type":"welcome"', b'{"type":"snap"', b'{"type":"statuses"')
+
+
+class _Device:
+    """One device of a user, across its sessions."""
+
+    def __init__(self, user: str, rooms: list[str], watched: list[str]) -> None:
+        self.user, self.rooms, self.watched = user, rooms, watched
+        #: None while the device connects.
+        self.socket: Socket | None = None
+        self.is_away = False
+
+
+class Population:
+    """The devices of a workload. Rooms, watched users and gateways are chosen at random.
+
+    `name` keeps the users and rooms apart from those of other populations.
+    """
+
+    def __init__(self, name: str, workload: Workload, ports: Sequence[int]) -> None:
+        self._ports = ports
+        self._rng = rng = random.Random(name)
+        #: The bytes of all frames so far, in both directions.
+        self.bytes = 0
+        self._failure = ""
+        self._numbers = itertools.count()
+        self._reconnects: set[asyncio.Task[None]] = set()
+        self._slots = asyncio.Semaphore(_CONNECTING_MAX)
+        total = workload.users + workload.offline_users
+        names = [f"{name}-user-{number}" for number in range(max(total, workload.stored_users))]
+        users, self._offline = names[: workload.users], names[workload.users : total]
+        self._offline_watched = int(workload.offline_watched)
+        #: The users that need a last seen before the devices connect.
+        self.stored = rng.sample(names, workload.stored_users)
+        rooms: dict[str, list[str]] = {user: [] for user in users}
+        for layer in range(int(workload.rooms)):
+            for place, user in enumerate(rng.sample(users, len(users))):
+                rooms[user].append(f"room:{name}-{layer}-{place // int(workload.room_size)}")
+        watched = {user: rng.sample(users, int(workload.watched)) for user in users}
+        self._devices = [
+            _Device(user, rooms[user], watched[user])
+            for user in users
+            for _ in range(int(workload.devices))
+        ]
+
+    async def connect(self) -> None:
+        """Connect all devices, and wait until each has its snapshots and statuses."""
+        await asyncio.gather(*map(self._open, self._devices))
+
+    async def play(self, workload: Workload) -> None:
+        """Send heartbeats, changes and reconnects at the workload's rates, until cancelled."""
+        heartbeats = workload.connections / workload.heartbeat_s if workload.heartbeat_s else 0
+        actions = {
+            self._beat: heartbeats,
+            self._change: workload.users * workload.changes_per_s,
+            self._change_status: workload.users * workload.status_changes_per_s,
+            self._reconnect: workload.connects_per_s,
+        }
+        await asyncio.gather(*(self._repeat(act, rate) for act, rate in actions.items() if rate))
+
+    async def settle(self) -> None:
+        """Wait for the reconnects under way.
+
+        Raises:
+            InvalidRun: A gateway refused a request, or closed a connection.
+        """
+        await asyncio.gather(*self._reconnects)
+        if self._failure:
+            raise InvalidRun(self._failure)
+
+    def close(self) -> None:
+        """Disconnect all devices."""
+        for device in self._devices:
+            socket, device.socket = device.socket, None
+            if socket is not None:
+                socket.close()
+
+    async def _repeat(self, act: Callable[[_Device], None], rate: float) -> None:
+        """Act at random times, but exactly `rate` times per second in the long run."""
+        start, group = time.monotonic(), max(1, round(rate / 4))
+        for first in itertools.count(step=group):
+            for place in sorted(self._rng.random() for _ in range(group)):
+                if (wait_s := start + (first + place * group) / rate - time.monotonic()) > 0:
+                    await asyncio.sleep(wait_s)
+                device = self._rng.choice(self._devices)
+                if device.socket is not None:
+                    act(device)
+
+    def _beat(self, device: _Device) -> None:
+        self._send(device.socket, Ping(t=time.monotonic_ns() // 1_000_000))
+
+    def _change(self, device: _Device) -> None:
+        number, room = next(self._numbers), self._rng.choice(device.rooms)
+        self._send(device.socket, Patch(id=number, topic=room, meta={"sequence": number}))
+
+    def _change_status(self, device: _Device) -> None:
+        device.is_away = not device.is_away
+        status = "away" if device.is_away else "online"
+        self._send(device.socket, Set(id=next(self._numbers), status=status))
+
+    def _reconnect(self, device: _Device) -> None:
+        self._send(device.socket, Bye())
+        device.socket, device.is_away = None, False
+        task = asyncio.create_task(self._open(device))
+        self._reconnects.add(task)
+        task.add_done_callback(self._reconnects.discard)
+
+    async def _open(self, device: _Device) -> None:
+        # Each session has other offline friends, as the session of another user would.
+        watched = device.watched + self._rng.sample(self._offline, self._offline_watched)
+        # Waiting for the snapshots keeps a backlog from inflating the nodes' memory.
+        ready, awaited = asyncio.Event(), 1 + len(device.rooms) + bool(watched)
+        socket: Socket | None = None
+
+        def on_frame(payload: bytes) -> None:
+            nonlocal awaited
+            self.bytes += len(payload) + (2 if len(payload) < 126 else 4)
+            if awaited and payload.startswith(_FIRST_FRAMES):
+                awaited -= 1
+                if not awaited:
+                    ready.set()
+            elif payload.startswith(b'{"type":"err"'):
+                self._failure = f"a gateway refused a request: {payload.decode()}"
+
+        def on_lost(reason: str) -> None:
+            if socket is not None and device.socket is socket:
+                self._failure = f"a client was disconnected: {reason}"
+
+        try:
+            async with self._slots, asyncio.timeout(_CONNECT_S):
+                port = self._rng.choice(self._ports)
+                socket = await open_websocket(
+                    port, subprotocol=SUBPROTOCOL, on_frame=on_frame, on_lost=on_lost
+                )
+                self._send(socket, *_first_requests(device, watched))
+                await ready.wait()
+                device.socket = socket
+        except OSError as error:
+            self._failure = f"a client could not connect: {error!r}"
+
+    def _send(self, socket: Socket | None, *messages: ClientMessage) -> None:
+        assert socket is not None
+        data = b"".join(client_frame(encode_client(one).encode()) for one in messages)
+        self.bytes += len(data)
+        socket.send(data)
+
+
+def _first_requests(device: _Device, watched: list[str]) -> list[ClientMessage]:
+    requests: list[ClientMessage] = [Hello(token=f"dev:{device.user}", caps=[STATUSES_CAP])]
+    for number, room in enumerate(device.rooms):
+        requests.append(Set(id=2 * number, topic=room, meta={"mood": "measured", "sequence": 0}))
+        requests.append(Sub(id=2 * number + 1, topics=[room]))
+    if watched:
+        requests.append(Sub(id=len(requests), users=watched))
+    return requests
+
+
+# Measures the CPU, memory and bytes of a real cluster under workloads of the capacity model.
+
+#: Lets batches and caches reach their steady state before a section.
+_WARM_UP_S: Final = 0.5
+#: Lets a new cluster finish its first saves and syncs.
+_START_S: Final = 1.5
+_IDLE_S: Final = 3.0
+#: A cluster is quiet when its CPU use is below this multiple of its idle use.
+_QUIET: Final = 1.5
+_SETTLE_S_MAX: Final = 20.0
+
+
+class Trial(NamedTuple):
+    """One cluster, and its sections. Workloads with equal users and rooms share their clients."""
+
+    size: Size
+    workloads: Sequence[Workload]
+    seconds: float
+    beat_ms: int = Knobs().gateway_beat_ms
+    linger_ms: int = Knobs().interest_linger_ms
+
+
+class Sample(msgspec.Struct, frozen=True, kw_only=True):
+    """The use of all nodes in one section. All but memory are per second."""
+
+    workload: Workload
+    #: How long the workload ran, with its warm-up.
+    age_s: float
+    use: dict[Resource, float]
+    #: How much the memory grew while the clients connected, and then while the workload ran.
+    #: The first is None if an earlier section connected them.
+    connected_bytes: int | None = None
+    grown_bytes: int = 0
+
+
+class Run(msgspec.Struct, frozen=True, kw_only=True):
+    """The results of a trial."""
+
+    size: Size
+    beat_ms: int
+    idle: Sample
+    samples: list[Sample]
+    #: Ray's own processes and the supervisor, while the cluster is idle.
+    ray_cores: float
+    ray_memory_bytes: int
+    #: The share of the machine's CPU that was in use meanwhile, by any process.
+    machine_share: float
+
+
+def measure(trial: Trial, report: Callable[[str], None]) -> Run:
+    """Start a cluster, and measure it without clients and under each workload.
+
+    Raises:
+        InvalidRun: A request, connection or process was lost.
+    """
+    size = trial.size
+    # With long leases, the clients of other sections cost nothing.
+    knobs = Knobs(
+        heartbeat_ms=600_000,
+        client_lease_ms=1_200_000,
+        gateway_beat_ms=trial.beat_ms,
+        interest_linger_ms=trial.linger_ms,
+    )
+    report(f"nodes {size.nodes}, shards {size.shards}, replicas {size.replicas}")
+    with running_cluster(
+        nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs, metrics_port=0
+    ) as local:
+        return uvloop.run(_Meter(local, trial, report).run())
+
+
+class _Meter:
+    def __init__(self, local: LocalCluster, trial: Trial, report: Callable[[str], None]) -> None:
+        self._local, self._trial, self._report = local, trial, report
+        self._ports = local.ports()
+        self._nodes = local.gateways_at(self._ports)
+        self._populations: dict[Workload, Population] = {}
+
+    async def run(self) -> Run:
+        await asyncio.sleep(_START_S)
+        groups = self._local.groups()
+        ray = Processes((groups["all"].ids | groups["ray"].ids) - self._nodes.ids, may_exit=True)
+        psutil.cpu_percent()
+        idle = await self._section(Workload(users=0), Population("", Workload(users=0), []))
+        ray_cores, ray_memory = ray.used().share, ray.memory
+        machine_share, samples = psutil.cpu_percent() / 100, []
+        try:
+            # All clients connect first. Otherwise they would reuse the memory that a section freed.
+            grown = [await self._connect(workload, idle) for workload in self._trial.workloads]
+            for workload, connected in zip(self._trial.workloads, grown, strict=True):
+                sample = await self._section(workload, self._populations[_at_rest(workload)])
+                samples.append(msgspec.structs.replace(sample, connected_bytes=connected))
+                await self._settle(idle)
+        finally:
+            for population in self._populations.values():
+                population.close()
+        return Run(
+            size=self._trial.size,
+            beat_ms=self._trial.beat_ms,
+            idle=idle,
+            samples=samples,
+            ray_cores=ray_cores,
+            ray_memory_bytes=ray_memory,
+            machine_share=machine_share,
+        )
+
+    async def _connect(self, workload: Workload, idle: Sample) -> int | None:
+        """Connect the workload's clients if they are new, and return the growth of memory."""
+        if _at_rest(workload) in self._populations:
+            return None
+        before, began = self._nodes.memory, time.monotonic()
+        population = Population(f"p{len(self._populations)}", workload, self._ports)
+        self._populations[_at_rest(workload)] = population
+        if population.stored:
+            self._store(population.stored)
+            await self._settle(idle)
+        await population.connect()
+        await population.settle()
+        await self._settle(idle)
+        self._report(f"  {workload.users:,} users connected in {time.monotonic() - began:.0f} s")
+        return self._nodes.memory - before
+
+    def _store(self, users: list[str]) -> None:
+        """Give each user a last seen."""
+        at = SystemClock().now().wall
+        rows = [last_seen_record(user_topic("default", user), user, at, "left") for user in users]
+        backup = StoredShard(
+            ShardKey(1, ShardId(0)), Rows.of(rows), VersionVector(), Sessions([], {})
+        )
+        if restore(self._local.cluster, [backup], replace=False)[Restored.VOID]:
+            raise InvalidRun("a replica refused a last seen")
+
+    async def _settle(self, idle: Sample) -> None:
+        """Wait until the nodes have worked off their backlog."""
+        deadline = time.monotonic() + _SETTLE_S_MAX
+        while time.monotonic() < deadline:
+            self._nodes.start()
+            await asyncio.sleep(0.25)
+            if self._nodes.used().share < _QUIET * idle.use["cpu_us"] / 1e6 + 0.05:
+                return
+
+    async def _section(self, workload: Workload, population: Population) -> Sample:
+        # An inspection reads every entry, so the links are read before and after the load.
+        link_bytes = self._link_bytes()
+        memory_before, began = self._nodes.memory, time.monotonic()
+        playing = asyncio.create_task(population.play(workload))
+        await asyncio.sleep(_WARM_UP_S)
+        client_bytes = population.bytes
+        self._nodes.start()
+        await asyncio.sleep(self._trial.seconds if workload.users else _IDLE_S)
+        cpu, memory = self._nodes.used(), self._nodes.memory
+        client_bytes, age_s = population.bytes - client_bytes, time.monotonic() - began
+        playing.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await playing
+        await population.settle()
+        self._report(f"  {cpu.share:.2f} cores")
+        use: dict[Resource, float] = {
+            "cpu_us": round(cpu.share * 1e6),
+            "memory_bytes": memory,
+            "client_bytes": round(client_bytes / cpu.seconds),
+            "link_bytes": round((self._link_bytes() - link_bytes) / age_s),
+        }
+        grown = memory - memory_before
+        return Sample(workload=workload, age_s=round(age_s, 1), use=use, grown_bytes=grown)
+
+    def _link_bytes(self) -> int:
+        """Return the bytes that all peer links have sent. A scrape of metrics would add its own."""
+        sent = 0
+        for name, seat in self._local.cluster.inspect().items():
+            if seat is None:
+                raise InvalidRun(f"{name} does not respond")
+            sent += sum(link.bytes_out for link in seat.links)
+        return sent
+
+
+def _at_rest(workload: Workload) -> Workload:
+    return msgspec.structs.replace(
+        workload, changes_per_s=0.0, status_changes_per_s=0.0, session_s=None, heartbeat_s=None
+    )
+
+
+# The clusters and workloads that calibrate the capacity model, and those that check it.
 
 _SECONDS: Final = 2.5
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from presence_actors.bench.figures import number
+from presence_actors.lab.bench.figures import number
 
 MILLION = 1_000_000
 

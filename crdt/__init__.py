@@ -21,9 +21,8 @@ Plain and packed rows must give the same result, and a rejected delta must chang
 (`tests/property/test_columnar_map.py`).
 """
 
-from crdt.changes import NO_CHANGES, Changes, Merged, Replaced
 from crdt.columnar_map import ColumnarMap
-from crdt.delta import Delta
+from crdt.delta import NO_CHANGES, Changes, Delta, Merged, Replaced
 from crdt.errors import (
     BaseNotSeen,
     CrdtError,
@@ -35,10 +34,10 @@ from crdt.errors import (
 )
 from crdt.hlc import HybridClock, Origin, Stamp, pack_stamp, stamp_counter, stamp_wall
 from crdt.key_hash import KeyHasher
-from crdt.leases import Handles
 from crdt.lww_map import LWWMap
 from crdt.packed_rows import PackedDelta, PackedRow, PackedRows
 from crdt.rows import REMOVED, Key, Row, Rows, epoch_move, epoch_resume, pack_epoch
+from crdt.table.leases import Handles
 from crdt.version_vector import Order, VersionVector
 
 __all__ = [

@@ -10,13 +10,15 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt import leases
-from crdt.aligned_records import places_where
-from crdt.changes import Merged
-from crdt.entries import Entries
+from crdt.arrays import places_where
+from crdt.delta import Merged
 from crdt.errors import BaseNotSeen, CrdtError, SecretDiffers, StampTooFar
 from crdt.hlc import COUNTER_BITS, STAMP_MAX, Origin, Stamp
-from crdt.merging import (
+from crdt.packed_rows import PackedDelta, PackedRows
+from crdt.rows import REMOVED
+from crdt.table import leases
+from crdt.table.entries import Entries
+from crdt.table.merging import (
     HAD_NONE,
     Had,
     Plan,
@@ -27,8 +29,6 @@ from crdt.merging import (
     require_statuses,
     seen_of,
 )
-from crdt.packed_rows import PackedDelta, PackedRows
-from crdt.rows import REMOVED
 from crdt.version_vector import VersionVector
 
 if TYPE_CHECKING:

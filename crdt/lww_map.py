@@ -1,38 +1,4 @@
-"""The last-writer-wins map: the greatest version received for each key, and a version vector.
-
-`LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
-alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
-equivalent of a local delta that sets the statuses of thousands of rows.)
-
-The rules of `apply`:
-
-1. A delta with a stamp further ahead than the drift bound is rejected. Otherwise one fast clock
-   would drag all others forward, and win every conflict until they caught up.
-2. A delta with an unseen base is rejected. Otherwise a lost delta would count as seen, and never be
-   sent again.
-3. Rows that the vector covers are skipped first. Otherwise a late message would bring back a row
-   that was removed and pruned.
-4. The greater (epoch, stamp, origin) wins. A maximum over a total order is commutative, associative
-   and idempotent by construction. Origins compare by name, never by a local number.
-5. The vector advances last, by all of ``delta.new`` at once. Otherwise the receiver of half a delta
-   would claim writes that it does not have.
-6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
-   peer that reached an earlier vector of this map through other replicas would never be sent it.
-7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
-   sender's rows of that origin replace the stored ones. Otherwise a row that ended meanwhile would
-   stay forever if its tombstone was already dropped. See `crdt.horizon`.
-
-These rules keep an invariant. If the vector covers a write, then the map stores that write or a
-greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
-vectors store equal rows wherever the vectors cover them.
-
-Writers must never decrease the epoch of an entry, even after its tombstone is dropped. A lower
-epoch would win on replicas that have dropped the tombstone, and lose on the others.
-
-Rows are stored in columns (`crdt.entries`), behind two equivalent interfaces. `Rows` with full keys
-suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and suits
-thousands. The `Rows` interface sorts all results that have no natural order.
-"""
+"""The last-writer-wins map: the greatest version received for each key, and a version vector."""
 
 from __future__ import annotations
 
@@ -42,23 +8,62 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 import numpy as np
 
-from crdt.aligned_records import places_where
-from crdt.changes import NO_CHANGES, Changes
+from crdt.arrays import places_where
 from crdt.columnar_map import ColumnarMap
-from crdt.delta import Delta
-from crdt.errors import CrdtError, KeyCollision
+from crdt.delta import NO_CHANGES, Changes, Delta
+from crdt.errors import CrdtError, DecodeError, KeyCollision, KeysUnknown, SecretDiffers
 from crdt.hlc import Origin, Stamp
 from crdt.key_hash import KeyHasher, Words
-from crdt.merging import require_origins, stamp_missing
 from crdt.packed_rows import PackedDelta, PackedRows
 from crdt.rows import REMOVED, Key, Row, Rows, order_of, require_unicode
-from crdt.unpacking import unpack
+from crdt.table.merging import require_origins, stamp_missing
 from crdt.version_vector import VersionVector
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from numpy.typing import NDArray
+
+    from crdt.table.entries import Entries
+
+# The last-writer-wins map: the greatest version received for each key, and a version vector.
+#
+# `LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
+# alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
+# equivalent of a local delta that sets the statuses of thousands of rows.)
+#
+# The rules of `apply`:
+#
+# 1. A delta with a stamp further ahead than the drift bound is rejected. Otherwise one fast clock
+#    would drag all others forward, and win every conflict until they caught up.
+# 2. A delta with an unseen base is rejected. Otherwise a lost delta would count as seen, and never
+# be
+#    sent again.
+# 3. Rows that the vector covers are skipped first. Otherwise a late message would bring back a row
+#    that was removed and pruned.
+# 4. The greater (epoch, stamp, origin) wins. A maximum over a total order is commutative,
+# associative
+#    and idempotent by construction. Origins compare by name, never by a local number.
+# 5. The vector advances last, by all of ``delta.new`` at once. Otherwise the receiver of half a
+# delta
+#    would claim writes that it does not have.
+# 6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
+#    peer that reached an earlier vector of this map through other replicas would never be sent it.
+# 7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
+#    sender's rows of that origin replace the stored ones. Otherwise a row that ended meanwhile
+# would
+#    stay forever if its tombstone was already dropped. See `crdt.horizon`.
+#
+# These rules keep an invariant. If the vector covers a write, then the map stores that write or a
+# greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
+# vectors store equal rows wherever the vectors cover them.
+#
+# Writers must never decrease the epoch of an entry, even after its tombstone is dropped. A lower
+# epoch would win on replicas that have dropped the tombstone, and lose on the others.
+#
+# Rows are stored in columns (`crdt.table.entries`), behind two equivalent interfaces. `Rows` with full
+# keys suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and
+# suits thousands. The `Rows` interface sorts all results that have no natural order.
 
 _DIGEST_SIZE: Final = 16
 _EMPTY: Final = Rows.empty()
@@ -568,3 +573,72 @@ class LWWMap:
 
     def _sorted(self, rows: list[int]) -> Rows:
         return self._entries.sorted_rows(rows) if rows else _EMPTY
+
+
+# Converts a small packed delta to plain rows.
+#
+# A packed merge has a fixed cost on the order of 100 us, and most deltas between replicas have a
+# handful of rows. Those are unpacked and merged as plain rows (`crdt.lww_map`), which is cheaper
+# below about ten rows. Both paths reject the same input.
+
+
+def unpack(delta: PackedDelta, entries: Entries, hasher: KeyHasher, seen: VersionVector) -> Delta:
+    """Return the delta with plain rows, omitting those that ``seen`` covers.
+
+    Raises:
+        SecretDiffers: The keys were hashed with a different secret.
+        KeysUnknown: An unknown entry arrived without its full key.
+        DecodeError: A full key does not match its hash.
+    """
+    rows = delta.rows
+    if not len(rows):
+        return Delta(delta.base, delta.new, Rows.empty(), delta.clock)
+    if rows.fingerprint != hasher.fingerprint:
+        raise SecretDiffers(rows.fingerprint.hex(), hasher.fingerprint.hex())
+    origins = [Origin(rows.origins[place]) for place in rows.origin_of.tolist()]
+    fresh = [
+        place
+        for place, (origin, stamp) in enumerate(zip(origins, rows.stamps.tolist(), strict=True))
+        if not seen.covers(origin, stamp)
+    ]
+    if len(fresh) < len(origins):
+        rows = rows.take(np.array(fresh, dtype=np.int64))
+        origins = [origins[place] for place in fresh]
+    return Delta(
+        delta.base,
+        delta.new,
+        Rows(
+            keys=_full_keys(rows, entries, hasher),
+            stamps=rows.stamps,
+            origins=origins,
+            epochs=rows.epochs,
+            statuses=rows.statuses,
+            holders=[rows.holders[place] for place in rows.holder_of.tolist()],
+            values=(
+                [b""] * len(rows)
+                if rows.values is None
+                else [value or b"" for value in rows.values.tolist()]
+            ),
+        ),
+        delta.clock,
+    )
+
+
+def _full_keys(rows: PackedRows, entries: Entries, hasher: KeyHasher) -> list[Key]:
+    """Return each row's full key: the received one if present, otherwise the stored one."""
+    stored_ids = entries.table.ids
+    given = [None] * len(rows) if rows.ids is None else rows.ids.tolist()
+    keys: list[Key] = []
+    for (topic_word, word), key in zip(rows.keys.tolist(), given, strict=True):
+        if key is None:
+            row = entries.find_words((topic_word, word))
+            stored = None if stored_ids is None or not row else stored_ids[row]
+            if stored is not None:
+                keys.append(stored)
+        elif hasher.words_of(key) == (topic_word, word):
+            keys.append(key)
+        else:
+            raise DecodeError("packed.ids", f"{key} came with the hash of another key")
+    if len(keys) < len(rows):
+        raise KeysUnknown(len(rows) - len(keys))
+    return keys

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 import numpy as np
 
-from crdt.aligned_records import places_where
+from crdt.arrays import places_where
 from crdt.columns import (
     decode_map,
     encode_map,

@@ -119,7 +119,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     forgotten_ms: int = 400 * 86_400_000
     #: How long a last-seen time is kept and shown, and with it the user's webhook record.
     last_seen_ms: int = FOREVER_MS
-    #: How long an intent is kept after it was cleared or has run out (`core.replica.retention`).
+    #: How long an intent is kept after it was cleared or has run out (`core.replica.records.retention`).
     ended_intent_ms: int = FOREVER_MS
     #: Upper bound on the difference between any two clocks.
     drift_ms_max: int = 2_000

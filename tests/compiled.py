@@ -29,7 +29,7 @@ _console: Final = Console(stderr=True)
 
 _HERE: Final = ROOT / "build" / "compiled"
 _PACKAGES: Final = ("crdt", "presence_actors")
-_COMPILED: Final = ("crdt", "presence_actors/core", "presence_actors/sim")
+_COMPILED: Final = ("crdt", "presence_actors/core", "presence_actors/lab/sim")
 #: The number of seeds to compare.
 _COMPARED: Final = 24
 #: Matches classes that have their fields inspected at run time, some with annotations imported only

@@ -20,15 +20,15 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner
 
-from presence_actors.actors.metrics.catalog import METRICS
+from presence_actors.actors.health.metrics import METRICS
 from presence_actors.cli import app
 from presence_actors.core.effects import Answer, CloseClient, CommandResult, Deliver, Notify, Send
 from presence_actors.core.gateway.machine import GatewayMachine
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.http.openapi import document
-from presence_actors.sim.disks import Disks
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.run import new_run
+from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.run import new_run
 from presence_actors.wire.peer import encode_frame
 
 #: {module: its released names; None for all of `__all__`}

@@ -23,10 +23,10 @@ from presence_actors.core.vocabulary import (
     Unset,
 )
 from presence_actors.edge.driver.connection import Dialog
-from presence_actors.wire.dialog_output import Turn
-from presence_actors.wire.phoenix import PhoenixDialog
-from presence_actors.wire.phoenix_frames import Version
-from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.stock.channels import Turn
+from presence_actors.wire.stock.frames import Version
+from presence_actors.wire.stock.phoenix import PhoenixDialog
+from presence_actors.wire.stock.presence import Rooms
 
 __all__ = ["LOBBY", "NAMESPACE", "Line", "diff", "entry", "frames_of", "line", "snap"]
 

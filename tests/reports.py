@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from presence_actors.experiments.definition import Experiment, Strategy
-from presence_actors.experiments.results import Provenance, Report
-from presence_actors.experiments.runner import report_of, run_trial, trials_of
+from presence_actors.lab.experiments.definition import Experiment, Strategy
+from presence_actors.lab.experiments.results import Provenance, Report
+from presence_actors.lab.experiments.runner import report_of, run_trial, trials_of
 
 __all__ = ["GOLDEN", "GOLDEN_V2", "PLOTS", "quick_report"]
 

@@ -7,12 +7,11 @@ from typing import Any, Final
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import ErrorCode, Identity
-from presence_actors.wire.phoenix_frames import Version
-from presence_actors.wire.phoenix_presence import Rooms
-from presence_actors.wire.phoenix_quirks import NO_QUIRKS, Quirks
-from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.supabase import SupabaseDialog
-from presence_actors.wire.supabase_broadcasts import BroadcastCache
+from presence_actors.wire.stock.broadcasts import BroadcastCache
+from presence_actors.wire.stock.frames import NO_QUIRKS, Quirks, Version
+from presence_actors.wire.stock.presence import Rooms
+from presence_actors.wire.stock.supabase import SupabaseDialog
+from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import Line
 
 __all__ = ["ALICE", "LOBBY", "join_params", "line", "said", "verify"]

@@ -20,14 +20,14 @@ FUNCTION_LINES_MAX = 70
 FILE_BYTES_MAX = 500_000
 
 #: {module::function: why it is longer than FUNCTION_LINES_MAX}
-LONG_FUNCTIONS = {"presence_actors/cli/plan.py::plan": "declares and reads each option"}
+LONG_FUNCTIONS = {"presence_actors/lab/capacity/command.py::plan": "declares and reads each option"}
 #: Where an order that depends on hashing would make two equal runs differ.
 DETERMINISTIC = (
     "crdt",
     "presence_actors/core",
     "presence_actors/wire",
-    "presence_actors/sim",
-    "presence_actors/experiments/strategies",
+    "presence_actors/lab/sim",
+    "presence_actors/lab/experiments/strategies",
 )
 
 
@@ -66,7 +66,7 @@ def problems_of(name: str, tree: ast.Module) -> Iterator[str]:
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):
                     yield f"line {node.lineno} waits for Ray without a timeout"
-        if is_ray(node, "remote") and name != "presence_actors/actors/actor_factory.py":
+        if is_ray(node, "remote") and name != "presence_actors/actors/ray/actor_factory.py":
             yield f"line {node.lineno} makes an actor; only actor_factory.py may"
 
 

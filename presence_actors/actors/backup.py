@@ -13,16 +13,16 @@ from typing import Any
 from crdt import Row
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import cluster_changed, find_seat
-from presence_actors.actors.state_folder import command_for
+from presence_actors.actors.local.state_folder import command_for
 from presence_actors.config import FOREVER_MS
 from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.markers import is_marker
 from presence_actors.core.replica.disk_writer import SavedUpTo
-from presence_actors.core.replica.handover import batches_by_shard
-from presence_actors.core.replica.receipts import is_receipt
-from presence_actors.core.replica.retention import records_to_restore
+from presence_actors.core.replica.persistence import batches_by_shard
+from presence_actors.core.replica.records.erasure import is_receipt
+from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
+from presence_actors.core.shared.rules import is_marker
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors

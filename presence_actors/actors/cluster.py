@@ -1,59 +1,727 @@
-"""Starts, inspects and stops a cluster, and injects faults into it.
-
-Used by the command line, the demo, benchmarks and tests. Every call blocks for a bounded time; in
-an event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
-"""
+"""Starts, inspects, changes and stops a cluster, and injects faults into it."""
 
 import contextlib
+import os
 import secrets
+import signal
 import time
 from collections.abc import Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
-from typing import Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import RayError, RayTaskError
 
-from presence_actors.actors import actor_factory, connection, local_ray, release_check
-from presence_actors.actors.changes.generations import generation_of
-from presence_actors.actors.cluster_calls import CALL_SECONDS
-from presence_actors.actors.cluster_changes import ClusterChanges, create_supervisor
-from presence_actors.actors.cluster_faults import ClusterFaults
-from presence_actors.actors.directory import (
-    SUPERVISOR,
-    seats_of,
-)
-from presence_actors.actors.idle_machines import collect_files
-from presence_actors.actors.inspections import has_clients, unsaved_records
-from presence_actors.actors.preconditions import (
+from presence_actors.actors.control import change_rules
+from presence_actors.actors.control.change_rules import require_no_split
+from presence_actors.actors.control.preconditions import (
     already_running,
+    older_release_error,
+    require_free_ports,
     require_none_running,
+    require_usable_certificate,
     require_usable_machine,
     require_valid,
 )
-from presence_actors.actors.ray_version import require_ray
-from presence_actors.actors.ray_watchdog import RayWatchdog
-from presence_actors.actors.readiness import (
+from presence_actors.actors.control.readiness import (
     READY_SECONDS,
     START_SECONDS,
+    Contact,
     Progress,
+    require_zones_follow_layouts,
     wait_until_ready,
 )
-from presence_actors.actors.release import this_release
-from presence_actors.actors.settings import Secret, Settings
-from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
-from presence_actors.actors.zone_secret import find_secret
+from presence_actors.actors.directory import (
+    SUPERVISOR,
+    Change,
+    Description,
+    Directory,
+    Fault,
+    FaultKind,
+    Inspection,
+    LinkSample,
+    Overview,
+    Seat,
+    actor_of,
+    find_node,
+    find_seat,
+    seats_of,
+)
+from presence_actors.actors.health.diagnosis import has_clients, restart_wait, unsaved_records
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.ray_watchdog import RayWatchdog
+from presence_actors.actors.local.state_folder import (
+    ClusterState,
+    StateFolder,
+    command_for,
+    find_secret,
+)
+from presence_actors.actors.ray import actor_factory, connection, machine_tasks
+from presence_actors.actors.ray.machine_tasks import collect_files
+from presence_actors.actors.release import require_ray, this_release
+from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, generation_of
 from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.errors import PresenceError, UsageError
+from presence_actors.errors import PresenceError, Unavailable, UsageError
 from presence_actors.runtime.clock import SystemClock
+
+if TYPE_CHECKING:
+    from ray.actor import ActorHandle
+
+__all__ = ["find_running", "prepare_start"]
+
+# Asks the actors of a running cluster through Ray. Every call blocks for a bounded time.
+
+CALL_SECONDS: Final = 3.0
+#: The supervisor may wait for several actors, each with its own timeout, before it replies.
+_SUPERVISOR_SECONDS: Final = 10.0
+
+
+class ClusterCalls:
+    """The part of `Cluster` that reads from its actors."""
+
+    def __init__(self, state: ClusterState, folder: StateFolder) -> None:
+        self._state = state
+        self._folder = folder
+
+    @property
+    def config(self) -> ClusterConfig:
+        """The cluster's configuration."""
+        return self._state.config
+
+    @property
+    def gateway_urls(self) -> list[str]:
+        """The URLs of the gateways that are listening for clients."""
+        return [
+            description.url for description in self.descriptions() if description.url is not None
+        ]
+
+    @property
+    def link_addresses(self) -> list[str]:
+        """The addresses of the workers' peer links. Another zone can join at any of them."""
+        return [
+            f"{description.link_address[0]}:{description.link_address[1]}"
+            for description in self.descriptions()
+            if description.role == "worker" and description.link_address is not None
+        ]
+
+    @property
+    def unreached(self) -> dict[str, str]:
+        """The addresses in `config.join` that have no open link, each with the reason."""
+        return Contact(self.config, self.descriptions()).missing()
+
+    def descriptions(self) -> list[Description]:
+        """Return the latest description that the supervisor has of each worker and gateway."""
+        described: list[Description] = self._ask_supervisor("describe")
+        return described
+
+    def settings(self) -> Settings:
+        """Return the settings that the cluster was started with, including secrets."""
+        settings: Settings = self._ask_supervisor("settings")
+        return settings
+
+    def directory(self) -> Directory:
+        """Return the supervisor's directory."""
+        directory: Directory = self._ask_supervisor("directory")
+        return directory
+
+    def inspect(self) -> dict[str, Inspection | None]:
+        """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
+        return self._inspect_seats(seats_of(self.config))
+
+    def restart_wait(self) -> str | None:
+        """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
+        gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
+        return restart_wait(self._inspect_seats(gateways).values())
+
+    def sample_links(self) -> list[LinkSample]:
+        """Return the counters of each seat's links. Raises the same errors as `ask`."""
+        return [self.ask(seat, "sample_links") for seat in seats_of(self.config)]
+
+    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Call a method of a worker or a gateway, and return the result.
+
+        Raises:
+            Unavailable: The actor does not exist or does not respond.
+            UsageError: An older release started the cluster.
+        """
+        ask = getattr(self._require(actor_of(self.config, seat)), "ask", None)
+        if ask is None:
+            raise older_release_error(self.config.zone)
+        call = ask.remote(seat, method, *arguments)
+        with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
+            return ray.get(call, timeout=CALL_SECONDS)
+
+    def supervisor_process_id(self) -> int:
+        """Return the process id of the supervisor's current incarnation."""
+        process_id: int = self._ask_supervisor("process_id")
+        return process_id
+
+    def _descriptions_or_empty(self) -> list[Description]:
+        try:
+            return self.descriptions()
+        except Unavailable:
+            return []
+
+    def _inspect_seats(
+        self, seats: list[Seat], method: str = "inspect"
+    ) -> dict[str, Inspection | None]:
+        """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
+        calls: dict[Seat, Any] = {}
+        for seat in seats:
+            handle = self._find(actor_of(self.config, seat))
+            calls[seat] = None if handle is None else _inspect(handle, seat, method)
+        deadline = time.monotonic() + CALL_SECONDS
+        inspections: dict[str, Inspection | None] = {}
+        for seat, call in calls.items():
+            inspections[seat.actor_name] = None
+            try:
+                if call is not None:
+                    left = max(0.1, deadline - time.monotonic())
+                    inspections[seat.actor_name] = ray.get(call, timeout=left)
+            except RayError as error:
+                if isinstance(error, RayTaskError) and method != "inspect":  # An earlier release.
+                    inspections |= self._inspect_seats([seat])
+        return inspections
+
+    def _find(self, name: str) -> "ActorHandle[Any] | None":
+        try:
+            return actor_factory.find_actor(name, self.config.zone)
+        except ValueError:
+            return None
+
+    def _require(self, name: str) -> "ActorHandle[Any]":
+        handle = self._find(name)
+        if handle is None and not actor_factory.actor_names(self.config.zone):
+            raise Unavailable(
+                what=f"cluster {self.config.zone} has ended: its Ray does not run it, as after the "
+                f"loss of the head; start it with: {command_for(self.config.zone, 'up')}",
+                where="",
+            )
+        if handle is None:
+            raise Unavailable(what=f"there is no {name}", where=f"cluster {self.config.zone}")
+        return handle
+
+    def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        ask = getattr(self._require(SUPERVISOR), method, None)
+        if ask is None:
+            raise older_release_error(self.config.zone)
+        with connection.translated(f"{SUPERVISOR} of cluster {self.config.zone}"):
+            return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
+
+
+def _inspect(handle: Any, seat: Seat, method: str) -> Any:  # noqa: ANN401  # Ray's types
+    """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
+    return handle.ask.remote(seat, method) if hasattr(handle, "ask") else handle.inspect.remote()
+
+
+# Orders changes of a running cluster, and follows them. The supervisor carries them out.
+
+_POLL_SECONDS: Final = 0.2
+#: The default of an argument whose value stays as it is in the running cluster.
+_KEEP: Final[Any] = msgspec.UNSET
+
+
+class ClusterChanges(ClusterCalls):
+    """The part of `Cluster` that changes it without a lost session or an event at subscribers.
+
+    A change goes on if this process exits. A later one replaces it, wherever it has got to.
+    """
+
+    #: The wanted generation, as last ordered or learnt.
+    _generation = ""
+
+    def scale(  # each is an option of the command
+        self,
+        *,
+        nodes: int | None = None,
+        workers: int | None = None,
+        gateways: int | None = None,
+        replicas: int | None = None,
+        over_ms: int = OVER_MS,
+        wait: bool = True,
+        timeout_s: float | None = None,
+        progress: Progress = lambda _stage: None,
+    ) -> None:
+        """Add or remove processes, or change the number of replicas. Other counts stay.
+
+        Args:
+            nodes: The number of nodes.
+            workers: The number of workers. Sets workers and gateways apart.
+            gateways: The number of gateways. Sets them apart too.
+            replicas: Replicas per shard. The default follows the size: 2, or 1 on one worker.
+            over_ms: The time over which each gateway that stops sends its clients away.
+            wait: Whether to wait for the end of the change.
+            timeout_s: As in `wait_changed`.
+            progress: As in `wait_changed`.
+
+        Raises:
+            PresenceError: The change is refused, or as in `wait_changed`.
+        """
+        running = self.settings()
+        if running.release.digest != this_release().digest:
+            restart = command_for(self.config.zone, "restart --rolling")
+            raise UsageError(
+                f"cluster {self.config.zone} runs release {running.release} from "
+                f"{running.release.python}, and this is {this_release()}",
+                remedy=f"scale with that release, or change to this one with: {restart}",
+            )
+        config = change_rules.resized(
+            running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
+        )
+        order = msgspec.structs.replace(
+            running.order, is_restart=self._is_restarting(running), over_ms=over_ms
+        )
+        self._order(running, msgspec.structs.replace(running, config=config, order=order))
+        if wait:
+            self.wait_changed(progress, timeout_s=timeout_s)
+
+    def restart(  # noqa: PLR0913  # the arguments of `start`
+        self,
+        config: ClusterConfig | None = None,
+        *,
+        link_secret: bytes = _KEEP,
+        token_key: bytes | None = _KEEP,
+        old_token_key: bytes | None = _KEEP,
+        idp_key: bytes | None = _KEEP,
+        allowed_origins: Sequence[str] = _KEEP,
+        webhook_key: bytes | Sequence[bytes] | None = _KEEP,
+        metrics_token: bytes | None = _KEEP,
+        refuse_old_tokens: bool = False,
+        over_ms: int = OVER_MS,
+        wait: bool = True,
+        timeout_s: float | None = None,
+        progress: Progress = lambda _stage: None,
+    ) -> None:
+        """Restart the processes one by one, with this process's release.
+
+        Takes the arguments of `start` and `scale`, and raises like `scale`. What is not given stays
+        as it is. With `refuse_old_tokens`, a new key may disconnect the clients of the old one.
+        """
+        running = self.settings()
+        keys = {
+            "link_secret": link_secret,
+            "token_key": token_key,
+            "old_token_key": old_token_key,
+            "idp_key": idp_key,
+            "metrics_token": metrics_token,
+        }
+        fields: dict[str, Any] = {
+            name: None if key is None else Secret(key)
+            for name, key in keys.items()
+            if key is not _KEEP
+        }
+        if allowed_origins is not _KEEP:
+            fields["allowed_origins"] = tuple(allowed_origins)
+        if webhook_key is not _KEEP:
+            signing = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
+            fields["webhook_keys"] = tuple(map(Secret, signing))
+        wanted = msgspec.structs.replace(running, config=config or running.config, **fields)
+        self.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
+        if wait:
+            self.wait_changed(progress, timeout_s=timeout_s)
+
+    def restart_with(
+        self, changed: Settings, *, refuse_old_tokens: bool = False, over_ms: int = OVER_MS
+    ) -> None:
+        """Order a restart like `restart`, with a changed copy of `settings()`. Does not wait."""
+        running, release = self.settings(), this_release()
+        wanted = msgspec.structs.replace(
+            changed,
+            release=release,
+            has_own_environment=running.has_own_environment or release != running.release,
+        )
+        # Unchanged settings restart every process, unless the command only continues a restart.
+        is_repeated = generation_of(wanted) == running.generation and not self._is_restarting(
+            running
+        )
+        order = Order(
+            number=changed.order.number,
+            restarts=changed.order.restarts + is_repeated,
+            is_restart=True,
+            over_ms=over_ms,
+        )
+        wanted = msgspec.structs.replace(wanted, order=order)
+        wanted = msgspec.structs.replace(wanted, generation=generation_of(wanted))
+        self._order(running, wanted, refuse_old_tokens=refuse_old_tokens)
+
+    def change(self) -> Change | None:
+        """Return the progress of the change that is under way, or None if there is none."""
+        return self._overview().change
+
+    def wait_changed(
+        self, progress: Progress = lambda _stage: None, *, timeout_s: float | None = None
+    ) -> None:
+        """Wait until the change that this object has ordered, or found under way, is complete.
+
+        Args:
+            progress: Called with the current step, and after a colon what it waits for.
+            timeout_s: A time limit for the wait. The change itself has none.
+
+        Raises:
+            PresenceError: The change has halted, or another has replaced it.
+            Unavailable: The time is up, or the supervisor does not answer.
+        """
+        zone, awaited = self.config.zone, (self.config, self._generation)
+        answered = began = time.monotonic()
+        while timeout_s is None or time.monotonic() - began < timeout_s:
+            try:
+                overview = self._learn_config()
+            except Unavailable:
+                # Ray restarts a supervisor that has died. No supervisor is left after `stop`.
+                if time.monotonic() - answered > READY_SECONDS or not self._has_supervisor():
+                    raise
+            else:
+                answered = time.monotonic()
+                if (overview.config, overview.generation) != awaited:
+                    raise PresenceError(
+                        f"another command has replaced this change of cluster {zone}"
+                    )
+                if overview.change is None:
+                    return
+                if overview.change.is_halted:
+                    raise PresenceError(overview.change.explain_halt())
+                action, step = overview.change.action or "preparing", overview.change.step
+                progress(step if step == action else f"{action}: {step}")
+            time.sleep(_POLL_SECONDS)
+        raise Unavailable(
+            what=f"the change is not complete in time, and goes on ({command_for(zone, 'status')})",
+            where=f"cluster {zone}",
+        )
+
+    def _order(
+        self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool = False
+    ) -> None:
+        """Check a change, and hand it to a new supervisor."""
+        # This comes first, because Ray cannot call an actor whose class fails to load here.
+        if wanted.release == this_release() and wanted.has_own_environment:
+            machine_tasks.require_installed()
+        self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
+        zone = wanted.config.zone
+        order = msgspec.structs.replace(wanted.order, number=wanted.order.number + 1)
+        try:
+            successor = create_supervisor(msgspec.structs.replace(wanted, order=order))
+        except ValueError as error:
+            raise UsageError(
+                f"another command is changing cluster {zone}",
+                remedy=f"see {command_for(zone, 'status')}, then repeat this one",
+            ) from error
+        try:
+            with connection.translated(f"the new supervisor of cluster {zone}"):
+                ray.get(successor.process_id.remote(), timeout=READY_SECONDS)
+        except Unavailable as error:
+            self._abandon(order.number, error)
+        self._state = msgspec.structs.replace(self._state, config=wanted.config)
+        self._generation = wanted.generation
+        # Commands keep signing with the earlier key until all gateways accept the new one.
+        old = wanted.old_token_key
+        is_kept = old is not None and old.value == self._folder.read_client_key()
+        self._record_change(wanted, with_key=not is_kept)
+
+    def _abandon(self, number: int, error: Unavailable) -> None:
+        """End a successor that has not started, unless it has taken over after all."""
+        zone = self.config.zone
+        *earlier, newest = actor_factory.supervisors_among(actor_factory.actor_names(zone)) or [""]
+        if newest == actor_factory.supervisor_name(number):
+            if not earlier:
+                return
+            actor_factory.end_actor(newest, zone)
+        cause = str(error.__cause__).strip().rpartition("\n")[2].strip()
+        raise PresenceError(
+            f"the new supervisor of cluster {zone} cannot start: {cause}"
+        ) from error
+
+    def _require_possible(
+        self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool
+    ) -> None:
+        config, directory = wanted.config, self.directory()
+        if not directory.workers:
+            raise Unavailable(
+                what="the supervisor has not reached the workers yet; try again",
+                where=f"cluster {config.zone}",
+            )
+        in_use = self._settings_in_use() or [running]
+        change_rules.require_coexistence(in_use, wanted)
+        described = self.descriptions()
+        restarts = {running.generation, *(one.generation for one in described)} != {
+            wanted.generation
+        }
+        inspections = self.inspect().values()
+        require_zones_follow_layouts(inspections, directory)
+        if restarts:
+            require_valid(wanted, self._folder)
+            require_no_split(running, wanted, inspections, directory)
+        if restarts and not refuse_old_tokens:
+            change_rules.require_same_tokens(in_use, wanted)
+        if restarts or bool(config.nodes) != bool(running.config.nodes):
+            change_rules.require_stand_ins(directory, config)
+        if self._state.local_ray is not None:
+            require_usable_certificate(config)
+            require_free_ports(config, besides=_own_ports(config, running.config, directory))
+
+    def _settings_in_use(self) -> list[Settings]:
+        """Return the settings of one actor of each generation that answers."""
+        found: dict[str, Any] = {}
+        for one in self.descriptions():
+            actor: Any = None if one.generation in found else self._find(one.actor)
+            if actor is not None:
+                with contextlib.suppress(RayError):
+                    found[one.generation] = ray.get(actor.settings.remote(), timeout=CALL_SECONDS)
+        return list(found.values())
+
+    def _is_restarting(self, running: Settings) -> bool:
+        return running.order.is_restart and self.change() is not None
+
+    def _has_supervisor(self) -> bool:
+        return self._find(SUPERVISOR) is not None
+
+    def _overview(self) -> Overview:
+        overview: Overview = self._ask_supervisor("overview")
+        return overview
+
+    def _learn_config(self) -> Overview:
+        """Adopt the wanted configuration, and bring the state folder up to date after a change.
+
+        Every command does this, since the one that ordered the change may have been interrupted.
+        """
+        overview = self._overview()
+        self._generation = overview.generation
+        self._state = msgspec.structs.replace(self._state, config=overview.config)
+        if overview.change is None:
+            self._state = msgspec.structs.replace(self._state, generation=overview.generation)
+            if self._is_recorded() and self._folder.read() != self._state:
+                self._record_change(self.settings(), with_key=True)
+        return overview
+
+    def _record_change(self, settings: Settings, *, with_key: bool) -> None:
+        if not self._is_recorded():
+            return
+        urls = [one.url for one in self._descriptions_or_empty() if one.url is not None]
+        # If the folder is locked, the cluster is stopping, or another command is recording it.
+        with contextlib.suppress(UsageError), self._folder.locked():
+            if self._is_recorded():
+                self._record_secrets(settings, with_key=with_key)
+                if urls:
+                    self._folder.note_gateways(urls)
+                self._folder.update(self._state)
+
+    def _is_recorded(self) -> bool:
+        """Return whether the state folder is that of this cluster, and not of another machine's."""
+        recorded = self._folder.read()
+        return recorded is not None and recorded.address == self._state.address
+
+    def _record_secrets(self, settings: Settings, *, with_key: bool = True) -> None:
+        """Write the secrets with which other commands join the cluster and sign tokens."""
+        self._folder.write_link_secret(settings.link_secret.value)
+        key = settings.token_key
+        if with_key:
+            self._folder.write_client_key(None if key is None else key.value)
+
+
+def create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handle
+    """Create the supervisor for an order. Raises like `actor_factory.create_supervisor`."""
+    # Imported lazily: most commands create none.
+    from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
+
+    return actor_factory.create_supervisor(SupervisorActor, settings)
+
+
+def _own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Directory) -> set[int]:
+    """Return the ports that are to stay with the seats that listen on them, or are about to."""
+    gateways = {entry.name for entry in directory.gateways}
+    gateways.update(seat.node_name for seat in seats_of(ordered) if seat.role == "gateway")
+    links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
+    ports: set[int] = set()
+    for seat in seats_of(config):
+        if seat.node_name in gateways:
+            ports.add(config.port + seat.index)
+        if links.get(seat.node_name) == config.link_port + seat.index:
+            ports.add(config.link_port + seat.index)
+    return ports
+
+
+# Kills the processes of a running cluster, injects faults, and retires other zones.
+
+
+class ClusterFaults(ClusterCalls):
+    """The part of `Cluster` that causes failures, and gives up failed zones."""
+
+    def kill_worker(self, index: int, *, hard: bool = False) -> None:
+        """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it.
+
+        The worker and the gateway of a node share their process, so both die.
+        """
+        self._kill(Seat(self.config.zone, "worker", index), hard=hard)
+
+    def kill_gateway(self, index: int, *, hard: bool = False) -> None:
+        """Kill a gateway's process, like `kill_worker`."""
+        self._kill(Seat(self.config.zone, "gateway", index), hard=hard)
+
+    def kill_supervisor(self) -> None:
+        """Kill the supervisor's process. Ray restarts it."""
+        ray.kill(self._require(SUPERVISOR), no_restart=False)
+
+    def cut(self, source: str, target: str, *, one_way: bool = False) -> list[str]:
+        """Silently drop all frames between two actors; if `one_way`, only those from `source`.
+
+        Returns:
+            The same as `inject`.
+
+        Raises:
+            UsageError: The cluster does not allow faults, or an actor does not exist.
+        """
+        return self.inject("cut", source, target, one_way=one_way)
+
+    def inject(
+        self,
+        kind: FaultKind,
+        source: str,
+        target: str,
+        *,
+        one_way: bool = False,
+        delay_ms: int = 0,
+        loss: float = 0.0,
+    ) -> list[str]:
+        """Inject a fault. It lasts until `heal`, even if the actors restart.
+
+        Returns:
+            The actors that could not be reached. They receive the fault before they communicate
+            with any peer again.
+        """
+        one, other = find_node(self.config, source), find_node(self.config, target)
+        if one == other:
+            raise UsageError(f"{source} and {target} are the same actor")
+        if self.config.zone not in (zone_of(one), zone_of(other)):
+            raise UsageError(f"neither {source} nor {target} is in zone {self.config.zone}")
+        directions = [(one, other)] if one_way else [(one, other), (other, one)]
+        return self._inject(
+            [
+                Fault(kind, source, target, delay_ms=delay_ms, loss=loss)
+                for source, target in directions
+            ]
+        )
+
+    def shift_clock(self, seat: str, offset_ms: int) -> list[str]:
+        """Make the clock of a seat's process run ahead, or behind if negative, until `heal`.
+
+        Returns:
+            The same as `inject`.
+
+        Raises:
+            UsageError: The cluster does not allow faults, or the seat does not exist.
+        """
+        name = find_seat(self.config, seat).node_name
+        return self._inject([Fault("clock", name, name, delay_ms=-offset_ms)])
+
+    def cut_zone(self, zone: str, workers: int, *, is_scripted: bool = False) -> list[str]:
+        """Silently drop all frames between this zone's workers and another's, until `heal`.
+
+        Args:
+            zone: The other zone.
+            workers: The number of workers in that zone.
+            is_scripted: Marks the faults as those of the demo.
+
+        Returns:
+            The same as `inject`.
+        """
+        if zone == self.config.zone:
+            raise UsageError(
+                f"zone {zone} cannot be partitioned from itself", remedy="name two zones"
+            )
+        ours = [seat.node_name for seat in seats_of(self.config) if seat.role == "worker"]
+        theirs = [NodeName(f"{zone}/w{index}") for index in range(workers)]
+        directions = [*product(ours, theirs), *product(theirs, ours)]
+        return self._inject([Fault("cut", *ends, is_scripted=is_scripted) for ends in directions])
+
+    def heal(self) -> list[str]:
+        """Remove all faults. Return the actors that could not be reached, like `inject`."""
+        unreached: list[str] = self._ask_supervisor("heal")
+        return unreached
+
+    def set_faults(self, faults: list[Fault]) -> list[str]:
+        """Replace all faults in one step. A fault that stays is not interrupted.
+
+        Returns:
+            The same as `inject`.
+        """
+        unreached: list[str] = self._ask_supervisor("set_faults", faults)
+        return unreached
+
+    def retire_zone(self, zone: str) -> list[str]:
+        """Retire another zone: this zone reports its users as gone and stops waiting for it.
+
+        Returns:
+            The same as `inject`.
+
+        Raises:
+            UsageError: `zone` is this zone, or is unknown.
+        """
+        if zone == self.config.zone:
+            raise UsageError(
+                f"zone {zone} cannot retire itself", remedy="run this in another zone with --zone"
+            )
+        self._require_known(zone)
+        unreached: list[str] = self._ask_supervisor("retire_zone", zone)
+        return unreached
+
+    def remove_machine(self, machine: str) -> list[str]:
+        """Declare a lost machine switched off for good. Return the same as `inject`.
+
+        Raises:
+            UsageError: The zone has no machine with this address, or Ray still has it.
+        """
+        unreached: list[str] = self._ask_supervisor("remove_machine", machine)
+        return unreached
+
+    def open_shards(self) -> list[int]:
+        """Let the shards that lack their records serve without them, and return those."""
+        workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
+        return sorted({shard for seat in workers for shard in self.ask(seat, "open_shards")})
+
+    def restore_zone(self, zone: str) -> list[str]:
+        """Undo `retire_zone`. Returns and raises the same."""
+        self._require_known(zone)
+        unreached: list[str] = self._ask_supervisor("restore_zone", zone)
+        return unreached
+
+    def _inject(self, faults: list[Fault]) -> list[str]:
+        unreached: list[str] = self._ask_supervisor("inject", faults)
+        return unreached
+
+    def _require_known(self, zone: str) -> None:
+        """Refuse an unknown zone, such as a mistyped name."""
+        directory = self.directory()
+        zones = sorted({*directory.retired, *(report.zone for report in directory.zones)})
+        if zone not in zones:
+            raise UsageError(
+                f"zone {self.config.zone} knows no zone {zone}",
+                remedy=f"choose one of {', '.join(zones)}"
+                if zones
+                else "no other zone has joined it",
+            )
+
+    def _kill(self, seat: Seat, *, hard: bool) -> None:
+        if not hard:
+            ray.kill(self._require(actor_of(self.config, seat)), no_restart=False)
+            return
+        if self._state.local_ray is None:
+            raise UsageError("only processes of a local Ray can be killed hard")
+        description: Description = self.ask(seat, "describe")
+        os.kill(description.process_id, signal.SIGKILL)
+
+
+# Starts, inspects and stops a cluster, and injects faults into it.
+#
+# Used by the command line, the demo, benchmarks and tests. Every call blocks for a bounded time; in
+# an event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
 
 _LINK_SECRET_BYTES: Final = 32
 #: How long a failed or slow save gets to succeed. A worker repeats it within this time.
 _SAVE_SECONDS: Final = 3.0
-_POLL_SECONDS: Final = 0.2
 
 
 class Cluster(ClusterChanges, ClusterFaults):
@@ -318,7 +986,7 @@ class Cluster(ClusterChanges, ClusterFaults):
             settings,
             release=this_release(),
             has_own_environment=self._state.local_ray is None
-            and release_check.is_needed_at_start(),
+            and machine_tasks.is_needed_at_start(),
         )
         self._generation = generation_of(settings)
         settings = msgspec.structs.replace(settings, generation=self._generation)
@@ -420,3 +1088,98 @@ class Cluster(ClusterChanges, ClusterFaults):
 def _release(watchdog: RayWatchdog | None) -> None:
     if watchdog is not None:
         watchdog.release()
+
+
+# Lets a repeated start reuse the running cluster.
+
+
+def find_running(zone: str, *, state_dir: Path, address: str | None) -> Cluster | None:
+    """Connect to the running cluster that was started from this machine, or return None.
+
+    Args:
+        zone: The zone's name.
+        state_dir: The state folder of this zone.
+        address: The address of the requested Ray; None for a local Ray.
+
+    Raises:
+        UsageError: The cluster is running on another Ray.
+    """
+    state = StateFolder(state_dir).read()
+    if state is None:
+        return None
+    ours = state.local_ray
+    if ours is not None and not local_ray.is_running(ours):
+        return None
+    cluster = Cluster.attach(zone, state_dir=state_dir)
+    if address != (state.address if ours is None else None):
+        cluster.disconnect()
+        raise UsageError(
+            f"cluster {zone} is already running with different --address "
+            f"({command_for(zone, 'status')})",
+            remedy=f"stop it with: {command_for(zone, 'down')}",
+        )
+    return cluster
+
+
+# Prepares a start on a Ray that the operator runs, which may be booting or have lost its state.
+
+_RAY_POLL_SECONDS: Final = 0.5
+
+
+def prepare_start(
+    address: str,
+    folder: StateFolder,
+    *,
+    zone: str,
+    machines: int,
+    timeout_s: float,
+    progress: Progress,
+) -> None:
+    """Unless the Ray runs the zone, forget any record of it there, and wait for the machines.
+
+    A start without all machines would lack the records on the missing ones.
+
+    Args:
+        address: The address of the Ray.
+        folder: The zone's state folder.
+        zone: The zone's name.
+        machines: How many machines to wait for. With 0, Ray must already be running.
+        timeout_s: Time limit for the wait.
+        progress: Called with a short description of what is missing.
+
+    Raises:
+        Unavailable: Ray does not answer, or has too few machines in time.
+    """
+    state = folder.read()
+    if state is not None and state.address != address:
+        return  # The start reports that the zone runs elsewhere, or cleans up after it.
+    deadline = time.monotonic() + timeout_s
+    _wait_for_ray(address, zone, progress, deadline=deadline if machines else 0)
+    if actor_factory.actor_names(zone):
+        return
+    if state is not None:
+        with folder.locked():
+            folder.note_end(folder.read_end())
+            folder.forget()
+    while len(present := actor_factory.machine_addresses()) < machines:
+        if time.monotonic() > deadline:
+            raise Unavailable(
+                what=f"Ray has {len(present)} of {machines} machines ({', '.join(present)}); "
+                "start Ray on the others, or lower --machines",
+                where=address,
+            )
+        progress(f"{machines - len(present)} of {machines} machines")
+        time.sleep(_RAY_POLL_SECONDS)
+
+
+def _wait_for_ray(address: str, zone: str, progress: Progress, *, deadline: float) -> None:
+    while True:
+        try:
+            connection.open_to(address, zone=zone, settings={})
+        except Unavailable:
+            if time.monotonic() > deadline:
+                raise
+            progress("Ray")
+            time.sleep(_RAY_POLL_SECONDS)
+        else:
+            return

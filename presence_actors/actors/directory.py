@@ -1,33 +1,168 @@
-"""Defines the directory: the list of actors that the supervisor keeps and sends to all of them.
-
-A *seat* is a position in the cluster that survives restarts (`a/w0`). The directory maps each seat
-to its current incarnation and the address of its peer links. It also lists the injected faults, so
-that a partitioned actor stays partitioned after a restart.
-
-This module does no I/O. `cluster_changed` converts a directory for a machine, and `targets`
-converts it for a link hub.
-"""
+"""Defines the directory, and what each seat reports about itself."""
 
 import re
-from typing import Literal, Self
+import time
+from collections import Counter
+from typing import Final, Literal, Self
 
 import msgspec
+import psutil
 
 from presence_actors.actors.portable import Portable
-from presence_actors.actors.signals import Signals
-from presence_actors.actors.usage import Usage
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import Layout, Worker, ZoneReport
-from presence_actors.core.roster import Roster
-from presence_actors.core.shared.moves import Progress
-from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
+from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
+from presence_actors.core.shared.placement import Progress
+from presence_actors.core.views import GatewayView, HttpSessionsView, ReplicaView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import LinkInfo, SeedInfo
 from presence_actors.storage.driver import DiskInfo
+
+__all__ = ["Usage", "UsageMeter"]
+
+# Defines what each seat reports about its health, beyond the view of its machine.
+#
+# The package `health` measures, gathers and judges them.
+# Two releases run side by side during a rolling restart, so a new field needs a default.
+
+#: The span over which `Signals.recent` counts.
+RECENT_MS: Final = 10_000
+
+
+class PeerClock(msgspec.Struct, frozen=True):
+    """A peer's answer to the question for its time."""
+
+    #: How far the peer's clock is at least ahead of the asker's; negative if it is behind.
+    offset_ms: int
+    machine: str
+    process_id: int
+
+
+class FolderSpace(msgspec.Struct, frozen=True, kw_only=True):
+    """A folder that a process writes to."""
+
+    path: str
+    #: Why the process cannot write there; None if it can.
+    trouble: str | None = None
+    free_bytes: int = 0
+    total_bytes: int = 0
+    #: The permission bits.
+    mode: int = 0
+
+
+class Environment(msgspec.Struct, frozen=True, kw_only=True):
+    """The versions and limits that a process runs with, for `presence doctor`."""
+
+    release: str = ""
+    ray: str = ""
+    python: str = ""
+    #: The newest version of peer frames.
+    protocol: int = 0
+    descriptors_max: int = 0
+    #: The kernel's limit on connections that wait to be accepted; None if it is unknown.
+    backlog_max: int | None = None
+    memory_free_bytes: int = 0
+    memory_total_bytes: int = 0
+    #: By purpose, such as `data`.
+    folders: dict[str, FolderSpace] = {}
+    #: {path: `judged_mode`} of the files with keys that exist on the machine.
+    key_files: dict[str, int] = {}
+
+
+class Signals(msgspec.Struct, frozen=True, kw_only=True):
+    """One seat's signals."""
+
+    wall: WallMs
+    #: The latest clock reading of each peer, including peers that have become silent since.
+    peers: dict[NodeName, PeerClock] = {}
+    #: The growth of each counter of refusals within `RECENT_MS`, if it has grown.
+    recent: dict[str, int] = {}
+    #: The address of Ray's control service, and how long it has been silent; 0 if it answers.
+    ray_address: str = ""
+    ray_silent_ms: int = 0
+    ray_has_token: bool = False
+    #: The time since the supervisor's latest call.
+    supervisor_silent_ms: int = 0
+    #: Gateways: why new connections are refused, or None; and the limit on connections.
+    refusing: str | None = None
+    connections_max: int | None = None
+    #: Gateways: the cause for each source of public keys that has given none.
+    missing_keys: list[str] = []
+    #: None until the first measurement has finished.
+    environment: Environment | None = None
+
+
+# Measures what a seat's inspection carries for metrics only.
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True):
+    """The resources of a seat's process, and a worker's totals."""
+
+    #: When the process started, in Unix milliseconds.
+    started: int = 0
+    cpu_ms: int = 0
+    memory_bytes: int = 0
+    #: The counters of a worker's replicas, summed over all replicas that it ever had.
+    totals: dict[str, int] = {}
+
+
+class UsageMeter:
+    """Measures one seat.
+
+    A plain sum over the replicas would fall when a shard moves away. Prometheus would take that for
+    a restart, and count all the rest again.
+    """
+
+    def __init__(self, started: int) -> None:
+        self._started = started
+        self._totals: Counter[str] = Counter()
+        self._previous: dict[ShardId, Counter[str]] = {}
+
+    def measure(self, view: object) -> Usage:
+        """Return the usage of the seat whose machine has this view."""
+        if isinstance(view, WorkerView):
+            current = {one.shard: _counters(one) for one in view.replicas if _has_counted(one)}
+            for shard, counters in current.items():
+                previous = self._previous.get(shard, Counter())
+                self._totals += counters - previous if previous <= counters else counters
+            self._previous = current
+        return Usage(
+            started=self._started,
+            cpu_ms=time.process_time_ns() // 1_000_000,
+            memory_bytes=_memory_bytes(),
+            totals=dict(self._totals),
+        )
+
+
+def _has_counted(replica: ReplicaView) -> bool:
+    return bool(replica.deltas_refused or replica.notices)
+
+
+def _counters(replica: ReplicaView) -> Counter[str]:
+    counters = Counter(deltas_refused=replica.deltas_refused)
+    if (notices := replica.notices) is not None:
+        counters.update(delivered=notices.sent, failed=notices.failed, abandoned=notices.dead_total)
+    return counters
+
+
+def _memory_bytes() -> int:
+    try:
+        return psutil.Process().memory_info().rss
+    except (OSError, psutil.Error):  # A gateway may have no descriptor left.
+        return 0
+
+
+# Defines the directory: the list of actors that the supervisor keeps and sends to all of them.
+#
+# A *seat* is a position in the cluster that survives restarts (`a/w0`). The directory maps each
+# seat to its current incarnation and the address of its peer links. It also lists the injected
+# faults, so that a partitioned actor stays partitioned after a restart.
+#
+# This module does no I/O. `cluster_changed` converts a directory for a machine, and `targets`
+# converts it for a link hub.
 
 Role = Literal["worker", "gateway"]
 FaultKind = Literal["cut", "delay", "loss", "clock"]

@@ -1,19 +1,40 @@
-"""Drains a gateway: its clients move to other gateways without causing presence events."""
+"""Moves the clients of a gateway, or of a whole zone, elsewhere without presence events."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.directory import Inspection, Seat, find_seat, seats_of
-from presence_actors.actors.state_folder import command_for
+from presence_actors.actors.control.readiness import Progress
+from presence_actors.actors.directory import (
+    Directory,
+    Inspection,
+    Seat,
+    find_seat,
+    is_worker,
+    seats_of,
+)
+from presence_actors.actors.local.state_folder import command_for
+from presence_actors.actors.takeover_reports import ZoneState
 from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeName
+from presence_actors.core.replica.coverage import Coverage, shards_behind
 from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.errors import Unavailable, UsageError
 
-__all__ = ["drain", "end_drain", "require_another", "wait_until_empty"]
+__all__ = [
+    "Zones",
+    "drain",
+    "drain_zone",
+    "end_drain",
+    "end_zone_drain",
+    "require_another",
+    "wait_until_empty",
+]
+
+# Drains a gateway: its clients move to other gateways without causing presence events.
 
 _POLL_SECONDS: Final = 0.25
 #: How long clients may take to disconnect after the last one was asked to move.
@@ -111,3 +132,182 @@ def _gateway(cluster: Cluster, text: str) -> Seat:
     if seat.role != "gateway":
         raise UsageError(f"{seat.node_name} is not a gateway", remedy="name a gateway, such as g0")
     return seat
+
+
+# Moves all clients of a zone to another zone, and waits until that zone needs nothing from it.
+#
+# The two zones may run on different versions of Ray, so the old zone questions the new one over the
+# peer links. `Zones` decides, and `drain_zone` polls.
+
+_REASON: Final = "this zone is draining"
+
+
+class Zones(NamedTuple):
+    """The states of the old and the new zone at one moment."""
+
+    old: ZoneState
+    new: ZoneState
+
+    def missing_option(self) -> str | None:
+        """Return an option that the old zone's users depend on, and that the new zone lacks."""
+        old, new = self
+        if old.token_keys and old.token_keys[0] not in new.token_keys:
+            return "--jwt-key-file"
+        if old.has_webhook and not new.has_webhook:
+            return "--webhook"
+        return "--data" if old.has_storage and not new.has_storage else None
+
+    def silent(self) -> list[str]:
+        """Describe the seats that did not answer."""
+        seats = {**self.old.seats, **self.new.seats}
+        return [f"{name} does not answer" for name, seat in seats.items() if seat is None]
+
+    def awaited(self, earlier: ZoneState, shards: int) -> list[str]:
+        """Describe what the new zone lacks to stand in for the old zone as it was `earlier`."""
+        waits = self.silent() + [
+            f"{name} is {'draining' if seat.is_draining else 'not ready'}"
+            for name, seat in self.new.seats.items()
+            if seat is not None and not seat.is_ready
+        ]
+        if not self.new.urls:
+            waits.append("no gateway of the new zone listens")
+        old, new = map(_replicas, self)
+        behind = shards_behind(shards, earlier=_replicas(earlier), old=old, new=new)
+        return waits or ([f"{len(behind)} of {shards} shards are being copied"] if behind else [])
+
+    def undrained(self) -> list[NodeName]:
+        """Return the old zone's gateways that accept clients, as a restarted one does."""
+        return [
+            name
+            for name, seat in self.old.seats.items()
+            if seat is not None and not is_worker(name) and not seat.is_draining
+        ]
+
+    def occupied(self) -> list[str]:
+        """Describe what keeps the old zone from being empty."""
+        waits = self.silent() + [f"{name} accepts clients" for name in self.undrained()]
+        return waits + [
+            f"{name} is not empty (connections: {seat.connections}, sessions: {seat.sessions})"
+            + (f" and has {seat.http_sessions}" if seat.http_sessions else "")
+            for name, seat in self.old.seats.items()
+            if seat is not None and (seat.connections or seat.sessions)
+        ]
+
+
+def _replicas(zone: ZoneState) -> list[Coverage]:
+    return [replica for seat in filter(None, zone.seats.values()) for replica in seat.replicas]
+
+
+def drain_zone(
+    cluster: Cluster,
+    successor: str,
+    *,
+    spread_ms: int,
+    timeout_s: float,
+    progress: Progress = lambda _stage: None,
+) -> None:
+    """Move all clients to the zone `successor`, and return once it has saved all records.
+
+    No client moves before the successor has caught up. Safe to repeat.
+
+    Raises:
+        UsageError: The successor has not joined, or lacks an option of this zone.
+        Unavailable: A step has not finished within `timeout_s`. Drained gateways stay drained.
+    """
+    poller = _Poller(cluster, successor, timeout_s, progress)
+    # A change crosses between zones in an idle round. Without a pause, the new zone could show a
+    # client an older state than this zone did.
+    pause_ms = 2 * cluster.config.knobs.gossip_idle_ms
+
+    def drain(zones: Zones) -> list[str]:
+        for name in zones.undrained():
+            cluster.ask(_seat_of(name), "drain", spread_ms, zones.new.urls, _REASON, pause_ms)
+        return zones.occupied()
+
+    poller.catch_up()
+    while True:
+        poller.wait(drain)
+        # A gateway that restarts during this wait accepts clients again.
+        if not poller.catch_up().occupied():
+            return
+
+
+def end_zone_drain(cluster: Cluster) -> None:
+    """Make all gateways of a zone accept clients again."""
+    for entry in cluster.directory().gateways:
+        cluster.ask(_seat_of(entry.name), "end_drain")
+
+
+class _Poller:
+    """Polls both zones through a worker of the old one."""
+
+    def __init__(
+        self, cluster: Cluster, successor: str, timeout_s: float, progress: Progress
+    ) -> None:
+        self._cluster = cluster
+        self._successor = successor
+        self._deadline = time.monotonic() + timeout_s
+        self._progress = progress
+
+    def catch_up(self) -> Zones:
+        """Wait until the new zone is ready, and has all that the old zone has at present."""
+        earlier = self.wait(Zones.silent).old
+        return self.wait(lambda zones: zones.awaited(earlier, self._cluster.config.shards))
+
+    def wait(self, awaited: Callable[[Zones], list[str]]) -> Zones:
+        """Poll until nothing is awaited, and return the last states."""
+        zone = self._cluster.config.zone
+        while True:
+            time.sleep(_POLL_SECONDS)
+            zones = self._poll()
+            waits = awaited(zones)
+            if not waits:
+                return zones
+            self._progress(", ".join(waits))
+            if time.monotonic() > self._deadline:
+                raise Unavailable(
+                    what=f"not taken over in time (repeat the command): {', '.join(waits)}",
+                    where=f"cluster {zone}",
+                )
+
+    def _poll(self) -> Zones:
+        directory = self._cluster.directory()
+        theirs, ours = self._worker_of_successor(directory), directory.workers[0].name
+        old, new = self._ask(ours, ours), self._ask(ours, theirs)
+        if old is None or new is None:
+            return Zones(old or ZoneState(seats={ours: None}), ZoneState(seats={theirs: None}))
+        zones = Zones(old, new)
+        if option := zones.missing_option():
+            raise UsageError(
+                f"zone {self._successor} lacks the {option} of zone {self._cluster.config.zone}",
+                remedy="give both zones the same, and change it after the takeover",
+            )
+        return zones
+
+    def _ask(self, ours: NodeName, worker: NodeName) -> ZoneState | None:
+        try:
+            state: ZoneState | None = self._cluster.ask(_seat_of(ours), "ask_zone", worker)
+        except Unavailable:
+            return None
+        return state
+
+    def _worker_of_successor(self, directory: Directory) -> NodeName:
+        zone, successor = self._cluster.config.zone, self._successor
+        if successor in directory.retired:
+            undo = command_for(zone, f"retire-zone {successor} --undo")
+            raise UsageError(f"zone {zone} has retired zone {successor}", remedy=f"run: {undo}")
+        for report in directory.zones:
+            if report.zone == successor and report.workers:
+                return report.workers[0].name
+        others = [one.zone for one in directory.zones if one.zone not in directory.retired]
+        raise UsageError(
+            f"no other zone {successor} has joined zone {zone}",
+            remedy=f"choose one of {', '.join(others)}"
+            if others
+            else "start one with: presence up --zone NAME --join HOST:PORT",
+        )
+
+
+def _seat_of(name: NodeName) -> Seat:
+    zone, _, seat = name.partition("/")
+    return Seat(zone, "worker" if is_worker(name) else "gateway", int(seat[1:]))

@@ -1,20 +1,19 @@
 """The actor that runs workers and gateways: both seats of a node, or one seat if they are apart."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib.util import find_spec
 from inspect import isawaitable
 from typing import Final
 
 import msgspec
+from ray.util.metrics import Counter, Gauge
 
 from presence_actors.actors.directory import Description, Directory, Seat, actor_of
-from presence_actors.actors.gateway import HostedGateway
-from presence_actors.actors.health.ray_contact import RayContact
-from presence_actors.actors.metrics.catalog import Reading
-from presence_actors.actors.metrics.ray_export import RayExport, ray_exports_metrics
-from presence_actors.actors.metrics.readings import of_seat
-from presence_actors.actors.process import Process, exit_on_failure
-from presence_actors.actors.ray_node import (
+from presence_actors.actors.health.metrics import Reading, families, of_seat
+from presence_actors.actors.health.monitor import RayContact
+from presence_actors.actors.ray.context import (
     control_address,
     has_token,
     is_restarted,
@@ -22,11 +21,17 @@ from presence_actors.actors.ray_node import (
     ray_node,
     token_file,
 )
+from presence_actors.actors.seats.gateway import HostedGateway
+from presence_actors.actors.seats.process import Process, exit_on_failure
+from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
-from presence_actors.actors.worker import HostedWorker
 from presence_actors.runtime.gc_tuning import collect_in_slices
-from presence_actors.runtime.logs.handler import start_logging
-from presence_actors.runtime.ticker import Ticker
+from presence_actors.runtime.logs.files import start_logging
+from presence_actors.runtime.timers import Ticker
+
+__all__ = ["RayExport", "ray_exports_metrics"]
+
+# The actor that runs workers and gateways: both seats of a node, or one seat if they are apart.
 
 #: How often `wait_for_change` compares the descriptions.
 _COMPARE_SECONDS: Final = 0.5
@@ -145,3 +150,58 @@ def _host(
         else:
             hosted[seat] = HostedGateway(process, seat, settings, ticker, own_worker)
     return hosted
+
+
+# Copies a process's readings to `ray.util.metrics`, which Ray exports as `ray_presence_...`.
+
+_log = logging.getLogger(__name__)
+
+#: Ray's own default interval of reporting to its agent.
+_INTERVAL_SECONDS: Final = 10.0
+#: Packages of `ray[default]`, without which Ray's agent serves no metrics.
+_AGENT_PACKAGES: Final = ("opencensus", "opentelemetry")
+
+
+def ray_exports_metrics() -> bool:
+    """Return whether this installation of Ray can export metrics."""
+    return all(find_spec(package) is not None for package in _AGENT_PACKAGES)
+
+
+class RayExport:
+    """Reports the readings of the seats of one process."""
+
+    def __init__(self, read: Callable[[], Iterable[Reading]]) -> None:
+        self._read = read
+        self._gauges: dict[str, Gauge] = {}
+        self._counters: dict[str, Counter] = {}
+        #: The value of each counter's series as reported so far.
+        self._reported: dict[tuple[str, ...], float] = {}
+
+    async def run(self) -> None:
+        """Report periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(_INTERVAL_SECONDS)
+            try:
+                self.report()
+            except Exception:  # noqa: BLE001  # metrics must not end the process
+                _log.exception("RayMetricsFailed")
+                return
+
+    def report(self) -> None:
+        """Report the current readings.
+
+        The buckets of a histogram become gauges, since Ray's `Histogram` takes no counts.
+        """
+        for family in families(self._read()):
+            for name, labels, value, *_ in family.samples:
+                if family.type != "counter":
+                    if name not in self._gauges:
+                        self._gauges[name] = Gauge(name, family.documentation, tuple(labels))
+                    self._gauges[name].set(float(value), labels)
+                    continue
+                if name not in self._counters:
+                    self._counters[name] = Counter(family.name, family.documentation, tuple(labels))
+                series = (name, *labels.values())
+                if (growth := value - self._reported.get(series, 0)) > 0:
+                    self._counters[name].inc(float(growth), labels)
+                self._reported[series] = value

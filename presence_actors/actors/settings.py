@@ -1,5 +1,6 @@
 """The settings that every actor receives on creation and keeps across restarts."""
 
+import hmac
 import secrets
 from typing import Final
 
@@ -9,6 +10,10 @@ from presence_actors.actors.portable import Portable
 from presence_actors.actors.release import Release
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
+
+__all__ = ["generation_of"]
+
+# The settings that every actor receives on creation and keeps across restarts.
 
 #: The service name in the handshake of peer links. It is the same in every zone.
 SERVICE: Final = "presence"
@@ -87,3 +92,27 @@ class Settings(Portable, frozen=True, kw_only=True):
 def namespace_of(zone: str) -> str:
     """Return the Ray namespace of a zone's actors."""
     return f"presence-{zone}"
+
+
+# Names what an actor runs, so that a supervisor can tell which actors have to restart.
+
+_DIGITS: Final = 12
+
+
+def generation_of(settings: Settings) -> str:
+    """Return a keyed hash of the release, the secrets and all settings except the sizes.
+
+    Earlier options give the earlier generation, so a rollback restarts only the changed actors.
+    """
+    relevant = msgspec.structs.replace(
+        settings,
+        config=msgspec.structs.replace(settings.config, nodes=1, workers=1, gateways=1, replicas=1),
+        allowed_origins=tuple(sorted({*settings.allowed_origins})),
+        key_files={},
+        file_keys=(),
+        has_own_environment=False,
+        order=Order(restarts=settings.order.restarts),
+        generation="",
+    )
+    encoded = msgspec.msgpack.encode(relevant)
+    return hmac.digest(settings.zone_secret.value, encoded, "sha256").hex()[:_DIGITS]

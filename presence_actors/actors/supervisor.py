@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
-from presence_actors.actors import actor_factory
-from presence_actors.actors.changes.reconciler import DRAIN_REASON, Reconciler
+from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler
+from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Change,
@@ -34,17 +34,17 @@ from presence_actors.actors.directory import (
     Seat,
     actors_of,
 )
-from presence_actors.actors.idle_machines import move_file
-from presence_actors.actors.process import exit_on_failure
-from presence_actors.actors.ray_node import is_restarted
+from presence_actors.actors.local.state_folder import command_for
+from presence_actors.actors.ray import actor_factory
+from presence_actors.actors.ray.context import is_restarted
+from presence_actors.actors.ray.machine_tasks import move_file
+from presence_actors.actors.seats.process import exit_on_failure
 from presence_actors.actors.settings import Settings
-from presence_actors.actors.state_folder import command_for
-from presence_actors.actors.supervision import Supervision
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
-from presence_actors.runtime.logs.handler import start_logging
+from presence_actors.runtime.logs.files import start_logging
 from presence_actors.storage.errors import DiskError
 from presence_actors.storage.worker_disk import path_of
 

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from presence_actors.actors.portable import Portable
-from presence_actors.actors.process import Process
+from presence_actors.actors.seats.process import Process
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeName
 from presence_actors.core.replica.coverage import Coverage

@@ -13,30 +13,17 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperGroup
 
-from presence_actors import demo
-from presence_actors.cli import (
-    backup,
-    bench,
-    cert,
-    changes,
-    client_commands,
-    cluster,
-    configuration,
-    experiment,
-    explain,
-    faults,
-    logs,
-    machines,
-    plan,
-    pseudonyms,
-    secret,
-    sim,
-    status,
-    tokens,
-    up,
-    zones,
-)
+from presence_actors.cli.act import client_commands, explain, tokens
+from presence_actors.cli.examine import logs, status
+from presence_actors.cli.examine import logs as pseudonyms
+from presence_actors.cli.run import changes, configuration, faults, lifecycle, link_keys, recovery
+from presence_actors.cli.run import changes as zones
 from presence_actors.errors import ConfigError, PresenceError, UsageError
+from presence_actors.lab import demo
+from presence_actors.lab.bench import command as bench
+from presence_actors.lab.capacity import command as plan
+from presence_actors.lab.experiments import command as experiment
+from presence_actors.lab.sim import command as sim
 
 #: Exit status for a usage error. Other failures exit with 1.
 _USAGE_STATUS: Final = 2
@@ -78,22 +65,22 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
 )
-up.register(app)
+lifecycle.register(app)
 changes.register(app)
 status.register(app)
-cluster.register(app)
+lifecycle.register_cluster(app)
 configuration.register(app)
 logs.register(app)
-backup.register(app)
+recovery.register(app)
 faults.register(app)
 client_commands.register(app)
 explain.register(app)
 tokens.register(app)
-zones.register(app)
-machines.register(app)
-pseudonyms.register(app)
-cert.register(app)
-secret.register(app)
+zones.register_zones(app)
+recovery.register_machines(app)
+pseudonyms.register_pseudonyms(app)
+link_keys.register(app)
+link_keys.register_secret(app)
 sim.register(app)
 experiment.register(app)
 bench.register(app)

@@ -33,7 +33,7 @@ def state_dir_of(zone: str) -> Path:
     Raises:
         ConfigError: The zone name is invalid.
     """
-    from presence_actors.actors.state_folder import states_folder
+    from presence_actors.actors.local.state_folder import states_folder
 
     return states_folder() / check_zone(zone)
 

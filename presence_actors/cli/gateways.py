@@ -19,13 +19,13 @@ from urllib.parse import quote
 import msgspec
 import typer
 
-from presence_actors.cli.key_files import read_secret
 from presence_actors.cli.options.config_file import configured_zone
+from presence_actors.cli.options.table import read_secret
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy, via_proxy
 
 if TYPE_CHECKING:
-    from presence_actors.actors.state_folder import StateFolder
+    from presence_actors.actors.local.state_folder import StateFolder
     from presence_actors.client import PresenceClient
 
 __all__ = [
@@ -135,7 +135,7 @@ def _state_folder(zone: str | None) -> StateFolder:
     Raises:
         UsageError: `zone` is given, but was not started on this machine.
     """
-    from presence_actors.actors.state_folder import StateFolder, command_for
+    from presence_actors.actors.local.state_folder import StateFolder, command_for
     from presence_actors.cli.cluster_access import state_dir_of
 
     folder = StateFolder(state_dir_of(zone or configured_zone()))

@@ -21,6 +21,7 @@ from presence_actors.client.events import (
     Count,
     Ended,
     Event,
+    EventStream,
     Interrupted,
     Join,
     Lagging,
@@ -33,7 +34,6 @@ from presence_actors.client.events import (
     View,
 )
 from presence_actors.client.room import Room, Watch
-from presence_actors.client.stream import EventStream
 
 __all__ = [
     "Connected",

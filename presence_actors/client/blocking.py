@@ -28,10 +28,10 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from presence_actors.client import client as asyncio_client
+from presence_actors.client import events as asyncio_stream
 from presence_actors.client import room as asyncio_room
-from presence_actors.client import stream as asyncio_stream
+from presence_actors.client.arguments import PermitSource
 from presence_actors.client.events import Event, RoomEvent, Status
-from presence_actors.client.permit_sources import PermitSource
 from presence_actors.config import Knobs
 from presence_actors.core.values import Meta
 from presence_actors.core.views import SessionView

@@ -15,12 +15,21 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Final, Self, assert_never
 
+from presence_actors.client.arguments import (
+    PermitRenewals,
+    PermitSource,
+    checked,
+    text_of,
+    topic_of,
+    user_of,
+)
 from presence_actors.client.connector import Connector, gateway_url
 from presence_actors.client.events import (
     Connected,
     Count,
     Ended,
     Event,
+    EventStream,
     Interrupted,
     Join,
     Lagging,
@@ -32,11 +41,9 @@ from presence_actors.client.events import (
     View,
     translate,
 )
-from presence_actors.client.permit_sources import PermitRenewals, PermitSource, text_of
 from presence_actors.client.room import Room, Watch
-from presence_actors.client.stream import EventStream
-from presence_actors.client.validation import checked, topic_of, user_of
 from presence_actors.config import Knobs
+from presence_actors.core.contract import Rng
 from presence_actors.core.effects import (
     CloseConnection,
     FetchPermit,
@@ -49,7 +56,6 @@ from presence_actors.core.effects import (
 from presence_actors.core.events import AppAsked, DeadlineReached, PermitOffered, SessionEvent
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
-from presence_actors.core.randomness import Rng
 from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.views import SessionView
@@ -77,8 +83,8 @@ from presence_actors.errors import (
     UsageError,
 )
 from presence_actors.runtime.host import MachineHost
-from presence_actors.wire.identifiers import USER
 from presence_actors.wire.permit_claims import expiry_of
+from presence_actors.wire.validation import USER
 
 __all__ = ["PresenceClient", "connect"]
 

@@ -17,7 +17,7 @@ import aiohttp
 import msgspec
 import yarl
 
-from presence_actors.client.validation import token_of
+from presence_actors.client.arguments import token_of
 from presence_actors.core.events import (
     ConnectFailed,
     ConnectionLost,

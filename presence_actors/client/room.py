@@ -6,9 +6,8 @@ import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Protocol, Self, TypeVar, overload
 
-from presence_actors.client.events import RoomEvent, Status, status_of
-from presence_actors.client.permit_sources import PermitSource
-from presence_actors.client.stream import EventStream
+from presence_actors.client.arguments import PermitSource
+from presence_actors.client.events import EventStream, RoomEvent, Status, status_of
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (

@@ -22,8 +22,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
-from presence_actors.core.messages import Layout, PeerMessage, Worker, ZoneReport
-from presence_actors.core.roster import Roster
+from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (

@@ -1,32 +1,26 @@
-"""Messages between machines. They carry batches and are independent of the transport.
-
-In one tick, a process sends each other process at most one frame (`wire.peer`), for all shards.
-
-* Gateway and worker: one stream of numbered `Segment`s, repeated until acknowledged. The gateway
-  sends `Attach` for each shard that it uses at this worker, then `Operations`. The worker sends
-  `Changed`. Beside the stream, `Beat` and `BeatAck` show that both are alive.
-* Worker and worker: `GossipDelta` carries the next range of a map's change log. `GossipPromise`
-  states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
-  the answer that cannot wait for one of them.
-* `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
-* Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
-  `HandoverAck` asks for the next.
-* Workers of different zones: `ZoneReport` lists the workers of a zone.
-
-A receiver skips fields that it does not know, so a later release may add fields with defaults.
-"""
+"""Messages between machines. They carry batches and are independent of the transport."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Annotated, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from crdt import Key, PackedRows, Row, Rows, Stamp, VersionVector
 from crdt.hlc import WALL_MS_MAX
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, name_of, zone_of
+from presence_actors.core.ids import (
+    NodeId,
+    NodeName,
+    ShardId,
+    Topic,
+    ZoneId,
+    is_newer,
+    name_of,
+    zone_of,
+)
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.roster import Roster
 
 __all__ = [
     "DURABLE",
@@ -49,11 +43,80 @@ __all__ = [
     "PeerMessage",
     "Position",
     "Reach",
+    "Roster",
     "Said",
     "Segment",
     "Worker",
     "ZoneReport",
 ]
+
+# Lists the gateways of a zone that may be running, and so may hold sessions.
+#
+# Silence never shows that a gateway is dead, and neither does a successor on another machine: Ray
+# also replaces the processes of a machine that is only cut off. The supervisor therefore keeps each
+# incarnation on the roster until it has evidence of its end.
+
+
+class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The incarnations of one zone's gateways.
+
+    >>> first, second = NodeId("a/g0/1"), NodeId("a/g0/2")
+    >>> [Roster({first: "x"}).started(second, machine).is_dead(first) for machine in "xy"]
+    [True, False]
+    """
+
+    #: {incarnation that may be running: its machine}.
+    running: dict[NodeId, str] = {}
+    #: The incarnation of each gateway that is the newest among the dead.
+    ended: dict[NodeName, NodeId] = {}
+    #: When an operator last removed a machine, and with it the files of its workers.
+    removed_at: WallMs = WallMs(0)
+
+    def started(self, gateway: NodeId, machine: str) -> Roster:
+        """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
+        name = name_of(gateway)
+        if gateway in self.running or gateway == self.ended.get(name):
+            return self
+        before = [one for one, at in self.running.items() if at == machine and name_of(one) == name]
+        return replace(self, running={**self.running, gateway: machine}).without(before)
+
+    def without(self, dead: Collection[NodeId]) -> Roster:
+        """Record that these incarnations have ended."""
+        running = {one: machine for one, machine in self.running.items() if one not in dead}
+        ended = {name_of(one): one for one in sorted([*self.ended.values(), *dead])}
+        return replace(self, running=running, ended=ended)
+
+    def without_machine(self, machine: str, wall: WallMs) -> Roster:
+        """Record an operator's word that a machine is off, and will not return."""
+        dead = [one for one, at in self.running.items() if at == machine]
+        return replace(self, removed_at=wall).without(dead)
+
+    def is_dead(self, gateway: NodeId) -> bool:
+        """Return whether an incarnation has ended. One that is newer than the roster has not."""
+        if gateway in self.running:
+            return False
+        known = [*self.running, *self.ended.values()]
+        namesakes = [one for one in known if name_of(one) == name_of(gateway)]
+        return gateway in known or not namesakes or any(is_newer(one, gateway) for one in namesakes)
+
+
+# Messages between machines. They carry batches and are independent of the transport.
+#
+# In one tick, a process sends each other process at most one frame (`wire.peer`), for all shards.
+#
+# * Gateway and worker: one stream of numbered `Segment`s, repeated until acknowledged. The gateway
+#   sends `Attach` for each shard that it uses at this worker, then `Operations`. The worker sends
+#   `Changed`. Beside the stream, `Beat` and `BeatAck` show that both are alive.
+# * Worker and worker: `GossipDelta` carries the next range of a map's change log. `GossipPromise`
+#   states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
+#   the answer that cannot wait for one of them.
+# * `Broadcasts` relays messages between clients. They are sent once, and neither stored nor
+# repeated.
+# * Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
+#   `HandoverAck` asks for the next.
+# * Workers of different zones: `ZoneReport` lists the workers of a zone.
+#
+# A receiver skips fields that it does not know, so a later release may add fields with defaults.
 
 #: The two maps of a shard, by their number on the wire.
 PRESENCE = 0
@@ -115,7 +178,7 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's report on the liveness of a gateway (`core.replica.gateway_liveness`)."""
+    """A replica's report on the liveness of a gateway (`core.replica.gateways.liveness`)."""
 
     gateway: NodeId
     #: None while the gateway sends beats; otherwise the wall time of its last message.
@@ -125,7 +188,7 @@ class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """A range of the change log of one map of one shard (`core.replica.repair`).
+    """A range of the change log of one map of one shard (`core.replica.peers.repair`).
 
     `receiver` is the intended incarnation. A later incarnation lacks the preceding ranges and must
     ignore this one.
@@ -212,7 +275,7 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """Records of a shard that the sender found on a disk (`core.replica.handover`)."""
+    """Records of a shard that the sender found on a disk (`core.replica.persistence`)."""
 
     shard: ShardId = ShardId(0)
     #: The number of this batch, or 0 if the sender has no more for the receiver.
@@ -258,7 +321,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: The synced shards.
     ready: list[ShardId]
     lags: dict[ZoneId, _Number | None] = {}
-    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.cluster_clock`.
+    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.upstream.failover`.
     beat_sent: _Instant = Instant(0)
     wall: _Wall | None = None
     #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of

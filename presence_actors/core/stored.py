@@ -27,7 +27,7 @@ class SessionNote(NamedTuple):
     key: Key
     origin: str
     holder: str
-    #: The generation of the user (`core.markers`).
+    #: The generation of the user (`core.shared.rules`).
     generation: int = 0
 
 

@@ -75,7 +75,7 @@ FOR_ALL: Final = "*"
 #: Flag in a row sent to a replica: the gateway has not loaded the user's intent yet. The replica
 #: accepts the row only in place of a live one. Otherwise it could reveal an invisible user.
 UNSURE: Final = 0x40
-#: Flag in the entry of a user who has signed up again after being forgotten (`core.markers`).
+#: Flag in the entry of a user who has signed up again after being forgotten (`core.shared.rules`).
 RETURNED: Final = 0x80
 _STATUS_MASK: Final = 0x0F
 #: The bits of the status byte that hold the user's intent.
@@ -193,7 +193,7 @@ class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last webhook notification about a user (`core.replica.notifications`)."""
+    """The last webhook notification about a user (`core.replica.records.notifications`)."""
 
     status: str
     #: How far the delivery has come.

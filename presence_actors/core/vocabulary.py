@@ -14,10 +14,9 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.grants import Action, Grants
+from presence_actors.core.grants import Action, Grants, Scope
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.scopes import Scope
 from presence_actors.core.values import Meta
 
 __all__ = [

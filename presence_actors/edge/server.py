@@ -19,34 +19,19 @@ from aiohttp import http_exceptions, web
 from presence_actors.config import SocketLibrary
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.edge.auth.origins import (
-    bearer,
-    check_origins,
-    is_loopback,
-    is_loopback_host,
-)
+from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback, is_loopback_host
 from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.access_rules import AccessRulesApi
-from presence_actors.edge.http.authorization import Authorizer
-from presence_actors.edge.http.commands import CommandsApi
-from presence_actors.edge.http.cors import CorsPolicy
-from presence_actors.edge.http.explanations import AskSeats, ExplanationsApi
-from presence_actors.edge.http.forgetting import ForgettingApi
-from presence_actors.edge.http.monitoring import MonitoringApi
+from presence_actors.edge.http.authorization import Authorizer, CorsPolicy
+from presence_actors.edge.http.commands import AccessRulesApi, CommandsApi, ForgettingApi
+from presence_actors.edge.http.monitoring import AskSeats, ExplanationsApi, MonitoringApi, StatusApi
 from presence_actors.edge.http.pages import page_routes
+from presence_actors.edge.http.queries import RestApi
 from presence_actors.edge.http.responses import ErrorResponse, failure, refusal
-from presence_actors.edge.http.rest import RestApi
-from presence_actors.edge.http.status import StatusApi
-from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
-from presence_actors.edge.phoenix.longpoll import LongPoll
-from presence_actors.edge.phoenix.supabase import SupabaseApi, SupabaseDialect
-from presence_actors.edge.sockets.acceptor import Acceptor
 from presence_actors.edge.sockets.aiohttp_connection import serve_socket
+from presence_actors.edge.sockets.listener import FORWARDED_FOR, Acceptor, PortRouter, Proxies
 from presence_actors.edge.sockets.picows_connection import PicowsSockets
-from presence_actors.edge.sockets.port_router import PortRouter
-from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
 from presence_actors.edge.sockets.upgrade import (
     TOO_MANY,
     Admitted,
@@ -55,10 +40,13 @@ from presence_actors.edge.sockets.upgrade import (
     UpgradeRequest,
     offered_protocols,
 )
+from presence_actors.edge.stock.endpoint import PhoenixDialect, PhoenixEndpoint
+from presence_actors.edge.stock.longpoll import LongPoll
+from presence_actors.edge.stock.supabase import SupabaseApi, SupabaseDialect
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.tcp import limit_unacknowledged
 from presence_actors.wire import native, native_msgpack
-from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.wire.stock.presence import Rooms
 
 __all__ = ["EdgeServer", "Handler", "http_log"]
 

@@ -3,7 +3,7 @@
 The format is Standard Webhooks (standardwebhooks.com), so receivers can verify it with any of its
 libraries. The headers are `webhook-id`, `webhook-timestamp` (seconds) and `webhook-signature`. The
 last has one signature per key, separated by spaces: `v1,` and the base64 of the HMAC-SHA-256 of
-``ID.TIMESTAMP.BODY``. Retries are scheduled in `core/replica/notifications.py`.
+``ID.TIMESTAMP.BODY``. Retries are scheduled in `core/replica/records/notifications.py`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.http_proxy import via_proxy
-from presence_actors.runtime.saved_text import plain_key
+from presence_actors.runtime.operator_files import plain_key
 
 __all__ = ["KEY_ADVICE", "WebhookSender", "body_of", "signature", "webhook_keys"]
 

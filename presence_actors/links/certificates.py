@@ -18,8 +18,7 @@ from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, RemoteProtocolError
 from presence_actors.links.tls import ZONE_SUFFIX, Certificate, TlsContexts, TlsSession
-from presence_actors.runtime.private_files import exposure
-from presence_actors.runtime.saved_text import plain_pem
+from presence_actors.runtime.operator_files import exposure, plain_pem
 
 _log = logging.getLogger(__name__)
 

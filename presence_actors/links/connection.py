@@ -9,13 +9,12 @@ import msgspec
 
 from presence_actors.core.instants import Instant
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.links.fault_gate import FaultGate
-from presence_actors.links.faults import LinkFaults
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.faults import FaultGate, LinkFaults
 from presence_actors.links.link import (
     FrameArrived,
     LinkClosed,
     LinkEffect,
+    LinkLimits,
     LinkMachine,
     LinkOpened,
     LinkPeer,
@@ -23,9 +22,9 @@ from presence_actors.links.link import (
     WriteBytes,
 )
 from presence_actors.links.tls import TlsSession
-from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.tcp import limit_unacknowledged
+from presence_actors.runtime.timers import Alarm
 
 #: The time allowed after closing to flush unsent bytes, such as a refusal.
 _LINGER_SECONDS = 1.0

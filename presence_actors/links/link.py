@@ -1,20 +1,4 @@
-"""Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts.
-
-    start ──> WAITS_FOR_HELLO ──hello──> WAITS_FOR_PROOF ──proof──> OPEN
-                    │                          │                      │
-                    └─ refusal, fault, late ───┴── refusal, silence ──┴──> CLOSED
-
-Rules:
-
-1. Bytes and times go in, effects come out, in order; equal inputs give equal effects.
-2. Until its proof is verified, a peer is untrusted and limited to short frames.
-3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
-4. A closed machine stays closed and ignores all input.
-
-A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
-timestamps, so that the round trip is measured under load as well as when idle. After half that time
-it goes out with the next data, which saves both processes a wake-up.
-"""
+"""Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts."""
 
 import struct
 from enum import Enum, auto
@@ -24,18 +8,7 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant
-from presence_actors.errors import LocalProtocolError, RemoteProtocolError
-from presence_actors.links.frames import (
-    DATA,
-    HELLO,
-    KEEP_ALIVE,
-    PROOF,
-    REFUSAL,
-    TLS_HANDSHAKE,
-    FrameReader,
-    frame,
-    frame_header,
-)
+from presence_actors.errors import ConfigError, LocalProtocolError, RemoteProtocolError
 from presence_actors.links.handshake import (
     PROTOCOL,
     Hello,
@@ -46,7 +19,205 @@ from presence_actors.links.handshake import (
     read_hello,
     read_refusal,
 )
-from presence_actors.links.limits import LinkLimits
+
+__all__ = [
+    "PROTOCOL",
+    "FrameArrived",
+    "LinkClosed",
+    "LinkEffect",
+    "LinkIdentity",
+    "LinkMachine",
+    "LinkOpened",
+    "LinkPeer",
+    "LinkState",
+    "Side",
+    "WriteBytes",
+]
+
+# Timeouts and size limits of peer links.
+
+_KIB = 1024
+_MIB = 1024 * 1024
+
+
+class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits of every link of one hub. Times in milliseconds, sizes in bytes."""
+
+    #: The payload limit of one frame. The sender refuses a longer payload. If a peer announces one,
+    #: the link closes before any of it is buffered.
+    frame_bytes_max: int = 64 * _MIB
+    #: The payload limit until the peer has authenticated.
+    handshake_frame_bytes_max: int = 4 * _KIB
+    #: The send queue of one link. Frames beyond it are dropped and counted.
+    queue_bytes_max: int = 64 * _MIB
+    #: The interval between keep-alives.
+    keepalive_ms: int = 600
+    #: The link closes after this much silence. Must exceed two keep-alive intervals.
+    silence_ms: int = 1500
+    #: The timeouts for connecting and for each handshake that follows: TLS, then the link's own.
+    connect_ms: int = 500
+    handshake_ms: int = 500
+    #: The interval between attempts to reach a target, with +-20 % jitter.
+    retry_ms: int = 200
+    #: The retry interval after the peer reports a link to a newer incarnation of this node.
+    superseded_retry_ms: int = 2000
+    #: The retry interval for a seed that has been reached. Its peer may dial us by name meanwhile.
+    seed_retry_ms: int = 1000
+    #: The connection closes if TCP data stays unacknowledged for this long.
+    unacknowledged_ms: int = 1500
+    #: Accepted connections that are still in their handshake. Further ones are closed.
+    handshakes_max: int = 256
+    #: The interval at which the files of the certificate are read again.
+    certificate_poll_ms: int = 2000
+
+    def check(self) -> None:
+        """Raise `ConfigError` for the first limit that breaks its constraint."""
+        for name in self.__struct_fields__:
+            value: int = getattr(self, name)
+            if value <= 0:
+                raise ConfigError(f"links.{name}", value, "must be positive")
+        if self.silence_ms <= 2 * self.keepalive_ms:
+            raise ConfigError(
+                "links.silence_ms",
+                self.silence_ms,
+                f"must be more than 2 x keepalive_ms = {2 * self.keepalive_ms}",
+            )
+        if self.frame_bytes_max >= 1 << 32:
+            raise ConfigError("links.frame_bytes_max", self.frame_bytes_max, "must be below 2^32")
+
+
+# Splits a byte stream into frames: a four-byte length, a one-byte kind, and the payload.
+#
+# The length is the payload's, big-endian. It is checked as soon as its four bytes arrive, so that a
+# peer cannot make this side buffer more than the limit.
+
+HELLO: Final = 1
+PROOF: Final = 2
+REFUSAL: Final = 3
+KEEP_ALIVE: Final = 4
+DATA: Final = 5
+_KIND_LAST: Final = DATA
+#: The first byte of a TLS connection. No plain link starts with it, because a hello is short.
+TLS_HANDSHAKE: Final = 0x16
+
+_HEADER: Final = struct.Struct(">IB")
+HEADER_SIZE: Final = _HEADER.size
+
+
+def frame_header(kind: int, payload_size: int) -> bytes:
+    """Return the five-byte header for a payload."""
+    return _HEADER.pack(payload_size, kind)
+
+
+def frame(kind: int, payload: bytes) -> bytes:
+    """Return a frame with its header."""
+    return _HEADER.pack(len(payload), kind) + payload
+
+
+class FrameReader:
+    """Reassembles frames from arbitrary chunks of bytes.
+
+    Args:
+        payload_bytes_max: The payload size limit. It may be raised between frames.
+    """
+
+    def __init__(self, payload_bytes_max: int) -> None:
+        self.payload_bytes_max = payload_bytes_max
+        #: Unread bytes start at `_at`. A chunk of whole frames is kept as received, so that small
+        #: frames are copied once. Only a fragmented frame is collected in a bytearray.
+        self._buffer: bytes | bytearray = b""
+        self._at = 0
+
+    def feed(self, data: bytes) -> None:
+        """Add received bytes."""
+        if not self._buffer:
+            self._buffer = data
+            return
+        buffer = self._buffer
+        if isinstance(buffer, bytearray):
+            del buffer[: self._at]
+        else:
+            buffer = bytearray(memoryview(buffer)[self._at :])
+        buffer += data
+        self._buffer = buffer
+        self._at = 0
+
+    def take_frame(self) -> tuple[int, bytes] | None:
+        """Return the next frame as (kind, payload), or None if it is incomplete.
+
+        Raises:
+            RemoteProtocolError: The length exceeds the limit or the kind is unknown. The rest of
+                the stream is unreadable.
+        """
+        buffer = self._buffer
+        start = self._at + HEADER_SIZE
+        if len(buffer) < start:
+            self._check_partial_header(buffer)
+            return None
+        payload_size, kind = _HEADER.unpack_from(buffer, self._at)
+        if payload_size > self.payload_bytes_max or not HELLO <= kind <= _KIND_LAST:
+            raise self._refusal(payload_size, kind)
+        end = start + payload_size
+        if len(buffer) < end:
+            return None
+        payload = (
+            bytes(memoryview(buffer)[start:end])
+            if isinstance(buffer, bytearray)
+            else buffer[start:end]
+        )
+        if end == len(buffer):
+            self._buffer = b""
+            self._at = 0
+        else:
+            self._at = end
+        return kind, payload
+
+    def take_rest(self) -> bytes:
+        """Remove and return all unread bytes."""
+        rest = bytes(memoryview(self._buffer)[self._at :])
+        self._buffer = b""
+        self._at = 0
+        return rest
+
+    def _check_partial_header(self, buffer: bytes | bytearray) -> None:
+        """Refuse an excessive length before the kind byte has arrived."""
+        if len(buffer) - self._at == HEADER_SIZE - 1:
+            payload_size = int.from_bytes(buffer[self._at :], "big")
+            if payload_size > self.payload_bytes_max:
+                raise self._refusal(payload_size, DATA)
+
+    def _refusal(self, payload_size: int, kind: int) -> RemoteProtocolError:
+        if not HELLO <= kind <= _KIND_LAST:
+            return RemoteProtocolError(
+                peer="peer",
+                code="malformed",
+                reason=f"sent a frame of the unknown kind {kind}",
+                remedy="check that the address is that of a peer link",
+            )
+        return RemoteProtocolError(
+            peer="peer",
+            code="too_long",
+            reason=f"announced a frame of {payload_size} bytes, above {self.payload_bytes_max}",
+            remedy="send it in parts",
+        )
+
+
+# Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts.
+#
+#     start ──> WAITS_FOR_HELLO ──hello──> WAITS_FOR_PROOF ──proof──> OPEN
+#                     │                          │                      │
+#                     └─ refusal, fault, late ───┴── refusal, silence ──┴──> CLOSED
+#
+# Rules:
+#
+# 1. Bytes and times go in, effects come out, in order; equal inputs give equal effects.
+# 2. Until its proof is verified, a peer is untrusted and limited to short frames.
+# 3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
+# 4. A closed machine stays closed and ignores all input.
+#
+# A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
+# timestamps, so that the round trip is measured under load as well as when idle. After half that
+# time it goes out with the next data, which saves both processes a wake-up.
 
 #: A keep-alive, in ms: the sender's time, the time in the last keep-alive that it received, and how
 #: long ago it received that one.
@@ -352,18 +523,3 @@ class LinkMachine:
         # Ignore an echoed time that predates this link or lies in the future.
         if my_ms >= self._opened and rtt_ms >= 0:
             self._rtt_ms = rtt_ms
-
-
-__all__ = [
-    "PROTOCOL",
-    "FrameArrived",
-    "LinkClosed",
-    "LinkEffect",
-    "LinkIdentity",
-    "LinkMachine",
-    "LinkOpened",
-    "LinkPeer",
-    "LinkState",
-    "Side",
-    "WriteBytes",
-]

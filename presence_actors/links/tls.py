@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, cast
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.links.frames import TLS_HANDSHAKE
+from presence_actors.links.link import TLS_HANDSHAKE
 
 ZONE_SUFFIX: Final = ".presence.internal"
 _READ_BYTES_MAX: Final = 16 * 1024

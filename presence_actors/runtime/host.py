@@ -9,11 +9,9 @@ from typing import Final, Generic, Protocol, TypeVar
 import msgspec
 
 from presence_actors.core.instants import Instant, Now
-from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock, SystemClock
-from presence_actors.runtime.logs.lines import redacted_trace
-from presence_actors.runtime.pseudonyms import Pseudonyms
-from presence_actors.runtime.ticker import TimerFactory
+from presence_actors.runtime.logs.lines import Pseudonyms, redacted_trace
+from presence_actors.runtime.timers import Alarm, TimerFactory
 
 _log = logging.getLogger(__name__)
 

@@ -1,30 +1,111 @@
 """Converts between the tables of a record file and the types of `core.stored`."""
 
 import sqlite3
-from collections.abc import Iterable
+import struct
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from hashlib import blake2b
 from itertools import compress, repeat
 from operator import itemgetter
 from typing import Annotated, Any, Final
+from zlib import crc32
 
 import msgspec
+import numpy as np
 
-from crdt import Key, Origin, Rows, Stamp, VersionVector
+from crdt import Key, Origin, Row, Rows, Stamp, VersionVector
+from presence_actors.core.epochs import intent_epoch
 from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.rules import is_rule, rule_key
+from presence_actors.core.shared.rules import holder_of, is_rule, rule_key
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
-from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 from presence_actors.runtime.gc_tuning import collector_paused
 from presence_actors.storage.errors import FileDamaged
-from presence_actors.storage.records import (
-    decode_records,
-    decode_rule,
-    encode_record,
-    origin_id,
-    seed_of,
-)
 
-__all__ = ["delete_shard", "is_empty", "read_shard", "shard_keys", "write_changes"]
+__all__ = [
+    "decode_records",
+    "decode_rule",
+    "delete_shard",
+    "encode_record",
+    "is_empty",
+    "origin_id",
+    "read_shard",
+    "seed_of",
+    "shard_keys",
+    "write_changes",
+]
+
+# Encodes a record as one blob: epoch, stamp, origin, value and a checksum.
+#
+# One blob is read several times faster than four columns. The epoch comes first and is big-endian,
+# so that SQL can compare two versions. SQLite has no checksums, and one bad value could crash every
+# gateway.
+
+_HEAD: Final = struct.Struct(">QQq")
+_HEADS: Final = np.dtype([("epoch", ">u8"), ("stamp", ">u8"), ("origin", ">i8")])
+_CHECKSUM_BYTES: Final = 4
+#: The CRC-32 of any bytes that end in their own CRC-32.
+_RESIDUE: Final = 0x2144DF1C
+
+
+@lru_cache(maxsize=1024)
+def origin_id(origin: str) -> int:
+    """Return the number that stands for an origin. It is a hash, so no counter is needed."""
+    return int.from_bytes(blake2b(origin.encode(), digest_size=8).digest(), "big", signed=True)
+
+
+def seed_of(topic: str) -> int:
+    """Return the start value of a user's checksums, which ties the records to the user."""
+    return crc32(topic.encode())
+
+
+def encode_record(row: Row) -> bytes:
+    """Encode a record."""
+    body = _HEAD.pack(row.epoch, row.stamp, origin_id(row.origin)) + row.value
+    seed = seed_of(row.key[0] + row.key[2] if is_rule(row) else row.key[0])
+    return body + crc32(body, seed).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def decode_rule(key: Key, blob: bytes, origins: Mapping[int, Origin]) -> Row:
+    """Decode a rule. Raise like `decode_records`."""
+    if crc32(blob, seed_of(key[0] + key[2])) != _RESIDUE:
+        raise ValueError("wrong checksum")
+    epoch, stamp, origin = _HEAD.unpack_from(blob)
+    value = blob[_HEAD.size : -_CHECKSUM_BYTES]
+    return Row(key, stamp, origins[origin], epoch, 1, holder_of(key[2]), value)
+
+
+def decode_records(
+    keys: list[Key], blobs: Sequence[bytes], seeds: Sequence[int], origins: Mapping[int, Origin]
+) -> Rows:
+    """Decode at least one record. All must be of one kind.
+
+    Raises:
+        ValueError: A checksum is wrong.
+        KeyError: An origin is unknown.
+    """
+    if set(map(crc32, blobs, seeds)) != {_RESIDUE}:
+        raise ValueError("wrong checksum")
+    heads = np.array(blobs, dtype=f"S{_HEAD.size}").view(_HEADS)
+    epochs = heads["epoch"].astype(np.uint64)
+    ids, places = np.unique(heads["origin"].astype(np.int64), return_inverse=True)
+    names = np.array([origins[one] for one in ids.tolist()], dtype=np.object_)
+    holders = np.full(len(keys), "", dtype=np.object_)
+    if keys[0][2] == INTENT_KEY:
+        holders[epochs >= intent_epoch(1, 0)] = FOR_ALL
+    return Rows(
+        keys=keys,
+        stamps=heads["stamp"].astype(np.uint64),
+        origins=names.take(places).tolist(),
+        epochs=epochs,
+        statuses=np.ones(len(keys), dtype=np.uint8),
+        holders=holders.tolist(),
+        values=[*map(itemgetter(slice(_HEAD.size, -_CHECKSUM_BYTES)), blobs)],
+    )
+
+
+# Converts between the tables of a record file and the types of `core.stored`.
 
 _OF_SHARD: Final = "shards = ? AND shard = ?"
 _CONTENT: Final = ("users", "rules", "sessions")

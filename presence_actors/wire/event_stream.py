@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.core.vocabulary import ClientMessage, ErrorCode, ServerMessage
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "retry_event", "retry_later_stream"]
 

@@ -30,10 +30,15 @@ from presence_actors.core.limits import (
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import ErrorCode, Hello, Intent, Set
 from presence_actors.errors import ConfigError
-from presence_actors.wire.identifiers import identifier, plain_text, room_topic
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import DuplicateField, unique_fields
-from presence_actors.wire.refusals import FrameRefused, json_error_reason
+from presence_actors.wire.validation import (
+    FrameRefused,
+    identifier,
+    json_error_reason,
+    plain_text,
+    room_topic,
+)
 
 __all__ = [
     "BlocksBody",

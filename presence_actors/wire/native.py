@@ -19,7 +19,6 @@ import msgspec
 
 from presence_actors.core.vocabulary import ClientMessage, ErrorCode, Ping, ServerMessage
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.wire.identifiers import room_topic
 from presence_actors.wire.native_messages import (
     SERVER_TYPES,
     VERSION,
@@ -30,7 +29,7 @@ from presence_actors.wire.native_messages import (
     message_of,
     unique_fields,
 )
-from presence_actors.wire.refusals import LONE_SURROGATE, FrameRefused
+from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, room_topic
 
 __all__ = [
     "SUBPROTOCOL",

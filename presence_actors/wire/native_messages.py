@@ -38,14 +38,15 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
-from presence_actors.wire.identifiers import (
+from presence_actors.wire.validation import (
+    FrameRefused,
+    check_exact,
     identifier,
+    is_representable,
     plain_text,
     room_topic,
     split_watched,
 )
-from presence_actors.wire.numbers import check_exact, is_representable
-from presence_actors.wire.refusals import FrameRefused
 
 __all__ = [
     "CURSOR_CHARACTERS_MAX",

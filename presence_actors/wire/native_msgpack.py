@@ -21,7 +21,7 @@ from presence_actors.wire.native_messages import (
     message_of,
     unique_fields,
 )
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 __all__ = [
     "SUBPROTOCOL",

@@ -1,27 +1,17 @@
-"""Encodes messages between the cluster's processes, one batch per MessagePack frame.
-
-A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame of an
-unknown format is refused explicitly instead of misread. The CRC-32 catches errors that TCP's
-checksum misses. A frame with one wrong byte can still be valid, and rows that it wrongly
-acknowledges would never be sent again.
-
-A message is a map of named fields, and the decoder skips fields that it does not know. A later
-release can therefore add a field with a default and keep the version. Each row is an array, except
-in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
-
-A frame has the version of its link. Every release speaks at least the newest version of the release
-before it, because the two run side by side during a rolling restart.
-"""
+"""Encodes messages between the cluster's processes, one batch per MessagePack frame."""
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable
-from typing import Annotated, Final, cast, get_args
+from typing import Annotated, Final, Protocol, cast, get_args
 
 import msgspec
 
 from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
+from presence_actors.core.explanation import SeatReport
+from presence_actors.core.ids import Topic
+from presence_actors.core.instants import Now
 from presence_actors.core.messages import PeerMessage, Segment
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
@@ -29,11 +19,30 @@ __all__ = [
     "INQUIRIES_SINCE",
     "INTRODUCED",
     "LAYOUTS_SINCE",
+    "SUBJECT",
     "VERSION",
     "VERSIONS",
+    "Reporter",
+    "answer_question",
     "decode_frame",
+    "decode_report",
     "encode_frame",
+    "encode_question",
 ]
+
+# Encodes messages between the cluster's processes, one batch per MessagePack frame.
+#
+# A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame of an
+# unknown format is refused explicitly instead of misread. The CRC-32 catches errors that TCP's
+# checksum misses. A frame with one wrong byte can still be valid, and rows that it wrongly
+# acknowledges would never be sent again.
+#
+# A message is a map of named fields, and the decoder skips fields that it does not know. A later
+# release can therefore add a field with a default and keep the version. Each row is an array,
+# except in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
+#
+# A frame has the version of its link. Every release speaks at least the newest version of the
+# release before it, because the two run side by side during a rolling restart.
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
@@ -153,3 +162,40 @@ _BODY: Final = cast(
     "msgspec.msgpack.Decoder[list[PeerMessage]]",
     msgspec.msgpack.Decoder(list[PeerMessage], dec_hook=_from_plain),
 )
+
+
+# Encodes the question that a gateway asks each seat about a user, and the seats' reports.
+
+#: The subject of the inquiry.
+SUBJECT: Final = "explain"
+
+
+class Reporter(Protocol):
+    """A gateway's or a worker's machine."""
+
+    def report_on(self, topic: Topic, now: Now, /) -> SeatReport:
+        """Return what the machine has of the user with this topic."""
+        ...
+
+
+class _Question(msgspec.Struct, frozen=True):
+    topic: Topic
+
+
+def encode_question(topic: Topic) -> bytes:
+    """Encode the question about the user with this topic."""
+    return msgspec.msgpack.encode(_Question(topic))
+
+
+def answer_question(machine: Reporter, question: bytes, now: Now) -> bytes:
+    """Return a machine's encoded report."""
+    topic = msgspec.msgpack.decode(question, type=_Question).topic
+    return msgspec.msgpack.encode(machine.report_on(topic, now))
+
+
+def decode_report(answer: bytes | None) -> SeatReport | None:
+    """Decode a seat's answer. Return None if it is missing or unreadable."""
+    try:
+        return None if answer is None else msgspec.msgpack.decode(answer, type=SeatReport)
+    except (msgspec.DecodeError, ValueError):
+        return None

@@ -23,12 +23,12 @@ from presence_actors.core.messages import (
     PeerMessage,
     Position,
     Reach,
+    Roster,
     Said,
     Segment,
     Worker,
     ZoneReport,
 )
-from presence_actors.core.roster import Roster
 from presence_actors.core.shared.end_requests import end_request_row
 from presence_actors.core.values import LeaveReason
 

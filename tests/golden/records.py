@@ -1,8 +1,9 @@
 """The content of the record files in `records-v*`. Never change it: later versions add to it."""
 
 from crdt import LWWMap, Row, VersionVector
-from presence_actors.core import markers, rules
-from presence_actors.core.replica.receipts import receipt
+from presence_actors.core.replica.records.erasure import receipt
+from presence_actors.core.shared import rules
+from presence_actors.core.shared import rules as markers
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
 from presence_actors.core.values import (
     Goodbye,

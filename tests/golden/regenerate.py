@@ -9,7 +9,7 @@ from pathlib import Path
 from presence_actors.wire import native_msgpack
 from presence_actors.wire.native import encode_client, encode_server
 from presence_actors.wire.peer import encode_frame
-from presence_actors.wire.phoenix_frames import Version, encode_json
+from presence_actors.wire.stock.frames import Version, encode_json
 from tests.golden import supabase_frames as supabase
 from tests.golden.frames import NATIVE_CLIENT, NATIVE_SERVER
 from tests.golden.peer_frames import PEER

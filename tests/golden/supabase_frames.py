@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from presence_actors.core.vocabulary import Ok
-from presence_actors.wire.phoenix_frames import Version
+from presence_actors.wire.stock.frames import Version
 from tests.phoenix_wire import Line
 from tests.supabase_wire import LOBBY, join_params, line, said
 

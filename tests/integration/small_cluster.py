@@ -33,16 +33,15 @@ from presence_actors.core.ids import NodeId, NodeName, mint_node_id
 from presence_actors.core.messages import PeerMessage, Worker
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.auth.tokens import TokenVerifier
-from presence_actors.edge.driver.abuse_guard import AbuseGuard
+from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
-from presence_actors.runtime.ticker import Ticker
-from presence_actors.wire.peer import decode_frame, encode_frame
-from presence_actors.wire.reports import Reporter, answer_question
+from presence_actors.runtime.timers import Ticker
+from presence_actors.wire.peer import Reporter, answer_question, decode_frame, encode_frame
 
 __all__ = ["SmallCluster"]
 

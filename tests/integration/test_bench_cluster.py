@@ -10,13 +10,12 @@ import pytest
 
 from benchmarks.bench_cluster import c_generator, feasible, parse_options
 from benchmarks.load import Load
-from presence_actors.bench.c_load import running_c_load
-from presence_actors.bench.changes import account, random_senders
-from presence_actors.bench.commands import ChangeLoad, Connect
-from presence_actors.bench.errors import InvalidRun, Skipped
-from presence_actors.bench.node_redis import SYSTEM as NODE_REDIS
-from presence_actors.bench.processes import Processes
-from presence_actors.bench.raw_build import build_c, build_node
+from presence_actors.lab.bench.commands import ChangeLoad, Connect
+from presence_actors.lab.bench.errors import InvalidRun, Skipped
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.node_redis import SYSTEM as NODE_REDIS
+from presence_actors.lab.bench.programs import build_c, build_node
+from presence_actors.lab.bench.rooms_load import account, random_senders, running_c_load
 
 pytestmark = [pytest.mark.sockets]
 

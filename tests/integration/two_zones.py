@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
-from presence_actors.actors.state_folder import StateFolder
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
 from tests.stories.stage import REAL_KNOBS

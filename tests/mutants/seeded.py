@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 __all__ = ["MUTANTS", "Mutant"]
 
 _MAP: Final = "crdt/lww_map.py"
-_ATTACHED: Final = "presence_actors/core/replica/attached_gateways.py"
-_LIVENESS: Final = "presence_actors/core/replica/gateway_liveness.py"
-_TRANSFER: Final = "presence_actors/core/replica/repair.py"
+_ATTACHED: Final = "presence_actors/core/replica/gateways/attachments.py"
+_LIVENESS: Final = "presence_actors/core/replica/gateways/liveness.py"
+_TRANSFER: Final = "presence_actors/core/replica/peers/repair.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
-_ROUNDS: Final = "presence_actors/core/replica/gossip_rounds.py"
+_ROUNDS: Final = "presence_actors/core/replica/peers/gossip.py"
 _WORKER: Final = "presence_actors/core/replica/worker.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
@@ -130,10 +130,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "report an unsynced replica as ready",
-        "presence_actors/core/replica/orphans.py",
+        "presence_actors/core/replica/reachability.py",
         "ready=ready,",
         "ready=True,",
-        "tests/unit/core/replica/test_orphans.py",
+        "tests/unit/core/replica/test_reachability.py",
     ),
     Mutant(
         "revive an ended entry with a row of the same epoch",
@@ -189,14 +189,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "treat a restarted worker's entries as reachable while their gateway may live",
-        "presence_actors/core/replica/orphans.py",
+        "presence_actors/core/replica/reachability.py",
         "is_replaced and all(",
         "is_replaced and any(",
-        "tests/unit/core/replica/test_orphans.py",
+        "tests/unit/core/replica/test_reachability.py",
     ),
     Mutant(
         "let the later of two intents win over invisible",
-        "presence_actors/core/shared/intent_order.py",
+        "presence_actors/core/epochs.py",
         "min(turn, _TURN_MAX) << _TIME_BITS",
         "0",
         _USERS,
@@ -204,7 +204,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "date an intent by the gateway's own clock",
-        "presence_actors/core/gateway/intents.py",
+        "presence_actors/core/gateway/sessions/intents.py",
         "self._upstreams.clock.wall(now)",
         "now.wall",
         "tests/simulation/test_intent_order.py",
@@ -212,7 +212,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "date an intent when a stalled gateway reads it",
-        "presence_actors/core/shared/stall_guard.py",
+        "presence_actors/core/shared/lease.py",
         "self._stalled_at if self.is_active(now) else now",
         "now",
         "tests/simulation/test_intent_order.py",
@@ -222,18 +222,18 @@ MUTANTS: Final = (
         _TRANSFER,
         "limit=GOSSIP_ROWS_MAX, known=self._keys_upto",
         "limit=GOSSIP_ROWS_MAX",
-        "tests/unit/core/replica/test_repair.py",
+        "tests/unit/core/replica/peers/test_repair.py",
     ),
     Mutant(
         "accept a key that does not match its hash",
-        "crdt/unpacking.py",
+        "crdt/lww_map.py",
         "elif hasher.words_of(key) == (topic_word, word):",
         "elif hasher.words_of(key):",
         "tests/unit/crdt/test_unpacking.py",
     ),
     Mutant(
         "do not notify a holder that a batch superseded its entry",
-        "presence_actors/core/replica/merge_result.py",
+        "presence_actors/core/replica/store.py",
         "wanted | lost & (replaced.statuses > 0)",
         "wanted",
         "tests/unit/core/replica/test_machine_among_peers.py",
@@ -241,7 +241,7 @@ MUTANTS: Final = (
     # Equivalent to stamping a tombstone with the time of expiry in a map without epochs.
     Mutant(
         "let an expiry supersede a resume",
-        "presence_actors/core/gateway/sessions.py",
+        "presence_actors/core/gateway/sessions/session.py",
         "            epoch=entry.epoch,\n            status=0,",
         "            epoch=entry.epoch + (1 << 33),\n            status=0,",
         _KNOWN,
@@ -273,7 +273,7 @@ MUTANTS: Final = (
         _LIVENESS,
         "contact.awaited_from >= knobs.lost_grace_ms",
         "contact.awaited_from >= 0",
-        "tests/unit/core/replica/test_gateway_liveness.py",
+        "tests/unit/core/replica/gateways/test_liveness.py",
     ),
     Mutant(
         "leave the send window unbounded",
@@ -292,10 +292,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "drop unacknowledged tombstones when a stream ends",
-        "presence_actors/core/gateway/upstream.py",
+        "presence_actors/core/gateway/upstream/shard.py",
         "self._rows.put_back(row)",
         "pass",
-        "tests/unit/core/gateway/test_shared_stream.py",
+        "tests/unit/core/gateway/upstream/test_shared_stream.py",
     ),
     Mutant(
         "say only in the last part that a replica is unsynced",
@@ -307,24 +307,24 @@ MUTANTS: Final = (
     ),
     Mutant(
         "sweep all topics in one tick",
-        "presence_actors/core/gateway/sweeps.py",
+        "presence_actors/core/gateway/topics/schedule.py",
         "left -= work",
         "left -= 0 * work",
         "tests/simulation/test_tick_work.py",
     ),
     Mutant(
         "send an intent to a replica that is about to sync",
-        "presence_actors/core/gateway/upstreams.py",
+        "presence_actors/core/gateway/upstream/failover.py",
         "holds_intents=is_young and not is_synced",
         "holds_intents=False",
-        "tests/unit/core/gateway/test_shared_stream.py",
+        "tests/unit/core/gateway/upstream/test_shared_stream.py",
     ),
     Mutant(
         "attach again on every beat while the own worker is not synced",
-        "presence_actors/core/gateway/upstreams.py",
+        "presence_actors/core/gateway/upstream/failover.py",
         "is_better = not is_synced or best == self._own_worker",
         "is_better = True",
-        "tests/unit/core/gateway/test_upstreams.py",
+        "tests/unit/core/gateway/upstream/test_failover.py",
         "own_worker",
     ),
     Mutant(
@@ -343,7 +343,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from the replica's vector instead of the client's cursor",
-        "presence_actors/core/gateway/subscriptions.py",
+        "presence_actors/core/gateway/topics/subscriptions.py",
         "theirs, keys = pending.cursor, view",
         "theirs, keys = pending.cursor and self._upstream(view).progress.vectors[PRESENCE], view",
         _RESUME,
@@ -351,7 +351,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "withhold tombstones of unpublished entries from a subscriber that is ahead",
-        "presence_actors/core/gateway/room_view.py",
+        "presence_actors/core/gateway/topics/rooms.py",
         "and self.resumed.is_ahead\n                    and",
         "and False and",
         _RESUME,
@@ -375,10 +375,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from before the horizon",
-        "presence_actors/core/gateway/resumed_topics.py",
+        "presence_actors/core/gateway/topics/room_frames.py",
         "is_stale(theirs, ours",
         "False and is_stale(theirs, ours",
-        "tests/unit/core/gateway/test_subscriptions.py",
+        "tests/unit/core/gateway/topics/test_subscriptions.py",
         "horizon",
     ),
     Mutant(
@@ -399,14 +399,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "send the whole diff to a subscriber of a key range",
-        "presence_actors/core/gateway/subscriber_frames.py",
+        "presence_actors/core/gateway/topics/room_frames.py",
         "        part = filter_diff(diff, keys)\n",
         "        part = diff\n",
         "tests/simulation/test_key_ranges.py",
     ),
     Mutant(
         "move shards whenever a worker changes its machine",
-        "presence_actors/core/shared/moves.py",
+        "presence_actors/core/shared/placement.py",
         " and spread(wanted) > spread(layout)",
         "",
         "tests/unit/core/shared/test_moves.py",
@@ -414,14 +414,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "treat clients as gone while they reconnect after a restart",
-        "presence_actors/core/gateway/restart_grace.py",
+        "presence_actors/core/gateway/upstream/failover.py",
         "return began > max(",
         "return False and began > max(",
         "tests/simulation/test_whole_restarts.py",
     ),
     Mutant(
         "show unreachable devices of invisible users",
-        "presence_actors/core/gateway/room_view.py",
+        "presence_actors/core/gateway/topics/rooms.py",
         " or row.key[1] in self._invisible",
         "",
         "tests/simulation/test_invisible.py",
@@ -429,7 +429,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "omit the goodbye from the record of an invisible intent",
-        "presence_actors/core/replica/user_records.py",
+        "presence_actors/core/replica/records/user_records.py",
         "msgspec.structs.replace(intent, instead=instead)",
         "intent",
         "tests/simulation/test_invisible.py",
@@ -453,7 +453,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "discard a file that a receiver could not save",
-        "presence_actors/core/replica/handover.py",
+        "presence_actors/core/replica/persistence.py",
         "self.is_all_saved &= ack.is_saved",
         "pass",
         "tests/simulation/test_disks.py",
@@ -469,7 +469,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let an older intent with a greater turn reveal a user",
-        "presence_actors/core/replica/invisible_intents.py",
+        "presence_actors/core/replica/records/user_records.py",
         "again.append(record)",
         "pass",
         "tests/simulation/test_disks.py",
@@ -477,7 +477,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "ignore rules at a replica that the attached one cannot reach",
-        "presence_actors/core/gateway/upstream.py",
+        "presence_actors/core/gateway/upstream/shard.py",
         "self.forward(DURABLE, records)",
         "pass",
         _PERMISSIONS,
@@ -485,7 +485,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "send the leaves of a blocked user in the diff that all subscribers share",
-        "presence_actors/core/gateway/masks.py",
+        "presence_actors/core/gateway/topics/room_frames.py",
         "users.update(leave.key for leave in message.leaves)",
         "pass",
         _PERMISSIONS,
@@ -493,7 +493,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let a permit outlive its expiry on an open connection",
-        "presence_actors/core/gateway/permissions.py",
+        "presence_actors/core/gateway/clients/permissions.py",
         "self._expiries.take_expired(now.instant)))",
         "self._expiries.take_expired(now.instant)[:0]))",
         _PERMISSIONS,
@@ -525,7 +525,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "keep a forgotten user in a gateway's transitions",
-        "presence_actors/core/gateway/forgotten_users.py",
+        "presence_actors/core/gateway/clients/permissions.py",
         "self._registry.history.ring.note_marker()",
         "pass",
         "tests/simulation/test_explanations.py",
@@ -533,7 +533,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "leave an offline without its mark during a silence",
-        "presence_actors/core/gateway/topic_reporter.py",
+        "presence_actors/core/gateway/topics/statuses.py",
         "return msgspec.structs.replace(status, as_of=since)",
         "return status",
         _PROMISE,
@@ -549,7 +549,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "ignore that another gateway turns clients away",
-        "presence_actors/core/gateway/upstreams.py",
+        "presence_actors/core/gateway/upstream/failover.py",
         "self.awaited.note(message.awaits_ms, now.instant)",
         "pass",
         "tests/simulation/test_overload.py",
@@ -565,7 +565,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let a repeated invisible only fill a gap",
-        "presence_actors/core/gateway/intents.py",
+        "presence_actors/core/gateway/sessions/intents.py",
         "if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:",
         "if False:",
         _PROMISE,

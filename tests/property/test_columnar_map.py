@@ -40,10 +40,10 @@ from crdt import (
     Stamp,
     StampTooFar,
     VersionVector,
-    aligned_records,
+    arrays,
     pack_stamp,
 )
-from crdt.leases import TICK_MS
+from crdt.table.leases import TICK_MS
 from tests.long_runs import parts_of
 from tests.naive_map import NaiveMap
 from tests.strategies import delta_of, epochs, holders, statuses, values
@@ -94,7 +94,7 @@ class MapsInStep(RuleBasedStateMachine):
     def start(self, capacity: int, pass_rows: int) -> None:
         """Create empty maps, optionally with preallocated rows and short passes."""
         self.patches = pytest.MonkeyPatch()
-        self.patches.setattr(aligned_records, "_PASS", pass_rows)
+        self.patches.setattr(arrays, "_PASS", pass_rows)
         self.written: dict[tuple[Origin, Stamp], Row] = {}
         self.naive = NaiveMap(drift_ms_max=DRIFT_MS_MAX)
         self.capacity = capacity

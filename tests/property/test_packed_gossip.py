@@ -13,8 +13,7 @@ from hypothesis import strategies as st
 from crdt import KeyHasher, PackedRows, Row, Rows, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.messages import GossipDelta
-from presence_actors.core.replica.merge_result import Interest, MergeResult
-from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.replica.store import Interest, MergeResult, ShardStore
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
 from tests.unit.core.builders import (

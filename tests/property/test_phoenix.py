@@ -10,9 +10,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from presence_actors.core.vocabulary import Entry
-from presence_actors.wire.phoenix_frames import Version
-from presence_actors.wire.phoenix_presence import Rooms
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.stock.frames import Version
+from presence_actors.wire.stock.presence import Rooms
+from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import LOBBY, Line, diff, entry, frames_of, line, snap
 
 _refs = st.none() | st.integers() | st.text(max_size=4) | st.just("3")

@@ -17,7 +17,8 @@ from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged, DeadlineReached, MessagesReceived, Worker
 from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.core.messages import GossipAck, GossipDelta, PeerMessage
-from presence_actors.core.replica import ReplicaMachine, repair
+from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.replica.peers import repair
 from presence_actors.wire.peer import decode_frame, encode_frame
 from tests.unit.core.builders import HASHER, SHARD, at, end, entry, incarnation, intent
 from tests.unit.core.replica.replica_stage import KNOBS, attach, operations

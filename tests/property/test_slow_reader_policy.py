@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.gateway.slow_reader_policy import LagStep, SlowReaderPolicy
+from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReaderPolicy
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS

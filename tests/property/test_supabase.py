@@ -10,8 +10,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from presence_actors.core.vocabulary import Broadcast
-from presence_actors.wire.phoenix_frames import Version
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.stock.frames import Version
+from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import Line, frames_of
 from tests.supabase_wire import LOBBY, join_params, line, said
 

@@ -19,8 +19,8 @@ from typing import Final
 
 from crdt import Stamp, pack_stamp
 from presence_actors.config import ClusterConfig
-from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import LeaveHappened, StatusHappened
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -41,8 +41,8 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 from presence_actors.errors import InvariantBroken
-from presence_actors.sim.network import Faults
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
 
 __all__ = ["CheckFailed", "Recipe", "Swarm"]

@@ -13,7 +13,7 @@ from presence_actors.core.effects import (
     UpdateHappened,
 )
 from presence_actors.core.vocabulary import Entry, StatusFrame
-from presence_actors.sim.world import Client
+from presence_actors.lab.sim.cluster.world import Client
 from tests.simulation.short_knobs import KNOBS
 
 __all__ = ["LATE_MS", "Departures", "Watcher", "number_of"]

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from presence_actors.sim.checks.event_checks import EventCheckState, apply_events, read_events
-from presence_actors.sim.history import Device
-from presence_actors.sim.plan import AppServer
-from presence_actors.sim.plan_generator import Options, draw_plan
-from presence_actors.sim.run import Run
-from presence_actors.sim.scene import Scene
-from presence_actors.sim.traffic_meter import TrafficMeter
+from presence_actors.lab.sim.cluster.network import TrafficMeter
+from presence_actors.lab.sim.history import Device
+from presence_actors.lab.sim.plan import AppServer
+from presence_actors.lab.sim.plan_generator import Options, draw_plan
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm.scene import Scene
+from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState, apply_events, read_events
 
 __all__ = ["CALM", "healthy_run", "pass_time", "reported", "room_member", "run_checker"]
 

@@ -13,12 +13,12 @@ from presence_actors.core.events import ClientDisconnected, ClientSent, GuestCon
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Identity
-from presence_actors.sim.process import Process
-from presence_actors.sim.world import World
-from presence_actors.wire.dialog_output import Turn
-from presence_actors.wire.phoenix import PhoenixDialog
-from presence_actors.wire.phoenix_frames import Version
-from presence_actors.wire.phoenix_presence import Rooms
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.wire.stock.channels import Turn
+from presence_actors.wire.stock.frames import Version
+from presence_actors.wire.stock.phoenix import PhoenixDialog
+from presence_actors.wire.stock.presence import Rooms
 from tests import supabase_wire
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import ROOM, G

@@ -26,7 +26,6 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from presence_actors.config import ClusterConfig
-from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import (
     JoinHappened,
     LeaveHappened,
@@ -34,6 +33,7 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
 )
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -51,7 +51,7 @@ from presence_actors.core.vocabulary import (
     Unset,
     UserStatus,
 )
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
 

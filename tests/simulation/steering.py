@@ -12,7 +12,7 @@ from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.vocabulary import ClientMessage, Set, StatusFrame, Sub
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 
 __all__ = [

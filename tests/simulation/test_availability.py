@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.vocabulary import Intent, Set
-from presence_actors.sim.checks.availability import Side, Tally, merge_tallies, tally_lines
-from presence_actors.sim.plan import is_worker
-from presence_actors.sim.run import Run
+from presence_actors.lab.sim.plan import is_worker
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm.availability import Side, Tally, merge_tallies, tally_lines
 from tests.simulation.healthy_run import healthy_run, pass_time, room_member
 
 pytestmark = pytest.mark.simulation

@@ -32,9 +32,9 @@ from presence_actors.core.vocabulary import (
     Unset,
     Welcome,
 )
-from presence_actors.sim import network
-from presence_actors.sim.permissions.world import TappedWorld
-from presence_actors.sim.plan import Plan
+from presence_actors.lab.sim.cluster import network
+from presence_actors.lab.sim.permissions.watchers import TappedWorld
+from presence_actors.lab.sim.plan import Plan
 
 pytestmark = pytest.mark.simulation
 

@@ -22,8 +22,8 @@ from presence_actors.core.effects import Answer, CommandResult
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import NodeName, RequestId
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub, Unset
-from presence_actors.sim import network
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster import network
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.test_invisible import (
     ROOMS,

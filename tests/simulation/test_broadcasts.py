@@ -16,8 +16,8 @@ from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.messages import Said
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Broadcast, Identity, Listen
-from presence_actors.sim.process import Process
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 
 pytestmark = pytest.mark.simulation

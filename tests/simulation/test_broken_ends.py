@@ -9,20 +9,21 @@ import msgspec
 import pytest
 
 from crdt import LWWMap, Row, Stamp
-from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.replica import user_records
-from presence_actors.core.replica.orphans import Orphans
+from presence_actors.core.replica.reachability import Orphans
+from presence_actors.core.replica.records import user_records
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Bye, StatusFrame, Unsub
-from presence_actors.sim.checks import cost_checks, end_checks, replica_checks
-from presence_actors.sim.checks.replica_checks import ReplicaCheckState
-from presence_actors.sim.history import Device, Gone
-from presence_actors.sim.plan import is_gateway
-from presence_actors.sim.run import Run
+from presence_actors.lab.sim.history import Device, Gone
+from presence_actors.lab.sim.plan import is_gateway
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm import end_checks, replica_checks
+from presence_actors.lab.sim.swarm import replica_checks as cost_checks
+from presence_actors.lab.sim.swarm.replica_checks import ReplicaCheckState
 from tests.simulation.healthy_run import healthy_run, pass_time, room_member
 
 pytestmark = pytest.mark.simulation
@@ -60,7 +61,7 @@ def test_i4_reports_a_status_field_that_differs_from_the_replicas(
         return msgspec.structs.replace(fold_user(*given, **others), last_seen=None)
 
     device = room_member(run)
-    monkeypatch.setattr("presence_actors.core.gateway.topic_reporter.fold_user", forgetful)
+    monkeypatch.setattr("presence_actors.core.gateway.topics.statuses.fold_user", forgetful)
     say_goodbye(run, device)
     assert watched(run, device).last_seen is None
     wrong = list(end_checks.i4_statuses_match_replicas(run.scene))

@@ -15,27 +15,27 @@ import pytest
 from crdt import Origin, Row, Stamp, pack_epoch
 from crdt.hlc import pack_stamp
 from presence_actors.core.effects import JoinHappened
-from presence_actors.core.gateway import intents
-from presence_actors.core.gateway.invisible_users import InvisibleUsers
-from presence_actors.core.gateway.publish_schedule import PublishSchedule
-from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions import intents
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.topics.schedule import PublishSchedule
+from presence_actors.core.gateway.topics.table import InvisibleUsers
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.replica.gateway_liveness import GatewayLiveness
-from presence_actors.core.replica.gossip_rounds import Gossip
-from presence_actors.core.replica.orphans import Orphans
+from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.replica.peers.gossip import Gossip
+from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
-from presence_actors.sim.checks import end_checks, event_checks, reachability_checks
-from presence_actors.sim.checks.checkers import Violation
-from presence_actors.sim.history import CallOutcome, Device, Gone
-from presence_actors.sim.plan import is_worker
-from presence_actors.sim.plan_generator import draw_plan
-from presence_actors.sim.run import Outcome, Run
+from presence_actors.lab.sim.history import CallOutcome, Device, Gone
+from presence_actors.lab.sim.plan import is_worker
+from presence_actors.lab.sim.plan_generator import draw_plan
+from presence_actors.lab.sim.run import Outcome, Run
+from presence_actors.lab.sim.swarm import end_checks, watcher_checks
+from presence_actors.lab.sim.swarm.scenario import Violation
 from tests.simulation.healthy_run import (
     CALM,
     healthy_run,
@@ -123,7 +123,7 @@ def test_i4_reports_an_intent_that_was_acknowledged_and_lost(
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
     original = intents.intent_row
     monkeypatch.setattr(
-        "presence_actors.core.gateway.intents.intent_row",
+        "presence_actors.core.gateway.sessions.intents.intent_row",
         lambda key, _, made, restated: original(
             key, Intent(status="away"), made, restated=restated
         ),
@@ -294,7 +294,7 @@ def test_i7_reports_a_reachable_user_marked_unreachable(
     # The first report may be about either gateway, depending on which one publishes first.
     run.world.run(2_000)
     run.scene.observe()
-    later = reachability_checks.i7_connected_users_are_reachable(run.scene, run.checkers.reach)
+    later = watcher_checks.i7_connected_users_are_reachable(run.scene, run.checkers.reach)
     assert any(what.startswith(f"{watcher.name} at {gateway} sees ") for what in later)
 
 
@@ -319,7 +319,7 @@ def test_i13_reports_offline_from_an_unsynced_replica(
     run.world.kill(home, restart_after_ms=100)
     run.world.run(2_000)
     watcher.client.ask(Sub(users=[other.persona.user]))
-    messages = run_checker(run, 20_000, event_checks.i13_no_offline_from_unsynced_replicas)
+    messages = run_checker(run, 20_000, watcher_checks.i13_no_offline_from_unsynced_replicas)
     assert any(
         what.startswith(f"{watcher.name} saw at ")
         and f"that {other.persona.user} is offline, from {home}/" in what
@@ -353,7 +353,7 @@ def test_i18_reports_the_status_of_an_invisible_user(
     user = device.persona.user
     original = user_status.fold_user
     monkeypatch.setattr(
-        "presence_actors.core.gateway.topic_reporter.fold_user",
+        "presence_actors.core.gateway.topics.statuses.fold_user",
         lambda name, entries, _, **others: original(
             name,
             [row._replace(status=min(row.status, EntryStatus.ONLINE)) for row in entries],
@@ -398,9 +398,9 @@ def test_i4_allows_an_invisible_intent_to_win_over_a_concurrent_one(run: Run) ->
         choice.answered_ms = choice.invoked_ms
     run.world.run(2_500)
     choose(run, device, "dnd")
-    assert event_checks.settled_intent(run.scene, device.persona.user) is None
-    assert event_checks.was_invisible(run.scene, device.persona.user, run.scene.now_ms + 1)
+    assert watcher_checks.settled_intent(run.scene, device.persona.user) is None
+    assert watcher_checks.was_invisible(run.scene, device.persona.user, run.scene.now_ms + 1)
     run.world.run(3_500)
     choose(run, device, "away")
-    settled = event_checks.settled_intent(run.scene, device.persona.user)
+    settled = watcher_checks.settled_intent(run.scene, device.persona.user)
     assert settled is device.intents[-1]

@@ -7,24 +7,26 @@ import pytest
 
 from crdt import LWWMap, Origin, Rows, Stamp, VersionVector
 from crdt.columnar_map import ColumnarMap
-from crdt.merging import Had
-from presence_actors.core.client_entries import entry_ref
+from crdt.table.merging import Had
 from presence_actors.core.effects import UpdateHappened, ViewHappened, WelcomeHappened
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import NodeName, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE, GossipDelta, PeerMessage
-from presence_actors.core.replica import ReplicaMachine, repair
+from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.replica.peers import repair
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality
-from presence_actors.sim.checks import cost_checks, end_checks, event_checks, replica_checks
-from presence_actors.sim.checks.event_checks import EventCheckState
-from presence_actors.sim.checks.replica_checks import ReplicaCheckState
-from presence_actors.sim.history import Device
-from presence_actors.sim.plan import is_gateway, is_worker
-from presence_actors.sim.plan_generator import Options, draw_plan
-from presence_actors.sim.run import Run
-from presence_actors.sim.scene import Scene
-from presence_actors.sim.traffic_meter import TrafficMeter
+from presence_actors.lab.sim.cluster.network import TrafficMeter
+from presence_actors.lab.sim.history import Device
+from presence_actors.lab.sim.plan import is_gateway, is_worker
+from presence_actors.lab.sim.plan_generator import Options, draw_plan
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm import end_checks, replica_checks, watcher_checks
+from presence_actors.lab.sim.swarm import replica_checks as cost_checks
+from presence_actors.lab.sim.swarm.replica_checks import ReplicaCheckState
+from presence_actors.lab.sim.swarm.scene import Scene
+from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
 
 pytestmark = pytest.mark.simulation
 
@@ -85,7 +87,7 @@ def test_i6_allows_an_older_change_marked_unreachable(
         view = ViewHappened("room:a", Quality.PARTIAL, ["a/w0"], WallMs(1), list(unreachable))
         events = (change(7), WelcomeHappened("a/g0", resumed=True), view, change(3))
         state.events = [(watcher, at_ms, event) for event in events]
-        return list(event_checks.i6_readers_never_go_back(run.scene, state))
+        return list(watcher_checks.i6_readers_never_go_back(run.scene, state))
 
     assert messages("e1") == []
     assert [wrong.partition(" saw ")[2] for wrong in messages("e2")] == [
@@ -124,7 +126,7 @@ def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_sile
         view = ViewHappened(room, Quality.PARTIAL, [silent], None, [])
         events = (change(newest), view, change(newest - 1))
         state.events = [(watcher, at_ms, event) for event in events]
-        return list(event_checks.i6_readers_never_go_back(run.scene, state))
+        return list(watcher_checks.i6_readers_never_go_back(run.scene, state))
 
     now_ms = run.scene.now_ms
     assert messages(name_of(row.origin), now_ms) == []
@@ -140,7 +142,7 @@ def test_i6_allows_an_older_change_if_the_newer_one_died_with_an_isolated_node(r
     for nodes, death_ms, is_allowed in ((True, 9, True), (True, -1, False), (False, 9, False)):
         run.scene.plan = msgspec.structs.replace(run.plan, nodes=nodes)
         run.scene.periods.isolated_death_ms = death_ms
-        assert event_checks._died_with_its_node(run.scene, entry, 7) == is_allowed
+        assert watcher_checks._died_with_its_node(run.scene, entry, 7) == is_allowed
 
 
 # Retained state.
@@ -319,11 +321,11 @@ def test_i16_exempts_devices_at_a_permanently_partitioned_gateway(run: Run) -> N
     run.history.settle(run.world.elapsed_ms)
     calm_since_the_beginning(run)
     run.scene.healed_ms = run.world.elapsed_ms
-    wrong = list(event_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState()))
+    wrong = list(watcher_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState()))
     assert any(what.startswith(f"{device.name} has waited") for what in wrong)
     run.scene.plan = msgspec.structs.replace(run.plan, lost=[gateway])
     assert (
-        list(event_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState())) == []
+        list(watcher_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState())) == []
     )
 
 

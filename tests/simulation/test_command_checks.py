@@ -9,19 +9,19 @@ import pytest
 
 from presence_actors.core.commands import Kick
 from presence_actors.core.effects import SessionEnded
-from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.ids import NodeId, UserId
-from presence_actors.core.replica.notifications import Notifications
+from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.shared import end_requests
 from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
-from presence_actors.sim.checks import command_checks
-from presence_actors.sim.checks.command_checks import CommandCheckState
-from presence_actors.sim.checks.event_checks import PRESENT_STATUSES
-from presence_actors.sim.history import CallOutcome, Device, Gone
-from presence_actors.sim.plan import AppServer
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.run import Run, run_seed
-from presence_actors.sim.workload import ROOMS
+from presence_actors.lab.sim.history import CallOutcome, Device, Gone
+from presence_actors.lab.sim.plan import AppServer
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.run import Run, run_seed
+from presence_actors.lab.sim.swarm import command_checks
+from presence_actors.lab.sim.swarm.command_checks import CommandCheckState
+from presence_actors.lab.sim.swarm.watcher_checks import PRESENT_STATUSES
+from presence_actors.lab.sim.swarm.workload import ROOMS
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member
 
 pytestmark = pytest.mark.simulation
@@ -104,7 +104,7 @@ def test_i7_reports_a_kick_that_ends_a_later_session(
     assert pass_time(run, 4_000) == []
     original = end_requests.matching_end_request
     monkeypatch.setattr(
-        "presence_actors.core.gateway.session_registry.matching_end_request",
+        "presence_actors.core.gateway.sessions.registry.matching_end_request",
         lambda *given, since: original(*given, since=min(since, 0)),
     )
     later = return_of(run, device)

@@ -18,7 +18,7 @@ from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.values import Meta
 from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, UserStatus
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from presence_actors.core.replica import disk_writer
-from presence_actors.core.replica.gossip_rounds import Gossip
+from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.sim.checks import disk_checks
-from presence_actors.sim.plan import Fault, FaultKind
-from presence_actors.sim.plan_generator import Options, draw_plan
-from presence_actors.sim.run import Run
+from presence_actors.lab.sim.plan import Fault, FaultKind
+from presence_actors.lab.sim.plan_generator import Options, draw_plan
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm import replica_checks
 
 pytestmark = pytest.mark.simulation
 
@@ -40,7 +40,7 @@ def test_a_restart_with_an_older_disk_puts_the_older_file_back() -> None:
     before, after = sizes
     assert before[0] > after[0] == 0
     assert before[1:] == after[1:]
-    checks = {name for name in vars(disk_checks) if name in run.checkers.by_checker}
+    checks = {name for name in vars(replica_checks) if name in run.checkers.by_checker}
     assert len(checks) == 3
 
 
@@ -60,7 +60,7 @@ def test_a_file_that_lacks_a_record_in_the_end_is_reported() -> None:
     assert run.execute().violation is None
     for file in run.world.disks.files.values():
         file.shards.clear()
-    assert "has not saved" in next(disk_checks.files_match_replicas(run.scene))
+    assert "has not saved" in next(replica_checks.files_match_replicas(run.scene))
 
 
 def test_a_tombstone_that_expires_with_the_correction_of_its_clock_is_not_gossiped() -> None:

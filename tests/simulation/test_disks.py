@@ -11,13 +11,13 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE_INTERVAL_MS
 from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, Handover
-from presence_actors.core.replica import handover
+from presence_actors.core.replica import persistence
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
-from presence_actors.sim.disks import File
-from presence_actors.sim.network import Faults
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.disks import File
+from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import G, W, arrive, asks, joins, leaves, statuses, watch
 
@@ -97,7 +97,7 @@ def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -
 
 @pytest.mark.parametrize("lossy", [False, True])
 def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypatch) -> None:
-    monkeypatch.setattr(handover, "HANDOVER_ROWS_MAX", 3)
+    monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 3)
     world = started(nodes=4, shards=5)
     world.set_faults(Faults(loss=0.1, duplication=0.2) if lossy else Faults())
     shapes = [{"nodes": 1}, {"workers": 3, "gateways": 1, "shards": 7}, {"nodes": 4, "shards": 7}]
@@ -112,7 +112,7 @@ def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypa
 
 @pytest.mark.parametrize("after_ms", range(100, 900, 100))
 def test_a_crash_during_a_handover_loses_nothing(after_ms: int, monkeypatch) -> None:
-    monkeypatch.setattr(handover, "HANDOVER_ROWS_MAX", 2)
+    monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 2)
     world = started(nodes=3, shards=4, replicas=1)
     choose(world, USERS, "kept")
     world.replace_cluster(cluster(nodes=2, shards=3, replicas=1))

@@ -7,12 +7,11 @@ import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Choose, Explain, Forget, Hide, Kick, Publish, Revoke
-from presence_actors.core.explanation import Explanation
+from presence_actors.core.explanation import Explanation, explain
 from presence_actors.core.ids import user_topic, zone_of
-from presence_actors.core.shared.explaining import explain
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
-from presence_actors.sim import client_links
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster.world import Client, World
 
 pytestmark = pytest.mark.simulation
 

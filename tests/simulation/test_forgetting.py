@@ -11,18 +11,17 @@ from crdt import Row
 from presence_actors.core.commands import Forget, Hide, Revoke, RevokeToken, ShareLastSeen
 from presence_actors.core.effects import CommandResult, Save
 from presence_actors.core.events import NoticeAnswered, RestoreRequested, SaveAnswered
-from presence_actors.core.markers import is_marker
 from presence_actors.core.messages import DURABLE
-from presence_actors.core.replica import erasure
-from presence_actors.core.replica.handover import batches_by_shard
+from presence_actors.core.replica.persistence import batches_by_shard
+from presence_actors.core.replica.records import erasure
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.rules import is_revocation
+from presence_actors.core.shared.rules import is_marker, is_revocation
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame
-from presence_actors.sim import client_links
-from presence_actors.sim import world as world_module
-from presence_actors.sim.disks import Disks
-from presence_actors.sim.network import Faults
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster import world as world_module
+from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.world import World
 from presence_actors.storage.worker_disk import WorkerDisk
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, joins, leaves, watch

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica import repair
+from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.sim.traffic_meter import TrafficMeter
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.network import TrafficMeter
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,

@@ -9,10 +9,10 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.replica import repair
+from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Set
-from presence_actors.sim.client import Client
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,

@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.vocabulary import Patch, Set, UserStatus
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.steering import ROOM, arrive, statuses, watch
 
 pytestmark = pytest.mark.simulation

@@ -10,10 +10,10 @@ from presence_actors.core.commands import Choose
 from presence_actors.core.ids import UserId
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.session.server_clock import ServerClock
+from presence_actors.core.session.credentials import ServerClock
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Intent, Ok
-from presence_actors.sim.network import Clog
+from presence_actors.lab.sim.cluster.network import Clog
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     G,

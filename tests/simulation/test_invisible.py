@@ -29,9 +29,9 @@ from presence_actors.core.vocabulary import (
     Sub,
     ViewFrame,
 )
-from presence_actors.sim import network
-from presence_actors.sim.client import Client
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster import network
+from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 
 pytestmark = pytest.mark.simulation

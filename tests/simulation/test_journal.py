@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.cli.sim_journal import Journal
 from presence_actors.errors import UsageError
-from presence_actors.sim.checks.checkers import Violation
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.run import Outcome, Verdict, run_seed
+from presence_actors.lab.sim.journal import Journal
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.run import Outcome, Verdict, run_seed
+from presence_actors.lab.sim.swarm.scenario import Violation
 
 pytestmark = pytest.mark.simulation
 
@@ -60,7 +60,7 @@ def test_verdicts_of_other_code_or_options_do_not_count(
     written = path.read_bytes()
     with pytest.raises(UsageError, match="written with different options"):
         Journal(path, Options())
-    monkeypatch.setattr("presence_actors.cli.sim_journal.code_hash", lambda: "other")
+    monkeypatch.setattr("presence_actors.lab.sim.journal.code_hash", lambda: "other")
     with pytest.raises(UsageError, match="written with different code"):
         Journal(path, OPTIONS)
     assert path.read_bytes() == written

@@ -8,7 +8,7 @@ import pytest
 
 from presence_actors.core.effects import LeaveHappened, UpdateHappened
 from presence_actors.core.vocabulary import KeyRange, Patch, ServerMessage, Sub, Unset
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import (
     ROOM,
     agree,

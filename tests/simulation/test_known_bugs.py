@@ -25,7 +25,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
-from presence_actors.core.replica import repair
+from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import (
     Bye,
     Intent,
@@ -37,11 +37,10 @@ from presence_actors.core.vocabulary import (
     Unset,
     UserStatus,
 )
-from presence_actors.sim.nemesis import Nemesis
-from presence_actors.sim.network import Clog
-from presence_actors.sim.plan import Fault, FaultKind
-from presence_actors.sim.traffic_meter import TrafficMeter
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.nemesis import Nemesis
+from presence_actors.lab.sim.plan import Fault, FaultKind
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,

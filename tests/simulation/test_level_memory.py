@@ -14,12 +14,12 @@ import numpy as np
 import pytest
 
 from crdt import key_hash
-from presence_actors.core.gateway.watched_users import WatchedUsers
-from presence_actors.core.shared import lease, rate_limit
-from presence_actors.core.transition_ring import TransitionRing
+from presence_actors.core.gateway.access.quotas import WatchedUsers
+from presence_actors.core.shared import lease, rate_limits
+from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
-from presence_actors.sim import client_links
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import watch
 from tests.simulation.test_forgetting import started
@@ -95,7 +95,7 @@ def test_memory_is_level_after_two_horizons(users: str, monkeypatch) -> None:
     monkeypatch.setitem(TransitionRing.__init__.__kwdefaults__, "bytes_max", 1)
     monkeypatch.setattr(key_hash, "_CACHE_SIZE_MAX", 1)
     monkeypatch.setattr(lease, "_STALE_ITEMS", 0)
-    monkeypatch.setattr(rate_limit, "_SWEEP_FROM", 2)
+    monkeypatch.setattr(rate_limits, "_SWEEP_FROM", 2)
     monkeypatch.setattr(client_links, "Identity", partial(Identity, ephemeral=users == "ephemeral"))
     if users == "expiring":
         monkeypatch.setitem(WatchedUsers.__init__.__kwdefaults__, "day_ms", KNOBS.horizon_ms)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.gateway import upstream
+from presence_actors.core.gateway.upstream import shard
 from presence_actors.core.vocabulary import Bye, Set, UserStatus
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, arrive, place, small_world, statuses, watch
 
@@ -109,7 +109,7 @@ def test_a_user_who_left_at_an_isolated_gateway_stays_in_doubt_during_a_long_ann
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The tombstone goes last, long after the gateway has reached a replica again."""
-    monkeypatch.setattr(upstream, "ROWS_PER_SEGMENT_MAX", 1)
+    monkeypatch.setattr(shard, "ROWS_PER_SEGMENT_MAX", 1)
     world = _world()
     watcher = watch(world, [1], users=["alice"])
     alice = arrive(world, "alice", [1])

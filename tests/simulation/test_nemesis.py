@@ -9,14 +9,13 @@ import pytest
 from presence_actors.core.ids import ShardId
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import read_cursor
-from presence_actors.sim.bad_frames import malicious_frames
-from presence_actors.sim.nemesis import Injected, Nemesis
-from presence_actors.sim.plan import Fault, FaultKind
-from presence_actors.sim.topologies import cut_pairs
-from presence_actors.sim.traffic_meter import TrafficMeter
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.network import TrafficMeter
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.nemesis import Injected, Nemesis, malicious_frames
+from presence_actors.lab.sim.partitions import cut_pairs
+from presence_actors.lab.sim.plan import Fault, FaultKind
 from presence_actors.wire.native import decode_client
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.steering import (
     ROOM,

@@ -14,8 +14,8 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Beat, BeatAck, GossipDelta, GossipPromise, PeerMessage
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Quality, Set, UserStatus
-from presence_actors.sim.traffic_meter import TrafficMeter
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.network import TrafficMeter
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, leaves, statuses, watch
 
 pytestmark = pytest.mark.simulation

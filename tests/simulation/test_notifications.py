@@ -17,8 +17,8 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Bye, Intent
-from presence_actors.sim.process import Process
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
 

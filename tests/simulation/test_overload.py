@@ -11,9 +11,9 @@ import pytest
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import LeaveHappened, ViewHappened
 from presence_actors.core.events import ClientTurnedAway
-from presence_actors.core.replica import orphans
+from presence_actors.core.replica import reachability
 from presence_actors.core.vocabulary import Quality
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation import short_knobs
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import G, arrive, leaves, small_world, status_frames, statuses, watch
@@ -99,7 +99,7 @@ def test_a_stock_client_sees_nothing_of_another_that_was_turned_away() -> None:
 
 
 def test_the_entries_of_a_dead_gateway_end_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orphans, "DUE_AT_ONCE", 2)
+    monkeypatch.setattr(reachability, "DUE_AT_ONCE", 2)
     world = small_world(workers=1)
     for number in range(10):
         arrive(world, f"user{number}", [0]).reachable = False

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import entries
-from presence_actors.core.replica import repair
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.run import run_seed
+from crdt.table import entries
+from presence_actors.core.replica.peers import repair
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.run import run_seed
 
 pytestmark = pytest.mark.simulation
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.gateway import upstream
-from presence_actors.core.replica import attached_gateways
+from presence_actors.core.gateway.upstream import shard
+from presence_actors.core.replica.gateways import attachments
 from presence_actors.core.vocabulary import Sub, Unset
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.run import run_seed
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.run import run_seed
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.simulation
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limit a message to two rows or two topics."""
-    for module in (attached_gateways, upstream):
+    for module in (attachments, shard):
         monkeypatch.setattr(module, "ROWS_PER_SEGMENT_MAX", 2)
         monkeypatch.setattr(module, "TOPICS_PER_SEGMENT_MAX", 2)
 

@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.cli.sim import replay_command
-from presence_actors.core.gateway.revocations import Revocations
-from presence_actors.core.gateway.watchers import Watchers
+from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.errors import UsageError
-from presence_actors.sim.permissions.run import PermissionsRun
-from presence_actors.sim.plan_generator import SPAN_MS_MIN, Options, draw_plan
-from presence_actors.sim.run import Outcome, run_seed
+from presence_actors.lab.sim.command import replay_command
+from presence_actors.lab.sim.permissions.scenario import PermissionsRun
+from presence_actors.lab.sim.plan_generator import SPAN_MS_MIN, Options, draw_plan
+from presence_actors.lab.sim.run import Outcome, run_seed
 
 pytestmark = pytest.mark.simulation
 

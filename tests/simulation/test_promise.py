@@ -5,18 +5,18 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from presence_actors.cli.sim import read_seeds
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Hide
 from presence_actors.core.effects import ViewHappened, WelcomeHappened
 from presence_actors.core.events import ActRequested, DiskRead
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.promise.machines import Machines
-from presence_actors.sim.promise.plans import PROMISE, draw_promise
-from presence_actors.sim.promise.record import Cut, Look, look_of
-from presence_actors.sim.run import run_seed
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.command import read_seeds
+from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.promise.judge import Cut, Look, look_of
+from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.plans import PROMISE, draw_promise
+from presence_actors.lab.sim.run import run_seed
 from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses, watch
 

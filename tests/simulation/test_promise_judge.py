@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.sim.promise.judge import Judge
-from presence_actors.sim.promise.record import (
+from presence_actors.lab.sim.promise.judge import (
     STATUS,
     Cut,
     Device,
     Hiding,
     Interface,
+    Judge,
     Look,
     Record,
     Screen,

@@ -21,8 +21,8 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
-from presence_actors.sim.client import Client
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import ROOM, G, W, arrive, home, in_room, leaves, small_world, watch
 from tests.simulation.test_slow_readers import _beat, _read, _stall
@@ -190,7 +190,7 @@ def test_resubscribing_between_the_parts_of_a_snapshot_keeps_the_connection(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The remaining parts belong to the previous subscription."""
-    monkeypatch.setattr("presence_actors.core.gateway.snapshots.ENTRIES_PER_PART_MAX", 1)
+    monkeypatch.setattr("presence_actors.core.gateway.topics.rooms.ENTRIES_PER_PART_MAX", 1)
     for name in ("ann", "bob", "zoe"):
         arrive(world, name, [1])
     watcher = world.client("watcher", gateways=[0, 1])
@@ -218,9 +218,9 @@ def test_swapping_a_room_while_disconnected_stays_within_the_room_limit(
 ) -> None:
     """The client leaves the old room first."""
     world = small_world(gateways=1)
-    monkeypatch.setattr("presence_actors.core.gateway.sessions.ROOMS_PER_SESSION_MAX", 2)
-    monkeypatch.setattr("presence_actors.core.gateway.session_registry.ROOMS_PER_SESSION_MAX", 2)
-    monkeypatch.setattr("presence_actors.core.gateway.client_requests.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.sessions.session.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.sessions.registry.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.clients.requests.ROOMS_PER_SESSION_MAX", 2)
     bob = arrive(world, "bob", [0], "room:a", "room:b")
     world.drop(bob)
     bob.ask(Unset(topic="room:a"))

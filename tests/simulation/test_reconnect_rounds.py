@@ -8,7 +8,7 @@ import pytest
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import WelcomeHappened
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import statuses, watch
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

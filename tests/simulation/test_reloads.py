@@ -4,7 +4,7 @@ import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import Bye, Set
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.wire.native import encode_client
 from tests.simulation.steering import ROOM, arrive, in_room, leaves, small_world, watch
 

@@ -13,8 +13,8 @@ from crdt import Origin
 from presence_actors.core.effects import JoinHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Intent, Ok, Patch, ServerMessage, Set, Sub, Unset
-from presence_actors.sim.network import Disturbed, Faults
-from presence_actors.sim.world import Client
+from presence_actors.lab.sim.cluster.network import Disturbed, Faults
+from presence_actors.lab.sim.cluster.world import Client
 from tests.simulation import resuming
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import (

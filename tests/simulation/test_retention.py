@@ -9,10 +9,10 @@ from presence_actors.config import AbuseLimits
 from presence_actors.core.commands import Choose, Hide, Publish
 from presence_actors.core.events import ActRequested, TokenRenewed
 from presence_actors.core.messages import DURABLE, GossipDelta
-from presence_actors.core.replica import retention
+from presence_actors.core.replica.records import retention
 from presence_actors.core.vocabulary import Bye, Identity, Intent, StatusFrame, Sub
-from presence_actors.sim import client_links
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation import test_forgetting
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import G, W, arrive, asks, leaves, status_frames, watch

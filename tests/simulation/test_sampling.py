@@ -7,7 +7,7 @@ import pytest
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.vocabulary import Patch
 from presence_actors.errors import InvariantBroken
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import ROOM, W, agree, arrive, small_world, watch
 

@@ -9,9 +9,9 @@ import pytest
 
 from crdt import epoch_resume
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.replica import repair
+from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Quality, Set, UserStatus
-from presence_actors.sim.network import Faults
+from presence_actors.lab.sim.cluster.network import Faults
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,

@@ -10,9 +10,9 @@ import pytest
 from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
-from presence_actors.sim.nemesis import Injected, Nemesis
-from presence_actors.sim.plan import Fault, FaultKind
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.nemesis import Injected, Nemesis
+from presence_actors.lab.sim.plan import Fault, FaultKind
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import (
     ROOM,

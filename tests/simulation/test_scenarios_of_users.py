@@ -14,7 +14,7 @@ from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Bye, Intent, Ok, Quality, Set, Unset, UserStatus
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,

@@ -8,10 +8,10 @@ import pytest
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.sim.checks.justified_leaves import reaches_all_workers
-from presence_actors.sim.plan import is_worker
-from presence_actors.sim.plan_generator import Options, draw_plan
-from presence_actors.sim.run import Run
+from presence_actors.lab.sim.plan import is_worker
+from presence_actors.lab.sim.plan_generator import Options, draw_plan
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm.justified_leaves import reaches_all_workers
 
 pytestmark = pytest.mark.simulation
 

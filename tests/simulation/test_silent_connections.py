@@ -4,7 +4,7 @@ import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import Quality, Sub
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import ROOM, G, arrive, in_room, leaves, small_world, watch
 
 pytestmark = pytest.mark.simulation

@@ -11,7 +11,7 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
 )
-from presence_actors.sim.world import Client
+from presence_actors.lab.sim.cluster.world import Client
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, arrive, in_room, place, small_world, watch
 

@@ -13,29 +13,35 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.cli.sim import read_seeds
-from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import LeaveReason
-from presence_actors.sim.checks import (
+from presence_actors.lab.sim.command import read_seeds
+from presence_actors.lab.sim.history import Gone
+from presence_actors.lab.sim.partitions import TOPOLOGIES
+from presence_actors.lab.sim.plan import (
+    MATRIX,
+    Behaviour,
+    Fault,
+    FaultKind,
+    matrix_rows,
+    node_seats,
+)
+from presence_actors.lab.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
+from presence_actors.lab.sim.run import Outcome, Run, run_seed
+from presence_actors.lab.sim.shrink import shrink
+from presence_actors.lab.sim.swarm import (
     command_checks,
-    cost_checks,
     end_checks,
-    event_checks,
-    reachability_checks,
     replica_checks,
     subscriber_view_checks,
+    watcher_checks,
 )
-from presence_actors.sim.history import Gone
-from presence_actors.sim.plan import MATRIX, Behaviour, Fault, FaultKind, matrix_rows, node_seats
-from presence_actors.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
-from presence_actors.sim.population import has_app_server
-from presence_actors.sim.run import Outcome, Run, run_seed
-from presence_actors.sim.shrink import shrink
-from presence_actors.sim.topologies import TOPOLOGIES
+from presence_actors.lab.sim.swarm import replica_checks as cost_checks
+from presence_actors.lab.sim.swarm.workload import has_app_server
 
 if TYPE_CHECKING:
-    from presence_actors.core.gateway.sessions import Session
+    from presence_actors.core.gateway.sessions.session import Session
     from presence_actors.core.instants import Now
 
 pytestmark = pytest.mark.simulation
@@ -76,8 +82,8 @@ def test_every_checker_has_cases_to_evaluate() -> None:
         cost_checks,
         end_checks,
         subscriber_view_checks,
-        reachability_checks,
-        event_checks,
+        watcher_checks,
+        watcher_checks,
         replica_checks,
     )
     names = {name for module in modules for name in vars(module)}

@@ -13,11 +13,11 @@ import pytest
 from typer.testing import CliRunner
 
 from presence_actors.cli import app
-from presence_actors.cli.sim import Summary, replay_command
-from presence_actors.sim.nemesis import Injected
-from presence_actors.sim.plan import PLAN_VERSION
-from presence_actors.sim.plan_generator import Options
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.command import Summary, replay_command
+from presence_actors.lab.sim.nemesis import Injected
+from presence_actors.lab.sim.plan import PLAN_VERSION
+from presence_actors.lab.sim.plan_generator import Options
 from tests.command_line import run_here
 
 pytestmark = pytest.mark.simulation

@@ -10,9 +10,17 @@ from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Beat
 from presence_actors.errors import RemoteProtocolError, UsageError
-from presence_actors.sim.clocks import WallClocks
-from presence_actors.sim.network import Clog, Cut, Disturbed, Faults, Frame, Network, Throttle
-from presence_actors.sim.topologies import TOPOLOGIES, cut_pairs
+from presence_actors.lab.sim.cluster.network import (
+    Clog,
+    Cut,
+    Disturbed,
+    Faults,
+    Frame,
+    Network,
+    Throttle,
+)
+from presence_actors.lab.sim.cluster.process import WallClocks
+from presence_actors.lab.sim.partitions import TOPOLOGIES, cut_pairs
 
 A, B, C = NodeName("a/w0"), NodeName("a/w1"), NodeName("a/g0")
 HOSTS = [A, B, NodeName("a/w2"), C, NodeName("a/g1")]

@@ -15,8 +15,8 @@ from presence_actors.core.effects import (
 from presence_actors.core.events import ClientCaughtUp, ClientLagging, ClientSent
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 from presence_actors.core.vocabulary import CloseCode, Patch, Ping, Sub
-from presence_actors.sim.client import Client
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import ROOM, arrive, in_room, small_world, watch
 

@@ -10,18 +10,18 @@ from typing import Any
 import msgspec
 import pytest
 
-from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Reach
-from presence_actors.core.replica.attached_gateways import AttachedGateway
-from presence_actors.core.replica.orphans import Orphans
+from presence_actors.core.replica.gateways.attachments import AttachedGateway
+from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Intent, Patch, StatusFrame, Unset, UserStatus
-from presence_actors.sim.checks import command_checks, subscriber_view_checks
-from presence_actors.sim.checks.ground_truth import expected_status
-from presence_actors.sim.history import Gone
-from presence_actors.sim.run import Run
+from presence_actors.lab.sim.history import Gone
+from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.swarm import command_checks, subscriber_view_checks
+from presence_actors.lab.sim.swarm.ground_truth import expected_status
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member, run_checker
 from tests.simulation.test_command_checks import app, kick
 
@@ -70,7 +70,7 @@ def test_i4_reports_a_status_that_ignores_the_intent(
         busy = frame.status in (UserStatus.AWAY, UserStatus.DND)
         return msgspec.structs.replace(frame, status=UserStatus.ONLINE) if busy else frame
 
-    monkeypatch.setattr("presence_actors.core.gateway.topic_reporter.fold_user", cheerful)
+    monkeypatch.setattr("presence_actors.core.gateway.topics.statuses.fold_user", cheerful)
     device = room_member(run)
     device.ask(Intent(status="dnd"), run.world.elapsed_ms)
     messages = pass_time(run, 15_000)

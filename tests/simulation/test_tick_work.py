@@ -8,7 +8,7 @@ import pytest
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Hello, Identity, Intent, Set, Sub
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 
 pytestmark = pytest.mark.simulation
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.sim.trace import Trace
+from presence_actors.lab.sim.cluster.world import Trace
 
 Note = tuple[int, str, bytes | str | int]
 

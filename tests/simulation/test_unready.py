@@ -8,7 +8,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Quality, UserStatus
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,

@@ -17,8 +17,8 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
-from presence_actors.sim.network import Network
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.network import Network
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation import test_notifications
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import (

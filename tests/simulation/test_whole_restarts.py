@@ -10,7 +10,7 @@ import pytest
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
-from presence_actors.sim.world import World
+from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,

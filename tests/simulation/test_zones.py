@@ -9,7 +9,7 @@ import pytest
 
 from presence_actors.client.events import Status, View
 from presence_actors.core.ids import NodeName
-from presence_actors.sim.network import Disturbed, Faults
+from presence_actors.lab.sim.cluster.network import Disturbed, Faults
 from tests.simulation.world_stage import WorldStage
 from tests.stories.stage import Person
 from tests.stories.telling import (

@@ -20,7 +20,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
-from presence_actors.sim.world import Client, World
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.stories.stage import STORY_KNOBS
 
 __all__ = ["WorldStage"]

@@ -10,10 +10,10 @@ from benchmarks.cluster_changes import Changes, Run
 from benchmarks.cluster_figures import OURS, Measured
 from benchmarks.cluster_plan import Plan
 from benchmarks.cluster_targets import judge
-from presence_actors.bench.changes import account, random_senders
-from presence_actors.bench.errors import InvalidRun
-from presence_actors.bench.node_redis import NAME as BASELINE
-from presence_actors.bench.processes import Usage
+from presence_actors.lab.bench.errors import InvalidRun
+from presence_actors.lab.bench.meters import Usage
+from presence_actors.lab.bench.node_redis import NAME as BASELINE
+from presence_actors.lab.bench.rooms_load import account, random_senders
 
 
 def test_senders_are_seeded_and_rarely_follow_a_member_of_their_room():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import yaml
 
-from presence_actors.actors import local_ray
+from presence_actors.actors.local import local_ray
 from tests.project_files import ROOT, text_of
 
 DEPLOY = ROOT / "deploy"

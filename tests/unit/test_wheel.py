@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.bench.machine import commit_of
+from presence_actors.lab.bench.meters import commit_of
 from tests.project_files import ROOT
 
 

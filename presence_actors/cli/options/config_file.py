@@ -9,11 +9,10 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from presence_actors.cli.options.kinds import OFF
-from presence_actors.cli.options.table import BY_NAME, OPTIONS
+from presence_actors.cli.options.table import BY_NAME, OFF, OPTIONS
+from presence_actors.cli.options.toml_file import Entry, KeyPath, plain_name, read_entries
 from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located, read_option
-from presence_actors.cli.times import span_text, unit_warning
-from presence_actors.cli.toml_file import Entry, KeyPath, plain_name, read_entries
+from presence_actors.cli.quantities import span_text, unit_warning
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
 

@@ -1,37 +1,172 @@
-"""The options of a cluster. Flags, keys of the configuration file and `config show` derive from it.
+"""The options of a cluster. Flags, keys of the configuration file and `config show` derive from it."""
 
-To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A secret has its field
-in `Settings` instead, and its entry has a `load` function.
-"""
-
+import os
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from presence_actors.cli.key_files import read_secret
-from presence_actors.cli.options.kinds import (
-    DATA,
-    FILE,
-    FOLDER,
-    KEY_SOURCE,
-    NUMBER,
-    PORT_OR_OFF,
-    SCOPES,
-    SWITCH,
-    TEXT,
-    TEXTS,
-    Kind,
-    choice,
-    host_or,
-)
-from presence_actors.config import LogFormat, LogLevel, SocketLibrary
-from presence_actors.errors import ConfigError
-from presence_actors.runtime.private_files import public_form
-from presence_actors.runtime.saved_text import plain_key
+from presence_actors.config import NO_DATA, LogFormat, LogLevel, SocketLibrary
+from presence_actors.errors import ConfigError, UsageError
+from presence_actors.runtime.operator_files import exposure, plain_key, public_form
 
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Secret
+
+# The kinds of values that options take, whether they come from a flag or from a file.
+
+OFF: Final = "off"
+_VARIABLE: Final = re.compile(r"\$(?:[A-Za-z_]\w*|\{[^}]+\}|\(\w+\))")
+_SWITCH_WORDS: Final = {
+    **dict.fromkeys(("true", "yes", "on"), True),
+    **dict.fromkeys(("false", "no", OFF), False),
+}
+
+
+@dataclass(frozen=True)
+class Kind:
+    """The type of an option's flag, and how a given value becomes that of its field."""
+
+    flag_type: Any
+    #: Takes the value and the folder in which relative paths start.
+    #: Raises `ValueError` with the violated constraint.
+    read: Callable[[object, Path], Any]
+    metavar: str | None = None
+
+
+def _number(value: object, _folder: Path) -> int:
+    if isinstance(value, bool) or not re.fullmatch(r"-?[0-9]{1,20}", str(value).strip()):
+        raise ValueError("must be a whole number")
+    return int(str(value))
+
+
+def _port_or_off(value: object, folder: Path) -> int | None:
+    if value is False or str(value).strip().lower() == OFF:
+        return None
+    try:
+        return _number(value, folder)
+    except ValueError:
+        raise ValueError("must be a port, or off") from None
+
+
+def _switch(value: object, _folder: Path) -> bool:
+    switch = _SWITCH_WORDS.get(str(value).strip().lower())
+    if switch is None:
+        raise ValueError("must be true or false")
+    return switch
+
+
+def _text(value: object, _folder: Path) -> str:
+    if not isinstance(value, str | Path) or "\0" in str(value):
+        raise ValueError("must be text in quotes")
+    return str(value).strip()
+
+
+def _texts(value: object, _folder: Path) -> list[str]:
+    """Read a list, or one text with commas or spaces between its items."""
+    items = value.replace(",", " ").split() if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError('must be a list of texts, such as ["one", "two"]')
+    return [item.strip() for item in items]
+
+
+def _scopes(value: object, folder: Path) -> list[str]:
+    return sorted({"presence:" + name.removeprefix("presence:") for name in _texts(value, folder)})
+
+
+def _path(value: object, folder: Path) -> str:
+    """Return an absolute path. Links stay unresolved, so that replacing one changes the file."""
+    text = _text(value, folder)
+    try:
+        path = text and str((folder / Path(text).expanduser()).absolute())
+    except RuntimeError:
+        raise ValueError("must not start with the home of an unknown user") from None
+    # Expanding it would leave behind the records in a folder that really has this name.
+    if (variable := _VARIABLE.search(text)) and not os.path.lexists(path):
+        raise ValueError(
+            f"{variable[0]} is not expanded; write the path in full, or start it with ~"
+        )
+    return path
+
+
+def _key_source(value: object, folder: Path) -> str:
+    from presence_actors.edge.auth.key_cache import is_address
+
+    text = _text(value, folder)
+    return text if is_address(text) else _path(text, folder)
+
+
+def _data(value: object, folder: Path) -> str:
+    text = _text(value, folder)
+    if not text:
+        raise ValueError("must be a folder, or none")
+    return NO_DATA if text.lower() == NO_DATA else str(Path(_path(text, folder)).resolve())
+
+
+def host_or(word: str) -> Kind:
+    """Return the kind that takes a host, or this word in any letter case."""
+
+    def read(value: object, folder: Path) -> str:
+        text = _text(value, folder)
+        return word if text.lower() == word else text
+
+    return Kind(str, read)
+
+
+def choice(among: type[StrEnum]) -> Kind:
+    """Return the kind that takes one member of an enumeration, in any letter case."""
+
+    def read(value: object, _folder: Path) -> StrEnum:
+        try:
+            return among(str(value).strip().lower())
+        except ValueError:
+            raise ValueError(f"must be one of {', '.join(among)}") from None
+
+    return Kind(among, read)
+
+
+NUMBER: Final = Kind(int, _number)
+PORT_OR_OFF: Final = Kind(str, _port_or_off, "PORT|off")
+SWITCH: Final = Kind(bool, _switch)
+TEXT: Final = Kind(str, _text)
+TEXTS: Final = Kind(list[str], _texts)
+SCOPES: Final = Kind(list[str], _scopes)
+FILE: Final = Kind(Path, _path)
+FOLDER: Final = Kind(Path, _path, "DIR")
+KEY_SOURCE: Final = Kind(str, _key_source, "FILE|URL")
+DATA: Final = Kind(str, _data, "DIR")
+
+
+# Reads files with secrets.
+
+_BYTES_MAX: Final = 1024 * 1024
+
+
+def read_secret(path: Path, option: str) -> bytes:
+    """Read a secret from a private file.
+
+    Raises:
+        ConfigError: Other users have access to the file, or it is too long.
+        UsageError: The file cannot be read.
+    """
+    try:
+        with path.open("rb") as file:
+            if complaint := exposure(path):
+                raise ConfigError(option, str(path), complaint)
+            content = file.read(_BYTES_MAX + 1)
+    except OSError as error:
+        raise UsageError(f"--{option} {path} cannot be read ({error.strerror})") from error
+    if len(content) > _BYTES_MAX:
+        raise ConfigError(option, str(path), f"has more than {_BYTES_MAX} bytes, so it is no key")
+    return content.strip()
+
+
+# The options of a cluster. Flags, keys of the configuration file and `config show` derive from it.
+#
+# To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A secret has its field
+# in `Settings` instead, and its entry has a `load` function.
 
 
 @dataclass(frozen=True)
@@ -83,8 +218,8 @@ def _bearer_token(path: Path, option: str) -> "Secret":
 
 
 def _link_secret(path: Path, option: str) -> "Secret":
+    from presence_actors.actors.local.state_folder import parse_secret
     from presence_actors.actors.settings import Secret
-    from presence_actors.actors.zone_secret import parse_secret
 
     return Secret(parse_secret(_unpublished(path, option), str(path)))
 

@@ -27,6 +27,7 @@ from __future__ import annotations
 from itertools import starmap
 
 from presence_actors.config import AbuseLimits, Knobs
+from presence_actors.core.contract import Rng
 from presence_actors.core.effects import GatewayEffect, Send
 from presence_actors.core.events import (
     ActRequested,
@@ -52,35 +53,36 @@ from presence_actors.core.events import (
     TokenRenewed,
 )
 from presence_actors.core.explanation import SeatReport
-from presence_actors.core.gateway.admission import Admission
-from presence_actors.core.gateway.broadcasts import Broadcaster
-from presence_actors.core.gateway.client_requests import ClientRequests
-from presence_actors.core.gateway.commands import Commands
-from presence_actors.core.gateway.connections import Connections
-from presence_actors.core.gateway.doubts import Doubts
-from presence_actors.core.gateway.event_context import EventContext
-from presence_actors.core.gateway.explanations import Explanations
-from presence_actors.core.gateway.forget_commands import ForgetCommands
-from presence_actors.core.gateway.forgotten_users import ForgottenUsers
-from presence_actors.core.gateway.friend_lists import FriendLists
-from presence_actors.core.gateway.guest_arrivals import GuestArrivals
-from presence_actors.core.gateway.heartbeats import Heartbeats
+from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.gateway.access.quotas import UserQuotas
+from presence_actors.core.gateway.clients.admission import Admission, GuestArrivals
+from presence_actors.core.gateway.clients.broadcasts import Broadcaster
+from presence_actors.core.gateway.clients.connection import Heartbeats
+from presence_actors.core.gateway.clients.friend_lists import Doubts, FriendLists
+from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.permissions import ForgottenUsers, Permissions
+from presence_actors.core.gateway.clients.requests import ClientRequests
+from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
+from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
+from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.context import EventContext
+from presence_actors.core.gateway.http.commands import Commands
+from presence_actors.core.gateway.http.explanations import Explanations
+from presence_actors.core.gateway.http.privacy import ForgetCommands
+from presence_actors.core.gateway.http.queries import Queries
 from presence_actors.core.gateway.measures import GatewayMeasures
-from presence_actors.core.gateway.pending_acks import PendingAcks
-from presence_actors.core.gateway.permissions import Permissions
-from presence_actors.core.gateway.publish_schedule import TOPIC_WORK
-from presence_actors.core.gateway.queries import Queries
-from presence_actors.core.gateway.revocations import Revocations
-from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
-from presence_actors.core.gateway.stream_cursors import StreamCursors, cursor_of, mark_for
-from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
-from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import UserView
-from presence_actors.core.gateway.upstream import Upstream
-from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.gateway.user_quotas import UserQuotas
-from presence_actors.core.gateway.watchers import Watchers
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
+from presence_actors.core.gateway.topics.subscriptions import (
+    StreamCursors,
+    Subscriptions,
+    cursor_of,
+    mark_for,
+)
+from presence_actors.core.gateway.topics.views import UserView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.queue import PendingAcks
+from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import HELLO_WAIT_MS_MIN, WORK_PER_TICK
@@ -92,9 +94,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
-from presence_actors.core.randomness import Rng
-from presence_actors.core.shared.lease import earliest_deadline
-from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.shared.lease import StallGuard, earliest_deadline
 from presence_actors.core.values import FOR_ALL
 from presence_actors.core.views import GatewayView, HttpSessionsView, ZoneView
 from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Set, Sub, Talk

@@ -1,19 +1,8 @@
-"""Decides which messages a worker takes from whom, so that a zone writes for its own gateways only.
-
-1. A gateway attaches in its own zone, under its own id, and writes only entries that it holds.
-2. Another zone sends only gossip, broadcasts and zone reports. It calls only its gateways silent.
-3. In gossip from another zone, an entry's holder is in the zone of the entry's origin.
-4. A replica takes news of an origin in its own zone from another zone only if it has no better
-   source. Zones relay between replicas that cannot reach each other, and return the rows of ended
-   incarnations. Neither can be told from a forgery, because rows are not signed.
-
-A refused message is dropped like a lost one. A relay that has only overtaken the direct path passes
-when it is repeated, since the replica has those rows by then.
-"""
+"""Decides which messages a worker takes from which node."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import msgspec
@@ -42,9 +31,66 @@ from presence_actors.core.messages import (
     ZoneReport,
 )
 from presence_actors.core.replica.machine import ReplicaMachine
-from presence_actors.core.replica.readable_rows import is_readable
+from presence_actors.core.replica.records.erasure import is_receipt, vector_in
+from presence_actors.core.shared.end_requests import end_requests_in
+from presence_actors.core.shared.rules import ends_at, is_marker, is_rule, marker_in
+from presence_actors.core.values import (
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
+    decode_end,
+    decode_entry,
+    decode_intent,
+    decode_last_seen,
+    decode_notified,
+    entry_status,
+    overdue_since,
+)
 
-__all__ = ["Authorship"]
+__all__ = ["Authorship", "is_readable"]
+
+# Checks that a row from another zone decodes. Otherwise every process that read it would fail.
+
+_RECORDS: Final[dict[str, Callable[[bytes], object]]] = {
+    INTENT_KEY: decode_intent,
+    LAST_SEEN_KEY: decode_last_seen,
+    NOTIFIED_KEY: decode_notified,
+}
+
+
+def is_readable(which: int, row: Row) -> bool:
+    """Return whether the status and the value of a row fit its map and its kind."""
+    try:
+        if which == PRESENCE:
+            end_requests_in([row])
+            if row.live:
+                entry_status(row.status)
+                overdue_since(row.value)
+            (decode_entry if row.live else decode_end)(row.value)
+        elif is_marker(row):
+            marker_in(row)
+        elif is_receipt(row):
+            vector_in(row)
+        elif is_rule(row):
+            ends_at(row)
+        else:
+            _RECORDS[row.key[2]](row.value)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return False
+    return True
+
+
+# Decides which messages a worker takes from whom, so that a zone writes for its own gateways only.
+#
+# 1. A gateway attaches in its own zone, under its own id, and writes only entries that it holds.
+# 2. Another zone sends only gossip, broadcasts and zone reports. It calls only its gateways silent.
+# 3. In gossip from another zone, an entry's holder is in the zone of the entry's origin.
+# 4. A replica takes news of an origin in its own zone from another zone only if it has no better
+#    source. Zones relay between replicas that cannot reach each other, and return the rows of ended
+#    incarnations. Neither can be told from a forgery, because rows are not signed.
+#
+# A refused message is dropped like a lost one. A relay that has only overtaken the direct path
+# passes when it is repeated, since the replica has those rows by then.
 
 #: The number of (sender, reason) pairs remembered, so that each is reported once.
 _REPORTED_MAX: Final = 256

@@ -1,27 +1,75 @@
-"""Decides when a leaving or resting replica can go without a loss. It passes three states.
-
-* *Serving*, until every staying replica is synced, the gateways have changed over, another replica
-  is the bridge to other zones, and only silent gateways have entries with this replica's origin.
-* *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
-* *Released*: every staying replica covers that stamp, in memory and in its file. A vector advances
-  only with the end of the sender's log, so the stamp stands for all rows that this replica had.
-
-If a staying replica fails, this one serves again. If it writes again, it needs a new final stamp.
-"""
+"""Lists the replicas of a shard, and decides when one that leaves or rests can go."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from crdt import Origin, Stamp
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, NodeName
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.ids import NodeId, NodeName, ShardId
 from presence_actors.core.instants import Now
-from presence_actors.core.replica.attached_gateways import AttachedGateways
-from presence_actors.core.replica.gossip_rounds import Gossip
+from presence_actors.core.replica.gateways.attachments import AttachedGateways
+from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.placement import layout_of, members_of, retiring_from
 
-__all__ = ["Departure"]
+__all__ = ["Departure", "Membership", "membership_of"]
+
+# Derives the replicas of one shard, in all zones, from the zones' layouts.
+
+
+class Membership(NamedTuple):
+    """The workers with a replica of one shard."""
+
+    #: All of them, in all zones that are not retired.
+    members: tuple[NodeName, ...]
+    #: Those that have ever run.
+    started: tuple[NodeName, ...]
+    #: Those that restart on purpose.
+    resting: tuple[NodeName, ...]
+    #: Those of our zone that pass their work on, and those that take it.
+    retiring: tuple[NodeName, ...]
+    staying: tuple[NodeName, ...]
+
+
+def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Membership:
+    """Return a shard's membership. `replicas` applies to zones without a layout."""
+    ours = event.layout or layout_of(event.workers, replicas=replicas)
+    others = [
+        event.layouts.get(zone) or layout_of(workers, replicas=replicas)
+        for zone, workers in event.zones.items()
+    ]
+    zones = (event.workers, *event.zones.values())
+    started = {worker.name for workers in zones for worker in workers if worker.has_started}
+    members = [name for layout in (ours, *others) for name in members_of(shard, layout)]
+    retiring = retiring_from(shard, ours)
+    return Membership(
+        members=tuple(members),
+        started=tuple(name for name in members if name in started),
+        resting=tuple(
+            name
+            for layout in (ours, *others)
+            for name in retiring_from(shard, layout)
+            if name in layout.resting
+        ),
+        retiring=tuple(retiring),
+        staying=tuple(name for name in members_of(shard, ours) if name not in retiring),
+    )
+
+
+# Decides when a leaving or resting replica can go without a loss. It passes three states.
+#
+# * *Serving*, until every staying replica is synced, the gateways have changed over, another
+# replica
+#   is the bridge to other zones, and only silent gateways have entries with this replica's origin.
+# * *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
+# * *Released*: every staying replica covers that stamp, in memory and in its file. A vector
+# advances
+#   only with the end of the sender's log, so the stamp stands for all rows that this replica had.
+#
+# If a staying replica fails, this one serves again. If it writes again, it needs a new final stamp.
 
 
 class Departure:

@@ -48,7 +48,6 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
-from presence_actors.core.markers import is_marker
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -63,42 +62,39 @@ from presence_actors.core.messages import (
     PeerMessage,
     Reach,
 )
-from presence_actors.core.replica.adoption import (
-    newer_records,
-    records_to_compact,
-    restored_records,
-)
-from presence_actors.core.replica.attached_gateways import (
+from presence_actors.core.replica.departure import Departure, membership_of
+from presence_actors.core.replica.gateways.attachments import (
     NO_VECTORS,
     AttachedGateway,
     AttachedGateways,
 )
-from presence_actors.core.replica.departure import Departure
-from presence_actors.core.replica.erasure import Erasure
-from presence_actors.core.replica.gateway_liveness import GatewayLiveness
-from presence_actors.core.replica.gossip_rounds import Gossip, Peer
-from presence_actors.core.replica.invisible_intents import InvisibleIntents
-from presence_actors.core.replica.membership import membership_of
-from presence_actors.core.replica.merge_result import Interest, MergeResult
-from presence_actors.core.replica.notifications import Notifications
-from presence_actors.core.replica.orphans import Orphans
-from presence_actors.core.replica.repair import Transfer
-from presence_actors.core.replica.retention import Retention
-from presence_actors.core.replica.row_history import RowHistory
-from presence_actors.core.replica.session_notes import sessions_since
-from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.replica.unsure_rows import resolve_unsure
-from presence_actors.core.replica.user_records import (
+from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.replica.peers.gossip import Gossip, Peer
+from presence_actors.core.replica.peers.repair import Transfer
+from presence_actors.core.replica.reachability import Orphans
+from presence_actors.core.replica.records.adoption import (
+    newer_records,
+    records_to_compact,
+    restored_records,
+    sessions_since,
+)
+from presence_actors.core.replica.records.erasure import Erasure
+from presence_actors.core.replica.records.notifications import Notifications
+from presence_actors.core.replica.records.retention import Retention
+from presence_actors.core.replica.records.user_records import (
+    InvisibleIntents,
     intent_records,
     intents_to_repeat,
     records_of_last_seen,
     rule_records,
 )
-from presence_actors.core.rules import is_rule
-from presence_actors.core.shared.awaited_clients import AwaitedClients
+from presence_actors.core.replica.row_history import RowHistory
+from presence_actors.core.replica.store import Interest, MergeResult, ShardStore
+from presence_actors.core.replica.writer import resolve_unsure
 from presence_actors.core.shared.end_requests import end_request_of
+from presence_actors.core.shared.lease import AwaitedClients, StallGuard
 from presence_actors.core.shared.reliable_stream import Stream
-from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.shared.rules import is_marker, is_rule
 from presence_actors.core.stored import Restored, Sessions
 from presence_actors.core.values import (
     FOR_ALL,

@@ -14,16 +14,14 @@ from typing import Final
 
 from crdt import Row
 from crdt.hlc import stamp_wall
-from presence_actors.core.epochs import is_same_resume
-from presence_actors.core.explanation import SeatReport
+from presence_actors.core.epochs import is_same_resume, made_at
+from presence_actors.core.explanation import Cause, Recorded, SeatReport
 from presence_actors.core.ids import NodeId, Topic, started_wall
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.markers import Markers, is_marker
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.replica.merge_result import MergeResult
-from presence_actors.core.shared.intent_order import made_at
-from presence_actors.core.transition_ring import TransitionRing
-from presence_actors.core.transitions import Cause, Recorded
+from presence_actors.core.replica.store import MergeResult
+from presence_actors.core.shared.rules import Markers, is_marker
+from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.values import (
     INTENT_KEY,
     LeaveReason,

@@ -71,17 +71,16 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.coverage import Coverage, coverage_of
-from presence_actors.core.replica.gateway_streams import GatewayStreams
+from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
+from presence_actors.core.replica.peers.zones import ZoneDirectory
 from presence_actors.core.replica.persistence import Persistence
+from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
-from presence_actors.core.replica.user_records import records_to_relay
-from presence_actors.core.replica.zones import ZoneDirectory
-from presence_actors.core.shared.awaited_clients import AwaitedClients
-from presence_actors.core.shared.moves import Progress
-from presence_actors.core.shared.placement import layout_of, members_of
+from presence_actors.core.shared.lease import AwaitedClients
+from presence_actors.core.shared.placement import Progress, layout_of, members_of
+from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.shared.reliable_stream import Stream
-from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]

@@ -18,7 +18,6 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import (
     CountHappened,
     JoinHappened,
@@ -30,6 +29,7 @@ from presence_actors.core.effects import (
     UpdateHappened,
     ViewHappened,
 )
+from presence_actors.core.entries import checksum_of
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX

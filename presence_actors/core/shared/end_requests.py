@@ -27,7 +27,7 @@ from typing import Final
 import msgspec
 
 from crdt import REMOVED, Origin, Row, Stamp
-from presence_actors.core.client_entries import entry_ref
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import LeaveReason, decode_end
@@ -42,7 +42,7 @@ __all__ = [
     "matching_end_request",
 ]
 
-#: Session ids cannot contain control characters (`wire.identifiers`).
+#: Session ids cannot contain control characters (`wire.validation`).
 _MARK: Final = "\x1fdismissed"
 
 

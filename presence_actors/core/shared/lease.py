@@ -1,10 +1,4 @@
-"""Tracks when leases expire.
-
-A `LeaseTable` stores one expiry per key. Renewing is one dictionary write, because it happens on
-every heartbeat. A heap stores *some* instant at or before each key's expiry, and is corrected only
-when that instant is reached. The cost of sorting therefore depends on the number of keys and their
-lease time, not on the number of heartbeats.
-"""
+"""Tracks when leases expire, and when their expiry must wait."""
 
 from __future__ import annotations
 
@@ -16,7 +10,14 @@ from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
 
-__all__ = ["Agenda", "LeaseTable", "earliest_deadline"]
+__all__ = ["Agenda", "AwaitedClients", "LeaseTable", "StallGuard", "earliest_deadline"]
+
+# Tracks when leases expire.
+#
+# A `LeaseTable` stores one expiry per key. Renewing is one dictionary write, because it happens on
+# every heartbeat. A heap stores *some* instant at or before each key's expiry, and is corrected
+# only when that instant is reached. The cost of sorting therefore depends on the number of keys and
+# their lease time, not on the number of heartbeats.
 
 K = TypeVar("K", bound=int | str | tuple[object, ...])
 #: Fewer stale items are not worth rebuilding the heap.
@@ -149,3 +150,75 @@ def earliest_deadline(*tables: _HasDeadline) -> Instant | None:
         if instant is not None and (earliest is None or instant < earliest):
             earliest = instant
     return earliest
+
+
+# Keeps a machine from expiring leases right after a stall.
+#
+# After a process was suspended or its event loop blocked, every lease looks expired while the
+# heartbeats that would renew it are still unread. So a machine that runs `stall_ms` late expires
+# nothing for `span_ms`. It still handles input and sends.
+
+
+class StallGuard:
+    """Tracks whether a machine has just resumed from a stall.
+
+    >>> guard = StallGuard(Instant(0), stall_ms=1_000, span_ms=500)
+    >>> guard.note(due=Instant(100), now=Instant(1_100))
+    >>> guard.is_active(Instant(1_599)), guard.is_active(Instant(1_600))
+    (True, False)
+    """
+
+    __slots__ = ("_ran_at", "_span_ms", "_stall_ms", "_stalled_at", "until")
+
+    def __init__(self, now: Instant, *, stall_ms: int, span_ms: int) -> None:
+        self._stall_ms = stall_ms
+        self._span_ms = span_ms
+        #: Nothing expires before this instant.
+        self.until = now
+        #: When the machine last ran, and when it last ran before the latest stall.
+        self._ran_at = self._stalled_at = now
+
+    def note(self, *, due: Instant | None, now: Instant) -> None:
+        """Record that the machine runs at `now` and was scheduled for `due`."""
+        if due is not None and now - due >= self._stall_ms:
+            # A machine stays late for each input until its next tick, which is still one stall.
+            self._stalled_at = self._stalled_at if self.is_active(now) else self._ran_at
+            self.until = Instant(now + self._span_ms)
+        self._ran_at = now
+
+    def unread_since(self, now: Instant) -> Instant:
+        """Return the earliest time at which input that is read now can have arrived."""
+        return self._stalled_at if self.is_active(now) else now
+
+    def is_active(self, now: Instant) -> bool:
+        """Return whether expiry is suspended."""
+        return now < self.until
+
+
+# Tracks until when clients that a gateway of the zone has turned away may still return.
+#
+# A gateway tells each worker of its own refusals in `Beat`, and a worker tells each gateway of all
+# of them in `BeatAck`. No gateway repeats what it was told, so an echo prolongs nothing.
+
+
+class AwaitedClients:
+    """The latest time by which a refused client tries again.
+
+    >>> awaited = AwaitedClients()
+    >>> awaited.note(500, Instant(0))
+    >>> awaited.note(100, Instant(200))
+    >>> awaited.left_ms(Instant(200)), awaited.left_ms(Instant(600))
+    (300, 0)
+    """
+
+    def __init__(self) -> None:
+        self._until: Instant | None = None
+
+    def note(self, within_ms: int, now: Instant) -> None:
+        """Record that a client may take this long to return."""
+        if within_ms > self.left_ms(now):
+            self._until = Instant(now + within_ms)
+
+    def left_ms(self, now: Instant) -> int:
+        """Return how much longer clients are awaited, or 0."""
+        return 0 if self._until is None else max(0, self._until - now)

@@ -23,7 +23,7 @@ from crdt import Row
 from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.rules import LAST_SEEN_PRIVATE, is_on
+from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, is_on
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
+from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.edge.auth.keys import KEY_RULE, Key, public_keys
-from presence_actors.edge.auth.origins import is_loopback
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.http_proxy import via_proxy
 

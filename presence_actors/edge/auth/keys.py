@@ -15,8 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.errors import ConfigError
-from presence_actors.runtime.private_files import public_form
-from presence_actors.runtime.saved_text import plain_key, plain_pem
+from presence_actors.runtime.operator_files import plain_key, plain_pem, public_form
 
 __all__ = [
     "KEY_BYTES_MIN",

@@ -9,20 +9,20 @@ from typing import Final
 
 import jwt
 
+from presence_actors.core.grants import Scope, known_scopes
 from presence_actors.core.limits import PERMISSION_MS_MAX
-from presence_actors.core.scopes import Scope, known_scopes
 from presence_actors.edge.auth.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
+    LIFETIME_RULE,
     NAMESPACE_RULE,
     PERMIT_AUDIENCE,
     is_namespace,
+    permission_claims,
 )
 from presence_actors.edge.auth.keys import signing_key
-from presence_actors.edge.auth.permission_claims import LIFETIME_RULE, permission_claims
 from presence_actors.errors import UsageError
-from presence_actors.wire.identifiers import identifier
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
     "OPEN_PREFIX",

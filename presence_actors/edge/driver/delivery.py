@@ -1,11 +1,16 @@
-"""Encodes the machine's messages for their recipients, and queues the frames."""
+"""Writes the machine's messages to their recipients, without waiting for any of them."""
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from time import monotonic
+from typing import Final
 
 from presence_actors.core.effects import Deliver, PassOn
+from presence_actors.core.events import ClientCaughtUp, ClientLagging
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.vocabulary import (
     CloseCode,
@@ -16,15 +21,236 @@ from presence_actors.core.vocabulary import (
     StatusFrame,
     Welcome,
 )
-from presence_actors.edge.driver.client import Client
-from presence_actors.edge.driver.connection import Adapter
+from presence_actors.edge.driver.connection import Adapter, Client
+from presence_actors.edge.driver.io_uring import ARENA_BYTES, SendRing, find_ring
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.refusals import Refusals
-from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
-from presence_actors.edge.driver.write_queue import WriteQueue
-from presence_actors.wire.dialog_output import Turn
+from presence_actors.wire.stock.channels import Turn
 
-__all__ = ["Delivery"]
+__all__ = ["Delivery", "SlowReaderDetector", "WriteQueue"]
+
+# Detects clients that fall behind with reading, and when they have caught up.
+#
+# One batch of frames, such as a large room's snapshot, can be any size, and a client that is still
+# reading it is not lagging. So lag is the growth of the backlog above its smallest size after that
+# batch. A client that keeps up with changes never reaches the limit, however large its snapshot
+# was. A client that reads nothing reaches it after a fixed number of bytes, at any rate of change.
+#
+# The byte limits in `EdgeLimits` may be tuned: they trade memory against early snapshots.
+# `core.gateway.clients.slow_readers` decides what a lagging client receives.
+
+
+class SlowReaderDetector:
+    """Monitors backlogs and reports lagging clients to `core.gateway.clients.slow_readers`.
+
+    Only the hard limit, `unsent_bytes_max`, disconnects a client without asking the machine.
+
+    Args:
+        post: Posts an event to the machine.
+    """
+
+    def __init__(self, post: Callable[[ClientLagging | ClientCaughtUp], None]) -> None:
+        self._post = post
+        self._lagging: dict[ConnectionId, Client] = {}
+        self._check_timer: asyncio.TimerHandle | None = None
+
+    def is_too_slow(self, client: Client, limits: EdgeLimits) -> bool:
+        """Return whether to disconnect the client. Notify the machine when it starts to lag."""
+        unsent = client.conn.unsent_bytes
+        if unsent == 0:
+            client.backlog_min = None
+            return False
+        if client.backlog_min is None or unsent < client.backlog_min:
+            client.backlog_min = unsent
+        behind = unsent - client.backlog_min
+        if behind <= min(limits.lag_bytes_max, limits.unsent_bytes_max):
+            return False
+        if client.lagging or not client.registered:
+            return behind > limits.unsent_bytes_max
+        client.lagging = True
+        self._lagging[client.id] = client
+        self._post(ClientLagging(client.id))
+        self._schedule_check(limits.lag_look_ms)
+        return False
+
+    def excuse(self, clients: Iterable[Client | None], limits: EdgeLimits) -> None:
+        """Exempt a snapshot of any size from lag, unless the backlog is already over the limit."""
+        for client in clients:
+            if client is not None and client.conn.unsent_bytes <= limits.unsent_bytes_max:
+                client.backlog_min = None
+
+    def stop(self) -> None:
+        """Stop the periodic check."""
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+            self._check_timer = None
+
+    def _schedule_check(self, after_ms: int) -> None:
+        if self._check_timer is None:
+            loop = asyncio.get_running_loop()
+            self._check_timer = loop.call_later(after_ms / 1_000, self._check_caught_up, after_ms)
+
+    def _check_caught_up(self, after_ms: int) -> None:
+        self._check_timer = None
+        for client in list(self._lagging.values()):
+            if not client.registered:
+                del self._lagging[client.id]
+            elif client.conn.unsent_bytes == 0:
+                del self._lagging[client.id]
+                client.lagging, client.backlog_min = False, None
+                self._post(ClientCaughtUp(client.id))
+        if self._lagging:
+            self._schedule_check(after_ms)
+
+
+# Flushes the connections that have buffered frames.
+
+_log = logging.getLogger(__name__)
+
+#: Connections per slice. Flushing one connection takes about 5 us.
+_SLICE_SIZE: Final = 250
+#: The time budget per iteration of the event loop, so that heartbeats and peer links are served
+#: during a large fan-out. It is a time, not a count: a busy gateway has long iterations, and at a
+#: few hundred connections in each it would fall behind despite spare capacity.
+_BUDGET_S: Final = 0.004
+#: After a long wait, the budget is this share of it, up to a limit. Otherwise a series of long
+#: ticks would delay every frame by seconds.
+_SHARE: Final = 0.5
+_BUDGET_S_MAX: Final = 0.05
+#: For fewer connections, io_uring costs more than it saves.
+_RING_CLIENTS_MIN: Final = 32
+
+
+class WriteQueue:
+    """Flushes each queued connection once, in slices over the next iterations of the event loop.
+
+    Args:
+        counts: The counters, for `sent_together`.
+        rings: Whether to send a slice through io_uring where it is available.
+    """
+
+    def __init__(self, counts: Counter[str], *, rings: bool) -> None:
+        self._counts = counts
+        self._dirty: list[Client] = []
+        self._flushing = False
+        self._rings = rings
+        self._ring: SendRing | None = None
+
+    def __len__(self) -> int:
+        return len(self._dirty)
+
+    @property
+    def is_long(self) -> bool:
+        """Whether a connection that is added now may have to wait for later iterations."""
+        return len(self._dirty) > _SLICE_SIZE
+
+    def add(self, client: Client) -> None:
+        """Queue a connection. Call this for the first frame buffered since its last flush."""
+        client.dirty = True
+        self._dirty.append(client)
+        if not self._flushing:
+            self._flushing = True
+            asyncio.get_running_loop().call_soon(self._flush)
+
+    def close(self) -> None:
+        """Release the ring. Later flushes use ordinary sends."""
+        self._rings = False
+        if self._ring is not None:
+            self._ring.close()
+            self._ring = None
+
+    def _flush(self, paused_at: float | None = None) -> None:
+        now = monotonic()
+        waited_s = 0 if paused_at is None else now - paused_at
+        until = now + min(max(_BUDGET_S, _SHARE * waited_s), _BUDGET_S_MAX)
+        while self._dirty:
+            slice_, self._dirty = self._dirty[:_SLICE_SIZE], self._dirty[_SLICE_SIZE:]
+            self._flush_slice(slice_)
+            if monotonic() >= until:
+                break
+        if self._dirty:
+            asyncio.get_running_loop().call_soon(self._flush, monotonic())
+        else:
+            self._flushing = False
+
+    def _flush_slice(self, clients: list[Client]) -> None:
+        ring = self._ring_for(len(clients))
+        if ring is not None:
+            self._flush_through_ring(clients, ring)
+            return
+        for client in clients:
+            client.dirty = False
+            client.conn.flush()
+
+    def _ring_for(self, count: int) -> SendRing | None:
+        if count < _RING_CLIENTS_MIN or not self._rings:
+            return None
+        if self._ring is None:
+            # Created lazily, because a ring belongs to the thread that first uses it.
+            self._ring = find_ring()
+            self._rings = self._ring is not None
+        return self._ring
+
+    def _flush_through_ring(self, clients: list[Client], ring: SendRing) -> None:
+        """Flush through the ring. Most clients get the same frame, and share one copy of it."""
+        batch = _Batch(ring)
+        last, offset = b"", 0
+        for client in clients:
+            client.dirty = False
+            frame = client.conn.take()
+            if frame is None:
+                client.conn.flush()
+                continue
+            if frame is not last:
+                last, offset = frame, batch.place(frame)
+            batch.clients.append(client)
+            batch.offsets.append(offset)
+            batch.lengths.append(len(frame))
+        batch.send()
+        self._counts["sent_together"] += batch.sent
+        if ring.broken is not None:
+            _log.warning("IoUringFailed reason=%s", ring.broken)
+            self.close()
+
+
+class _Batch:
+    """The sends of one system call."""
+
+    def __init__(self, ring: SendRing) -> None:
+        self._ring = ring
+        self._used = 0
+        #: Parallel lists: each recipient, and the position of its frame in the arena.
+        self.clients: list[Client] = []
+        self.offsets: list[int] = []
+        self.lengths: list[int] = []
+        #: The number of frames sent.
+        self.sent = 0
+
+    def place(self, frame: bytes) -> int:
+        """Copy a frame into the arena and return its offset. Send first if the arena is full."""
+        if self._used + len(frame) > ARENA_BYTES:
+            self.send()
+        offset, self._used = self._used, self._used + len(frame)
+        self._ring.arena[offset : self._used] = frame
+        return offset
+
+    def send(self) -> None:
+        """Send the batch. Bytes that a socket does not accept are buffered by its transport."""
+        if not self.clients:
+            return
+        descriptors = [client.conn.descriptor for client in self.clients]
+        results = self._ring.send(descriptors, self.offsets, self.lengths)
+        if results != self.lengths:
+            sends = zip(self.clients, self.offsets, self.lengths, results, strict=True)
+            for client, offset, length, taken in sends:
+                if taken != length:
+                    rest = self._ring.arena[offset + max(0, taken) : offset + length]
+                    client.conn.send_rest(bytes(rest))
+        self.sent += len(results)
+        self.clients, self.offsets, self.lengths, self._used = [], [], [], 0
+
+
+# Encodes the machine's messages for their recipients, and queues the frames.
 
 
 class Delivery:

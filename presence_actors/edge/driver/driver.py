@@ -1,11 +1,8 @@
-"""Turns connections into events for the gateway machine, and carries out its effects.
-
-The machine makes the decisions. The driver tracks only what cannot wait for one: unauthenticated
-connections (with a deadline and caps), and each connection's count of invalid frames and backlog.
-"""
+"""Turns connections into events for the gateway machine, and carries out its effects."""
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -37,6 +34,7 @@ from presence_actors.core.events import (
     DrainRequested,
     GatewayEvent,
     GuestConnected,
+    HeartbeatsReceived,
     PermitShown,
     QueryDropped,
     QueryReceived,
@@ -59,31 +57,69 @@ from presence_actors.core.vocabulary import (
     ShowPermit,
     Sub,
 )
-from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
-from presence_actors.edge.driver.abuse_guard import AbuseGuard
-from presence_actors.edge.driver.admission_gate import AdmissionGate
-from presence_actors.edge.driver.admission_queue import Lane
-from presence_actors.edge.driver.client import Client
-from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
-from presence_actors.edge.driver.delivery import Delivery
-from presence_actors.edge.driver.fair_queue import FairQueue
-from presence_actors.edge.driver.heartbeat_batch import HeartbeatBatch
+from presence_actors.edge.auth.tokens import PermitGate, TokenRefused, TokenVerifier
+from presence_actors.edge.driver.abuse import AbuseGuard
+from presence_actors.edge.driver.admission import AdmissionGate, GatewayLike, GatewayState, Lane
+from presence_actors.edge.driver.arrivals import FairQueue, UnauthenticatedClients
+from presence_actors.edge.driver.connection import Adapter, Client, Conn, Dialog
+from presence_actors.edge.driver.delivery import Delivery, SlowReaderDetector, WriteQueue
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.machine_interface import GatewayLike, GatewayState
 from presence_actors.edge.driver.pending_requests import PendingRequests, QueryOptions
-from presence_actors.edge.driver.permit_gate import PermitGate
-from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
-from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
-from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.host import MachineHost
-from presence_actors.runtime.ticker import Ticker
-from presence_actors.wire.dialog_output import Introduction, Turn
+from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native import closing_code
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.stock.channels import Introduction, Turn
+from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["GatewayDriver"]
+__all__ = ["GatewayDriver", "HeartbeatBatch"]
+
+# Batches the heartbeats of a moment into one event.
+#
+# Nearly all incoming frames are heartbeats, and they carry no data. A batch is recorded, timed and
+# handled once, by `core.gateway.clients.connection`. A lease ends up to `_GATHER_SECONDS` later for it.
+
+_GATHER_SECONDS: Final = 0.5
+
+
+class HeartbeatBatch:
+    """Collects heartbeats until the next tick, or for a moment.
+
+    Args:
+        post: Posts an event to the machine.
+        counts: The counters, for `frames_in`.
+    """
+
+    def __init__(self, post: Callable[[HeartbeatsReceived], None], counts: Counter[str]) -> None:
+        self._post = post
+        self._counts = counts
+        self._connections: list[ConnectionId] = []
+        self._is_armed = False
+
+    def add(self, connection: ConnectionId) -> None:
+        """Record a heartbeat that needs no reply."""
+        self._connections.append(connection)
+        if not self._is_armed:
+            self._is_armed = True
+            asyncio.get_running_loop().call_later(_GATHER_SECONDS, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._is_armed = False
+        self.flush()
+
+    def flush(self) -> None:
+        """Post the heartbeats so far. Call this before a tick, which may expire their leases."""
+        if self._connections:
+            connections, self._connections = self._connections, []
+            self._counts["frames_in"] += len(connections)
+            self._post(HeartbeatsReceived(connections))
+
+
+# Turns connections into events for the gateway machine, and carries out its effects.
+#
+# The machine makes the decisions. The driver tracks only what cannot wait for one: unauthenticated
+# connections (with a deadline and caps), and each connection's count of invalid frames and backlog.
 
 _DEFAULT_OPTIONS: Final = QueryOptions()
 

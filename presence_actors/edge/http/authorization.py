@@ -1,28 +1,109 @@
-"""Checks tokens and scopes before an HTTP handler runs, and turns its errors into JSON.
-
-Revocations and permissions are the machine's to check, so every handler passes the identity on.
-"""
+"""Decides what an HTTP request may do, by its origin, token and permits."""
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
 from typing import Final
 
+import yarl
 from aiohttp import web
 
-from presence_actors.core.grants import Permit
+from presence_actors.core.commands import CheckAccess, Command
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.grants import Permit, Scope
 from presence_actors.core.ids import UserId
-from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
-from presence_actors.edge.auth.origins import bearer
+from presence_actors.edge.auth.headers import bearer, origin_allowed
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenRefused, TokenVerifier
-from presence_actors.edge.http.machine_calls import RequestRefused
-from presence_actors.edge.http.responses import refusal
-from presence_actors.errors import Unavailable
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.responses import failure, refusal
+from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
+from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["EVENTS", "PERMIT", "PERMITS_MAX", "PERMIT_HEADER", "TOKEN", "Authorizer", "require"]
+__all__ = [
+    "EVENTS",
+    "PERMIT",
+    "PERMITS_MAX",
+    "PERMIT_HEADER",
+    "TOKEN",
+    "Authorizer",
+    "CorsPolicy",
+    "RequestRefused",
+    "check_access",
+    "raise_refusal",
+    "require",
+    "run_command",
+]
+
+# Runs a caller's commands in the gateway machine, and raises the machine's refusals.
+
+_RETRY_MS: Final = 1_000
+
+
+class RequestRefused(PresenceError):
+    """The machine refused a request, which had no effect."""
+
+    definite = True
+
+    def __init__(self, err: Err) -> None:
+        super().__init__()
+        self.err = err
+
+    def __str__(self) -> str:
+        return f"{self.err.code}: {self.err.message}"
+
+
+def raise_refusal(refusal: Err | None) -> None:
+    """Raise the machine's refusal, if there is one.
+
+    Raises:
+        GatewayBusy: The same request may succeed later.
+        RequestRefused: Any other refusal.
+    """
+    if refusal is None:
+        return
+    if refusal.code is ErrorCode.UNAVAILABLE:
+        retry_after_ms = refusal.retry_after_ms or _RETRY_MS
+        raise GatewayBusy(what=refusal.message, where="", retry_after_ms=retry_after_ms)
+    raise RequestRefused(refusal)
+
+
+async def run_command(
+    driver: GatewayDriver, identity: Identity, command: Command, permits: tuple[Permit, ...] = ()
+) -> CommandResult:
+    """Run a command for a caller, and return once a replica has it.
+
+    Raises:
+        RequestRefused: The machine refused the command or the caller.
+        Unavailable: The gateway is busy, or the outcome is unknown.
+    """
+    result = await driver.command(identity.namespace, command, identity=identity, permits=permits)
+    raise_refusal(result.refusal)
+    return result
+
+
+async def check_access(
+    driver: GatewayDriver, identity: Identity, check: CheckAccess, permits: tuple[Permit, ...] = ()
+) -> None:
+    """Refuse a caller if the machine does. A machine that cannot answer refuses no caller.
+
+    So this alone must not protect presence data. An open gateway has nothing to check.
+
+    Raises:
+        RequestRefused: The token is revoked, or lacks a permission.
+    """
+    if driver.verifier.is_open:
+        return
+    with contextlib.suppress(Unavailable):
+        await run_command(driver, identity, check, permits)
+
+
+# Checks tokens and scopes before an HTTP handler runs, and turns its errors into JSON.
+#
+# Revocations and permissions are the machine's to check, so every handler passes the identity on.
 
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -164,3 +245,80 @@ def require(scope: Scope | None, identity: Identity) -> None:
         raise FrameRefused(
             ErrorCode.FORBIDDEN, f"this requires an app server's token with the scope {scope}"
         )
+
+
+# Allows cross-origin HTTP requests from exactly the origins that may open a socket.
+
+_PREFLIGHT_S = 600
+_ALLOW_ORIGIN = "Access-Control-Allow-Origin"
+
+
+class CorsPolicy:
+    """Checks the origin of requests and sets the CORS headers.
+
+    Args:
+        allowed: The allowed origins, besides the server's own.
+        gateway_urls: Returns the public URLs of the zone's gateways. Their origins are allowed too,
+            so that a gateway's page can fail over to another gateway.
+    """
+
+    def __init__(self, allowed: Collection[str], gateway_urls: Callable[[], Iterable[str]]) -> None:
+        self._allowed = allowed
+        self._gateway_urls = gateway_urls
+
+    def gateway_origins(self) -> set[str]:
+        """Return the origins of the pages of the zone's gateways."""
+        origins = set()
+        for url in self._gateway_urls():
+            with suppress(ValueError):  # A public URL may be invalid.
+                origin = yarl.URL(url.replace("ws", "http", 1)).origin()
+                origins.add(str(origin))
+                if origin.host == "127.0.0.1":
+                    origins.add(str(origin.with_host("localhost")))
+        return origins
+
+    def allows(self, origin: str | None, host: str | None) -> bool:
+        """Return whether a request with these values of Origin and Host is allowed."""
+        return (
+            origin_allowed(origin, host=host, allowed=self._allowed)
+            or origin in self.gateway_origins()
+        )
+
+    def refusal(self, request: web.Request) -> web.Response | None:
+        """Return a 403 response if the request's origin is not allowed, or None."""
+        origin = request.headers.get("Origin")
+        if self.allows(origin, request.headers.get("Host")):
+            return None
+        return failure(
+            403,
+            "forbidden_origin",
+            f"pages of {origin!r:.80} may not connect; allow them with --origin",
+        )
+
+    async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Add the headers that let an allowed origin read the response. Runs for every response.
+
+        Requests that need a preflight (other methods, a token in a header) still work only on
+        routes that serve `preflight`.
+        """
+        if _ALLOW_ORIGIN in response.headers:
+            return
+        response.headers.add("Vary", "Origin")
+        origin = request.headers.get("Origin")
+        if origin is not None and self.refusal(request) is None:
+            response.headers[_ALLOW_ORIGIN] = origin
+            response.headers["Access-Control-Expose-Headers"] = "ETag, Retry-After"
+
+    async def preflight(self, request: web.Request) -> web.Response:
+        """Answer a CORS preflight request."""
+        refusal = self.refusal(request)
+        if refusal is not None:
+            return refusal
+        headers = {
+            "Access-Control-Allow-Methods": "GET, POST",
+            "Access-Control-Allow-Headers": request.headers.get(
+                "Access-Control-Request-Headers", "authorization, content-type"
+            ),
+            "Access-Control-Max-Age": str(_PREFLIGHT_S),
+        }
+        return web.Response(status=204, headers=headers)

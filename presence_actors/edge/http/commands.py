@@ -1,8 +1,4 @@
-"""Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions.
-
-Status 200 means that a replica has the command, and 503 that the outcome is uncertain. Every
-command can be repeated with the same effect as sending it once.
-"""
+"""Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions."""
 
 from __future__ import annotations
 
@@ -12,35 +8,72 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
+from presence_actors.core.commands import (
+    Choose,
+    Forget,
+    Hide,
+    Kick,
+    Privacy,
+    Publish,
+    ReadPrivacy,
+    RevokeToken,
+    ShareLastSeen,
+    Withdraw,
+)
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
-from presence_actors.core.scopes import Scope
-from presence_actors.core.shared.rate_limit import RateLimiter
+from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.vocabulary import ErrorCode, Identity, Intent
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import Authorizer, require
-from presence_actors.edge.http.machine_calls import run_command
+from presence_actors.edge.http.authorization import Authorizer, require, run_command
 from presence_actors.edge.http.parameters import body_of, flag_of, only, segment, user_of
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.wire.http_bodies import (
+    BlocksBody,
     HeartbeatBody,
     IntentBody,
+    LastSeenFor,
     PresenceBody,
+    PrivacyBody,
+    RevocationBody,
+    blocks_of,
     decode_body,
     heartbeat_of,
     intent_of,
     kick_text,
     presence_of,
     ref_of,
+    revocation_of,
     session_named,
+    watcher_of,
 )
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["Carried", "Chosen", "CommandsApi", "Ended", "Kicked"]
+__all__ = [
+    "AccessRulesApi",
+    "Block",
+    "BlockList",
+    "BlocksChanged",
+    "Carried",
+    "Chosen",
+    "CommandsApi",
+    "Ended",
+    "ForgettingApi",
+    "Forgotten",
+    "Kicked",
+    "PrivacySettings",
+    "Revoked",
+]
+
+# Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions.
+#
+# Status 200 means that a replica has the command, and 503 that the outcome is uncertain. Every
+# command can be repeated with the same effect as sending it once.
 
 #: The rate limit for all devices of one user together. Beyond: 429.
 _BEATS_PER_SECOND: Final = 2
@@ -209,3 +242,186 @@ class CommandsApi:
                 ErrorCode.RATE_LIMITED,
                 f"a user's devices may send {_BEATS_PER_SECOND} requests per second in total",
             )
+
+
+# Serves the commands that restrict who sees whom: blocks, last-seen privacy and revocations.
+
+
+class Block(msgspec.Struct, frozen=True):
+    """Whether a user is hidden from a watcher."""
+
+    user: str
+    watcher: str
+    hidden: bool
+
+
+class BlockList(msgspec.Struct, frozen=True):
+    """All watchers from which a user is hidden, sorted."""
+
+    user: str
+    hidden_from: list[UserId]
+
+
+class BlocksChanged(msgspec.Struct, frozen=True):
+    """The watchers that a request named: the user is hidden from `added`, and not `removed`."""
+
+    user: str
+    added: list[UserId]
+    removed: list[UserId]
+
+
+class PrivacySettings(msgspec.Struct, frozen=True):
+    """The audience of a user's last-seen time."""
+
+    user: str
+    last_seen: LastSeenFor
+
+
+class Revoked(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A stored revocation. Times are seconds since 1970, as in tokens."""
+
+    user: str | None = None
+    room: str | None = None
+    users: list[UserId] = []
+    issued_before: int | None = None
+    jti: str | None = None
+    exp: int | None = None
+
+
+class AccessRulesApi:
+    """Serves the routes that read and change rules. All of them are for app servers."""
+
+    def __init__(self, driver: GatewayDriver, authorizer: Authorizer) -> None:
+        self._driver = driver
+        self._authorizer = authorizer
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes to serve."""
+        for_scope = self._authorizer.for_scope
+        user = f"/v1/users/{segment('user')}"
+        blocks, privacy = f"{user}/hidden-from", f"{user}/privacy"
+        block = f"{blocks}/{segment('watcher')}"
+        return [
+            web.put(block, for_scope(Scope.PRIVACY, self._change_block)),
+            web.delete(block, for_scope(Scope.PRIVACY, self._change_block)),
+            web.get(blocks, for_scope(Scope.PRIVACY, self._list_blocks)),
+            web.patch(blocks, for_scope(Scope.PRIVACY, self._change_blocks)),
+            web.get(privacy, for_scope(Scope.PRIVACY, self._get_privacy)),
+            web.put(privacy, for_scope(Scope.PRIVACY, self._set_privacy)),
+            web.post("/v1/revocations", for_scope(Scope.REVOKE, self._revoke)),
+        ]
+
+    async def _change_block(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        user, hidden = user_of(request), request.method == "PUT"
+        watcher = watcher_of(request.match_info["watcher"], user)
+        await run_command(self._driver, identity, Hide(user, [watcher], hidden))
+        return answer(Block(user, watcher, hidden))
+
+    async def _change_blocks(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        user = user_of(request)
+        hide, show = blocks_of(decode_body(await body_of(request), BlocksBody), user)
+        # Hide first, so that an interrupted request errs on the private side.
+        for command in (hide, show):
+            if command.watchers:
+                await run_command(self._driver, identity, command)
+        return answer(BlocksChanged(user, hide.watchers, show.watchers))
+
+    async def _list_blocks(self, request: web.Request, identity: Identity) -> web.Response:
+        privacy = await self._privacy(request, identity)
+        return answer(BlockList(user_of(request), privacy.hidden_from))
+
+    async def _get_privacy(self, request: web.Request, identity: Identity) -> web.Response:
+        privacy = await self._privacy(request, identity)
+        last_seen: LastSeenFor = "everybody" if privacy.shares_last_seen else "nobody"
+        return answer(PrivacySettings(user_of(request), last_seen))
+
+    async def _set_privacy(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        user = user_of(request)
+        last_seen = decode_body(await body_of(request), PrivacyBody).last_seen
+        await run_command(self._driver, identity, ShareLastSeen(user, last_seen == "everybody"))
+        return answer(PrivacySettings(user, last_seen))
+
+    async def _privacy(self, request: web.Request, identity: Identity) -> Privacy:
+        only(request.query, known=())
+        result = await run_command(self._driver, identity, ReadPrivacy(user_of(request)))
+        if result.privacy is None:
+            raise TypeError(result)
+        return result.privacy
+
+    async def _revoke(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        command = revocation_of(decode_body(await body_of(request), RevocationBody))
+        result = await run_command(self._driver, identity, command)
+        if isinstance(command, RevokeToken):
+            return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000))
+        issued_before = (result.at or 0) // 1_000
+        return answer(
+            Revoked(
+                user=command.user,
+                room=command.room,
+                users=command.watched,
+                issued_before=issued_before,
+            )
+        )
+
+
+# Serves the routes that forget a user, and that report how far this has come.
+
+#: How often `DELETE` asks again before it answers 202, and the pause before each time.
+_POLLS_MAX: Final = 10
+_POLL_SECONDS: Final = 0.4
+
+
+class Forgotten(msgspec.Struct, frozen=True):
+    """The state of a user's erasure."""
+
+    user: str
+    #: When the user was forgotten, in milliseconds since 1970; null if the user was not.
+    at: WallMs | None
+    done: bool
+    #: The workers, gateways and shards that may still have data of the user.
+    awaited: list[str]
+
+
+class ForgettingApi:
+    """Serves the routes of `Forget`, which are for app servers."""
+
+    def __init__(self, driver: GatewayDriver, authorizer: Authorizer) -> None:
+        self._driver = driver
+        self._authorizer = authorizer
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes to serve."""
+        for_scope, user = self._authorizer.for_scope, f"/v1/users/{segment('user')}"
+        return [
+            web.delete(user, for_scope(Scope.FORGET, self._forget)),
+            web.get(f"{user}/forgotten", for_scope(Scope.FORGET, self._report)),
+        ]
+
+    async def _forget(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        user = user_of(request)
+        first = state = _state(user, await run_command(self._driver, identity, Forget(user)))
+        for _ in range(_POLLS_MAX):
+            if state.done:
+                break
+            await asyncio.sleep(_POLL_SECONDS)
+            latest = await self._ask(user, identity)
+            # Until a replica has the new marker, the report is on an earlier one or on none.
+            state = latest if (latest.at or 0) >= (first.at or 0) else state
+        return answer(state, status=200 if state.done else 202)
+
+    async def _report(self, request: web.Request, identity: Identity) -> web.Response:
+        only(request.query, known=())
+        return answer(await self._ask(user_of(request), identity))
+
+    async def _ask(self, user: UserId, identity: Identity) -> Forgotten:
+        command = Forget(user, only_reports=True)
+        return _state(user, await run_command(self._driver, identity, command))
+
+
+def _state(user: UserId, result: CommandResult) -> Forgotten:
+    return Forgotten(user, result.at, result.at is not None and not result.awaited, result.awaited)

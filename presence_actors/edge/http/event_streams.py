@@ -15,8 +15,13 @@ from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import PERMIT, TOKEN, Authorizer
-from presence_actors.edge.http.machine_calls import RequestRefused, check_access
+from presence_actors.edge.http.authorization import (
+    PERMIT,
+    TOKEN,
+    Authorizer,
+    RequestRefused,
+    check_access,
+)
 from presence_actors.edge.http.parameters import cursor_of, named_in, only
 from presence_actors.errors import Unavailable
 from presence_actors.wire.event_stream import (
@@ -26,8 +31,7 @@ from presence_actors.wire.event_stream import (
     retry_event,
     retry_later_stream,
 )
-from presence_actors.wire.identifiers import USER, split_watched
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import USER, FrameRefused, split_watched
 
 __all__ = ["EventConn", "EventStreams"]
 

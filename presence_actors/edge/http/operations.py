@@ -11,19 +11,21 @@ import msgspec
 
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.explanation import Explanation
-from presence_actors.core.grants import Action
+from presence_actors.core.grants import Action, Scope
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
-from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import StatusFrame
-from presence_actors.edge.http.access_rules import (
+from presence_actors.edge.http.commands import (
     Block,
     BlockList,
     BlocksChanged,
+    Carried,
+    Chosen,
+    Ended,
+    Forgotten,
+    Kicked,
     PrivacySettings,
     Revoked,
 )
-from presence_actors.edge.http.commands import Carried, Chosen, Ended, Kicked
-from presence_actors.edge.http.forgetting import Forgotten
 from presence_actors.wire.http_bodies import (
     BlocksBody,
     HeartbeatBody,

@@ -17,9 +17,8 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, QUERY_ENTRIES_MA
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.driver.pending_requests import QueryOptions
 from presence_actors.wire.http_bodies import duration_ms_of, is_ref
-from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
     "body_in_time",

@@ -7,7 +7,7 @@ from typing import Final
 
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["BINARY", "CLOSE", "TEXT", "TOO_BIG", "data_frame", "truncate_reason"]
 

@@ -1,9 +1,8 @@
 """A slow system is not reported as wrong."""
 
-from presence_actors.bench.checksums import ExpectedState
-from presence_actors.bench.commands import Connect
-from presence_actors.bench.crowd import Crowd
-from presence_actors.bench.plan import Plan
+from presence_actors.lab.bench.commands import Connect
+from presence_actors.lab.bench.plan import Plan
+from presence_actors.lab.bench.rooms_load import Crowd, ExpectedState
 
 
 class SlowLoad:

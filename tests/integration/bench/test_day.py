@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from presence_actors.bench import node_redis
-from presence_actors.bench.day_measure import measure_day
-from presence_actors.bench.day_schedule import make_schedule
-from presence_actors.bench.plan import DayPlan
-from presence_actors.bench.raw_build import SOURCES, build_node
 from presence_actors.config import Knobs
-from presence_actors.core.session.reconnect import ReconnectPolicy
+from presence_actors.core.session.connection import ReconnectPolicy
 from presence_actors.core.vocabulary import Err, ErrorCode
+from presence_actors.lab.bench import node_redis
+from presence_actors.lab.bench.day import measure_day
+from presence_actors.lab.bench.day_schedule import make_schedule
+from presence_actors.lab.bench.plan import DayPlan
+from presence_actors.lab.bench.programs import SOURCES, build_node
 
 pytestmark = pytest.mark.sockets
 

@@ -9,12 +9,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from presence_actors.bench.child_process import child_process, wait_for_line
-from presence_actors.bench.errors import Skipped
-from presence_actors.bench.measure import Deadlines, measure_system
-from presence_actors.bench.plan import Plan
-from presence_actors.bench.raw_build import build_c
-from presence_actors.bench.system import Heartbeat, Running, System
+from presence_actors.lab.bench.errors import Skipped
+from presence_actors.lab.bench.plan import Plan
+from presence_actors.lab.bench.programs import build_c, child_process, wait_for_line
+from presence_actors.lab.bench.rooms import Deadlines, measure_system
+from presence_actors.lab.bench.system import Heartbeat, Running, System
 
 pytestmark = [pytest.mark.sockets]
 

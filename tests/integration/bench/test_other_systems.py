@@ -11,12 +11,11 @@ import msgspec
 import psutil
 import pytest
 
-from presence_actors.bench import phoenix, socket_io
-from presence_actors.bench.child_process import child_process, wait_for_line
-from presence_actors.bench.measure import measure_system
-from presence_actors.bench.plan import Plan
-from presence_actors.bench.raw_build import build_c
-from presence_actors.bench.system import Running
+from presence_actors.lab.bench import phoenix, socket_io
+from presence_actors.lab.bench.plan import Plan
+from presence_actors.lab.bench.programs import build_c, child_process, wait_for_line
+from presence_actors.lab.bench.rooms import measure_system
+from presence_actors.lab.bench.system import Running
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets]

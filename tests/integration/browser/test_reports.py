@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
-from presence_actors.experiments.definition import Strategy
-from presence_actors.experiments.report import (
+from presence_actors.lab.experiments.definition import Strategy
+from presence_actors.lab.experiments.report import (
     read_report,
     write_comparison,
     write_overview,

@@ -9,8 +9,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.actors.local.local_ray import LocalRay
+from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from tests.command_line import run_here
 

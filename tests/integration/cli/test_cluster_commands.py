@@ -20,10 +20,11 @@ from ray import cluster_resources
 from ray import kill as kill_actor
 from ray.util import placement_group
 
-from presence_actors.actors import actor_factory, connection, local_ray
 from presence_actors.actors.directory import SUPERVISOR
-from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.local_ray import LocalRay
+from presence_actors.actors.local.state_folder import ClusterState, StateFolder
+from presence_actors.actors.ray import actor_factory, connection
 from presence_actors.config import ClusterConfig
 from tests.command_line import run_here
 from tests.integration.cli.conftest import UP_S, Operator, remember

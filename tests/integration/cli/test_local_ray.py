@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.actors import local_ray
-from presence_actors.actors.local_ray import LocalRay
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.errors import Unavailable
 
 

@@ -15,23 +15,23 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import seats_of
-from presence_actors.actors.gateway import HostedGateway
-from presence_actors.actors.health.ray_contact import ray_answers
-from presence_actors.actors.process import Process
-from presence_actors.actors.secret_files import write_secret
+from presence_actors.actors.health.monitor import ray_answers
+from presence_actors.actors.local.secret_files import write_secret
+from presence_actors.actors.local.state_folder import ClusterState, StateFolder
+from presence_actors.actors.seats.gateway import HostedGateway
+from presence_actors.actors.seats.process import Process
+from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Secret, Settings
-from presence_actors.actors.state_folder import ClusterState, StateFolder
-from presence_actors.actors.supervision import Supervision
-from presence_actors.actors.worker import HostedWorker
-from presence_actors.cli.port_checks import check_ports, check_socket
-from presence_actors.cli.survey_client import connection_to
+from presence_actors.cli.examine.checks import check_ports, check_socket
+from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.config import ClusterConfig
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.links.cluster_secret import ClusterSecret
-from presence_actors.runtime.ticker import Ticker
+from presence_actors.runtime.timers import Ticker
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -162,7 +162,7 @@ def test_digests_are_computed_only_on_request_and_only_if_cheap(zone: Zone, monk
     survey = zone.call(lambda: zone.seats["a/g0"].process.health.survey(timeout_s=10))
     assert survey.seats["a/w0"].view.replicas[0].digest == ""
     assert len(digest()) == 32
-    monkeypatch.setattr("presence_actors.actors.worker._DIGEST_ENTRIES_MAX", -1)
+    monkeypatch.setattr("presence_actors.actors.seats.worker._DIGEST_ENTRIES_MAX", -1)
     assert digest() == ""
 
 

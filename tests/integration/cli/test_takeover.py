@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from presence_actors.actors.secret_files import write_secret
+from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Join, Leave, Status, Update, View
 from tests.integration.cli.conftest import Operator, error_lines

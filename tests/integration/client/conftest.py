@@ -18,9 +18,9 @@ import pytest
 from aiohttp import WSMsgType, web
 
 from presence_actors.core.effects import TopicAnswer
+from presence_actors.core.entries import merge_patch
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.shared.meta import merge_patch
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,

@@ -30,7 +30,7 @@ from presence_actors import (
     UserStatus,
     connect,
 )
-from presence_actors.client.stream import EVENTS_MAX, EventStream
+from presence_actors.client.events import EVENTS_MAX, EventStream
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Entry, ErrorCode, Hello, Patch, Set, Sub, Unset

@@ -15,9 +15,9 @@ import msgspec
 import pytest
 
 from presence_actors import Join, Leave, connect
+from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Entry, Intent
 from presence_actors.edge.auth.tokens import TokenVerifier
 from tests.command_line import run_here

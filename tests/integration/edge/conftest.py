@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.shared.rate_limit import RateLimiter
+from presence_actors.core.shared.rate_limits import RateLimiter
 from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 _HERE = Path(__file__).parent

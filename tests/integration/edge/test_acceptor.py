@@ -11,7 +11,7 @@ from typing import Self
 
 import pytest
 
-from presence_actors.edge.sockets.acceptor import Acceptor
+from presence_actors.edge.sockets.listener import Acceptor
 
 pytestmark = [pytest.mark.sockets]
 
@@ -110,7 +110,7 @@ def test_accepting_pauses_while_descriptors_are_exhausted(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The acceptor does not spin, and logs once per pause."""
-    monkeypatch.setattr("presence_actors.edge.sockets.acceptor._PAUSE_S", 0.05)
+    monkeypatch.setattr("presence_actors.edge.sockets.listener._PAUSE_S", 0.05)
 
     async def story() -> None:
         with House(per_turn=3) as house:
@@ -126,7 +126,7 @@ def test_accepting_pauses_while_descriptors_are_exhausted(
 
 
 def test_an_acceptor_closed_during_a_pause_stays_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("presence_actors.edge.sockets.acceptor._PAUSE_S", 0.02)
+    monkeypatch.setattr("presence_actors.edge.sockets.listener._PAUSE_S", 0.02)
 
     async def story() -> None:
         with House(per_turn=3) as house:

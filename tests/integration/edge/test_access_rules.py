@@ -13,7 +13,7 @@ import aiohttp
 import jwt
 import pytest
 
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import mint, mint_permit
 from presence_actors.edge.http.authorization import PERMITS_MAX
 from presence_actors.edge.http.operations import operations

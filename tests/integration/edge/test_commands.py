@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from presence_actors.client import connect
+from presence_actors.core.grants import Scope
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Hello, Set, Sub
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.errors import SessionLost

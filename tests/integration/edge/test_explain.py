@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from presence_actors import connect
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import mint
 from tests.integration.client.test_user_commands import presence, run
 from tests.integration.edge.scripted import KEY, Gateway

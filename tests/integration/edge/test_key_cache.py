@@ -218,7 +218,7 @@ def test_a_probe_says_what_is_wrong_with_an_address():
 
 @pytest.mark.parametrize("command", ["config check", "up"])
 def test_a_command_warns_about_keys_that_it_cannot_fetch(command, tmp_path, monkeypatch):
-    monkeypatch.setattr("presence_actors.cli.up._start", lambda *_, **__: sys.exit(0))
+    monkeypatch.setattr("presence_actors.cli.run.lifecycle._start", lambda *_, **__: sys.exit(0))
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"

@@ -12,15 +12,15 @@ import aiohttp
 import jsonschema
 import pytest
 
+from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
-from presence_actors.edge.auth.operators import operator_token
+from presence_actors.edge.auth.headers import operator_token
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.http.monitoring import StatusApi
 from presence_actors.edge.http.openapi import document
 from presence_actors.edge.http.operations import Operation, operations
-from presence_actors.edge.http.status import StatusApi
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster
@@ -280,7 +280,7 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
 def test_each_documented_response_occurs_and_fits_its_schema(
     play: Play, method: str, path: str, status: int, monkeypatch
 ) -> None:
-    monkeypatch.setattr("presence_actors.edge.http.forgetting._POLL_SECONDS", 0)
+    monkeypatch.setattr("presence_actors.edge.http.commands._POLL_SECONDS", 0)
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=1)

@@ -19,8 +19,8 @@ import pytest
 import yarl
 
 from presence_actors import connect
-from presence_actors.cli.rendering import entries_table
-from presence_actors.cli.terminal import console
+from presence_actors.cli.act.rendering import entries_table
+from presence_actors.cli.output import console
 from presence_actors.errors import PresenceError, UsageError
 from tests.integration.receiver import WebhookReceiver
 from tests.integration.small_cluster import SmallCluster

@@ -10,7 +10,7 @@ import pytest
 from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientTurnedAway
 from presence_actors.core.vocabulary import Hello
 from presence_actors.edge.driver import driver
-from presence_actors.edge.driver.fair_queue import FairQueue
+from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import Gateway, Play

@@ -7,8 +7,8 @@ from functools import cache
 
 import pytest
 
-from presence_actors.sim.plan_generator import SCENARIOS
-from presence_actors.sim.topologies import TOPOLOGIES
+from presence_actors.lab.sim.partitions import TOPOLOGIES
+from presence_actors.lab.sim.plan_generator import SCENARIOS
 from tests.command_line import run_here
 from tests.project_files import ROOT, markdown_files, name_of, python_files, report, text_of
 from tests.stories.node_stories import NODE_STORIES

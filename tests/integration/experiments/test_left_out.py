@@ -2,8 +2,8 @@
 
 import re
 
-from presence_actors.experiments.definition import Strategy
-from presence_actors.experiments.topologies import TOPOLOGIES
+from presence_actors.lab.experiments.definition import Strategy
+from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 
 

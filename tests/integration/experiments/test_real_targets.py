@@ -6,12 +6,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from presence_actors.experiments import real, simulated
-from presence_actors.experiments.definition import Experiment, Target
-from presence_actors.experiments.judge import judge
-from presence_actors.experiments.results import Verdict
-from presence_actors.experiments.schedule import Status
-from presence_actors.experiments.workload import draw_schedule
+from presence_actors.lab.experiments import real, simulated
+from presence_actors.lab.experiments.definition import Experiment, Target
+from presence_actors.lab.experiments.judge import judge
+from presence_actors.lab.experiments.results import Verdict
+from presence_actors.lab.experiments.schedule import Status
+from presence_actors.lab.experiments.workload import draw_schedule
 from tests.integration.machines.conftest import require
 
 pytestmark = [pytest.mark.ray]

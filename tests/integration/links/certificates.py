@@ -3,7 +3,7 @@
 import datetime as dt
 from pathlib import Path
 
-from presence_actors.actors.secret_files import write_secret
+from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.links.authority import KeyPair, issue, new_authority
 
 DAY = dt.timedelta(days=1)

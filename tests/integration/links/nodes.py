@@ -10,7 +10,7 @@ from presence_actors.links.certificates import LinkTls
 from presence_actors.links.connection import LinkInfo
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.link import LinkLimits
 from presence_actors.runtime.clock import Clock
 
 SECRET = b"a secret of the whole cluster"

@@ -8,8 +8,8 @@ import pytest
 import uvloop
 
 from presence_actors.core.instants import Instant
-from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.timers import Alarm
 
 pytestmark = pytest.mark.sockets
 

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from presence_actors.actors.changes.secret_change import require_no_split
+from presence_actors.actors.control.change_rules import require_no_split
+from presence_actors.actors.control.readiness import require_zones_follow_layouts
 from presence_actors.actors.directory import Directory, Seat
-from presence_actors.actors.process import HostEvent, Process
+from presence_actors.actors.seats.process import HostEvent, Process
 from presence_actors.actors.settings import Secret, Settings
-from presence_actors.actors.zone_join import require_zones_follow_layouts
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import MessagesReceived, PeerLinked
 from presence_actors.core.ids import NodeName, ZoneId

@@ -13,7 +13,7 @@ from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.connection import LinkConnection
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.link import LinkLimits
 from tests.integration.links.nodes import SECRET, STEP_SECONDS, Node, Play, linked_pair
 
 pytestmark = pytest.mark.sockets

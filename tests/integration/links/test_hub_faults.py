@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from presence_actors.links.faults import LinkFaults
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.link import LinkLimits
 from tests.integration.links.nodes import STEP_SECONDS, Node, Play, linked_pair
 
 pytestmark = pytest.mark.sockets

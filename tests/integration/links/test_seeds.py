@@ -8,7 +8,7 @@ import pytest
 from presence_actors.errors import UsageError
 from presence_actors.links.connection import SeedInfo
 from presence_actors.links.faults import LinkFaults
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.link import LinkLimits
 from tests.integration.links.nodes import STEP_SECONDS, Node, Play
 
 pytestmark = pytest.mark.sockets

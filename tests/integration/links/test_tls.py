@@ -10,8 +10,7 @@ from presence_actors.core.instants import Now, WallMs
 from presence_actors.links import certificates
 from presence_actors.links.certificates import LinkTls
 from presence_actors.links.faults import LinkFaults
-from presence_actors.links.frames import DATA, HELLO, frame
-from presence_actors.links.limits import LinkLimits
+from presence_actors.links.link import DATA, HELLO, LinkLimits, frame
 from presence_actors.links.tls import TlsContexts
 from presence_actors.runtime.clock import SystemClock
 from tests.integration.links.certificates import DAY, authority, write_bundle, write_folder

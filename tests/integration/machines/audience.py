@@ -16,10 +16,9 @@ from presence_actors.config import Knobs
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
-from presence_actors.experiments.real.network import Machine
-from presence_actors.sim.promise.judge import FRESH_MS
-from presence_actors.sim.promise.plans import ROOMS
-from presence_actors.sim.promise.record import (
+from presence_actors.lab.experiments.real.network import Machine
+from presence_actors.lab.sim.promise.judge import (
+    FRESH_MS,
     NEVER,
     STATUS,
     Device,
@@ -31,7 +30,8 @@ from presence_actors.sim.promise.record import (
     Stay,
     look_of,
 )
-from presence_actors.sim.promise.screens import StockMembers, show_client, show_frame
+from presence_actors.lab.sim.promise.plans import ROOMS
+from presence_actors.lab.sim.promise.workload import StockMembers, show_client, show_frame
 from presence_actors.wire.native import decode_server
 from tests.integration.machines.zone import WEBHOOK_PORT, Zone
 

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from presence_actors.client import Ended, Interrupted, Leave, Status
-from presence_actors.experiments.real.network import Network, why_unavailable
+from presence_actors.lab.experiments.real.network import Network, why_unavailable
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import User, Zone
 from tests.integration.polling import until

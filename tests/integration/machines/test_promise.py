@@ -13,9 +13,8 @@ import pytest
 
 from presence_actors.core.vocabulary import Scope
 from presence_actors.edge.auth.minting import mint
-from presence_actors.experiments.real.network import Machine, Network, why_unavailable
-from presence_actors.sim.promise.judge import FRESH_MS, SETTLED_MS, Judge
-from presence_actors.sim.promise.record import Cut, Interface
+from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
+from presence_actors.lab.sim.promise.judge import FRESH_MS, SETTLED_MS, Cut, Interface, Judge
 from tests.integration.machines.audience import Audience
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone

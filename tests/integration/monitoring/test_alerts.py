@@ -17,9 +17,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from presence_actors.actors.local_ray import processes_of
-from presence_actors.actors.metrics.catalog import METRICS, PREFIX
-from presence_actors.actors.state_folder import StateFolder
+from presence_actors.actors.health.metrics import METRICS, PREFIX
+from presence_actors.actors.local.local_ray import processes_of
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.client.blocking import connect
 from presence_actors.errors import PresenceError
 from tests.integration.cli.conftest import Operator

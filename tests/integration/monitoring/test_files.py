@@ -7,7 +7,7 @@ from pathlib import Path
 import yaml
 
 from presence_actors.actors.health.diagnosis import TroubleKind
-from presence_actors.actors.metrics.catalog import METRICS, PREFIX
+from presence_actors.actors.health.metrics import METRICS, PREFIX
 from tests.integration.monitoring.prometheus import (
     ALERTS,
     CONFIG,

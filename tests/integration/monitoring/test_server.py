@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 
 from presence_actors.actors.directory import Directory, GatewayEntry
-from presence_actors.actors.metrics.catalog import Reading
-from presence_actors.actors.metrics.server import Address, MetricsServer
+from presence_actors.actors.health.metrics import Reading
+from presence_actors.actors.health.metrics_server import Address, MetricsServer
 from presence_actors.errors import UsageError
 
 pytestmark = pytest.mark.sockets

@@ -115,7 +115,7 @@ def test_a_stock_client_closed_for_lagging_reconnects(
     package: str, node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After close code 4513, each client reconnects, rejoins and lists the newest state."""
-    monkeypatch.setattr("presence_actors.core.gateway.slow_reader_policy.LAG_MS_MAX", 500)
+    monkeypatch.setattr("presence_actors.core.gateway.clients.slow_readers.LAG_MS_MAX", 500)
 
     async def scenario() -> None:
         async with scene(package) as at:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from presence_actors.actors.takeover import drain_zone, end_zone_drain
+from presence_actors.actors.drain import drain_zone, end_zone_drain
 from presence_actors.edge.auth.tokens import mint
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.stock_client import Balancer, StockClient

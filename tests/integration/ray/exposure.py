@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.local import local_ray
 
 _WAIT_S = 30
 

@@ -11,11 +11,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Self
 
-from presence_actors.actors import drain, local_ray
+from presence_actors.actors import drain
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection
-from presence_actors.actors.state_folder import StateFolder
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Event
 from presence_actors.core.ids import zone_of

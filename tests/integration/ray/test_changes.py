@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.state_folder import StateFolder
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.errors import ConfigError, PresenceError, Unavailable
 from presence_actors.links.cluster_secret import ClusterSecret

@@ -9,9 +9,9 @@ import pytest
 import ray
 
 from presence_actors import connect
-from presence_actors.actors import actor_factory
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Directory
+from presence_actors.actors.ray import actor_factory
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.ids import NodeId, NodeName, is_newer
 from presence_actors.errors import Unavailable

@@ -9,9 +9,9 @@ import sys
 import pytest
 from rich.console import Console
 
-from presence_actors.cli.experiment import printing
-from presence_actors.experiments.report import CAVEAT, read_report
-from presence_actors.experiments.topologies import TOPOLOGIES
+from presence_actors.lab.experiments.command import printing
+from presence_actors.lab.experiments.report import CAVEAT, read_report
+from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT
 from tests.reports import GOLDEN, GOLDEN_V2
@@ -99,8 +99,8 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
 def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, monkeypatch):
     two = {name: TOPOLOGIES[name] for name in ("bridge", "lossy")}
     # First, or the command would import this module with two topologies for all later tests.
-    monkeypatch.setattr("presence_actors.cli.experiment.catalogue.TOPOLOGIES", two)
-    monkeypatch.setattr("presence_actors.experiments.topologies.TOPOLOGIES", two)
+    monkeypatch.setattr("presence_actors.lab.experiments.command.printing.TOPOLOGIES", two)
+    monkeypatch.setattr("presence_actors.lab.experiments.topologies.TOPOLOGIES", two)
     options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1", "--no-plots"]
     done = run_here("experiment", "all", *SHORT, *options, "--out", str(tmp_path))
     assert row(done.stdout, "lossy") == ["lossy", "unknown"]

@@ -5,8 +5,8 @@ from itertools import pairwise
 
 import pytest
 
-from presence_actors.experiments import report as pages
-from presence_actors.experiments.report.files import encode_report
+from presence_actors.lab.experiments import report as pages
+from presence_actors.lab.experiments.report.files import encode_report
 from tests.command_line import run_here
 from tests.project_files import ROOT, text_of
 

@@ -11,14 +11,14 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from presence_actors.experiments.definition import Experiment
-from presence_actors.experiments.history import TRAFFIC_STEP_MS, History
-from presence_actors.experiments.judge import judge
-from presence_actors.experiments.results import Verdict
-from presence_actors.experiments.schedule import Action, Schedule, Status, Verb
-from presence_actors.experiments.simulated import play
-from presence_actors.experiments.topologies import TOPOLOGIES
-from presence_actors.experiments.workload import draw_schedule
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, History
+from presence_actors.lab.experiments.judge import judge
+from presence_actors.lab.experiments.results import Verdict
+from presence_actors.lab.experiments.schedule import Action, Schedule, Status, Verb
+from presence_actors.lab.experiments.simulated import play
+from presence_actors.lab.experiments.topologies import TOPOLOGIES
+from presence_actors.lab.experiments.workload import draw_schedule
 
 pytestmark = pytest.mark.simulation
 
@@ -176,7 +176,7 @@ def test_a_history_is_the_same_in_another_process_with_other_hashes() -> None:
     experiment = _short("lossy", one_zone=True, duration_ms=2_000)
     schedule = msgspec.structs.replace(draw_schedule(experiment, 2), bulk_users=50, end_ms=4_000)
     program = (
-        "import pickle, sys, msgspec; from presence_actors.experiments.simulated import play;"
+        "import pickle, sys, msgspec; from presence_actors.lab.experiments.simulated import play;"
         "history = play(*pickle.load(sys.stdin.buffer), lambda *_: None);"
         "sys.stdout.buffer.write(msgspec.json.encode(history))"
     )

@@ -9,13 +9,20 @@ from bisect import bisect_left
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy
-from presence_actors.experiments.history import History
-from presence_actors.experiments.judge import judge
-from presence_actors.experiments.results import Rule, Run, Verdict
-from presence_actors.experiments.schedule import Action, Fault, FaultKind, Schedule, Status, Verb
-from presence_actors.experiments.strategies import Variant, variants
-from presence_actors.experiments.workload import draw_schedule
+from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy
+from presence_actors.lab.experiments.history import History
+from presence_actors.lab.experiments.judge import judge
+from presence_actors.lab.experiments.results import Rule, Run, Verdict
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    Fault,
+    FaultKind,
+    Schedule,
+    Status,
+    Verb,
+)
+from presence_actors.lab.experiments.strategies import Variant, variants
+from presence_actors.lab.experiments.workload import draw_schedule
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.simulation

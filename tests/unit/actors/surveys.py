@@ -4,9 +4,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from presence_actors.actors.directory import Description, Directory, Inspection, seats_of
+from presence_actors.actors.directory import (
+    Description,
+    Directory,
+    Environment,
+    FolderSpace,
+    Inspection,
+    PeerClock,
+    Signals,
+    seats_of,
+)
 from presence_actors.actors.health.survey import Survey, survey_of
-from presence_actors.actors.signals import Environment, FolderSpace, PeerClock, Signals
 from presence_actors.config import ClusterConfig
 from presence_actors.core.views import GatewayView, PeerLag, ReplicaView, WorkerView
 from presence_actors.links.connection import LinkInfo

@@ -7,7 +7,7 @@ import pytest
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Seat
-from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 

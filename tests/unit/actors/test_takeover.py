@@ -2,9 +2,9 @@
 
 import pytest
 
-from presence_actors.actors import takeover
+from presence_actors.actors import drain as takeover
 from presence_actors.actors.directory import Directory, GatewayEntry, Seat, WorkerEntry
-from presence_actors.actors.takeover import drain_zone, end_zone_drain
+from presence_actors.actors.drain import drain_zone, end_zone_drain
 from presence_actors.actors.takeover_reports import SeatState, ZoneState
 from presence_actors.config import ClusterConfig
 from presence_actors.core.messages import Worker, ZoneReport

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.actors.local.local_ray import LocalRay
+from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.cli.gateways import (
     KEY_VARIABLE,
     URL_VARIABLE,

@@ -1,7 +1,7 @@
 """Tests what counts as evidence of a gateway's death, and how long a silence lasts."""
 
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.roster import Roster
+from presence_actors.core.messages import Roster
 from presence_actors.core.shared.silence import Silence
 from tests.unit.core.builders import G0, G1, incarnation
 

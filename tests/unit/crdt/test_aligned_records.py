@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from crdt.aligned_records import Field, passes, records_of, run_of
+from crdt.arrays import Field, passes, records_of, run_of
 
 
 @pytest.mark.parametrize("count", [1, 24, 5000, 300_000])

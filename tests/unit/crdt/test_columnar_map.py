@@ -29,8 +29,8 @@ from crdt import (
     VersionVector,
     pack_stamp,
 )
-from crdt.entries import ORIGINS_MAX
-from crdt.merging import Had
+from crdt.table.entries import ORIGINS_MAX
+from crdt.table.merging import Had
 
 A, B = Origin("a"), Origin("b")
 KEYS: list[Key] = [(f"room:{number % 3}", f"user-{number}", "s") for number in range(30)]

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from crdt.sorting import leaders, order_of, repeats
+from crdt.arrays import leaders, order_of, repeats
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 700, 70_000])

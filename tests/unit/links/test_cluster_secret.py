@@ -5,7 +5,7 @@ import hashlib
 import msgspec
 import pytest
 
-from presence_actors.actors.zone_secret import parse_secret
+from presence_actors.actors.local.state_folder import parse_secret
 from presence_actors.core.ids import NodeId
 from presence_actors.errors import ConfigError, RemoteProtocolError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of

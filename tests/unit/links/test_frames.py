@@ -3,7 +3,7 @@
 import pytest
 
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.links.frames import DATA, KEEP_ALIVE, FrameReader, frame, frame_header
+from presence_actors.links.link import DATA, KEEP_ALIVE, FrameReader, frame, frame_header
 
 
 def test_a_frame_that_comes_byte_by_byte_is_read_once_whole() -> None:

@@ -9,18 +9,23 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.errors import LocalProtocolError
 from presence_actors.links.cluster_secret import fingerprint_of
-from presence_actors.links.frames import DATA, HELLO, KEEP_ALIVE, PROOF, frame, frame_header
 from presence_actors.links.handshake import LinkIdentity, Role, Side
-from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import (
+    DATA,
+    HELLO,
+    KEEP_ALIVE,
+    PROOF,
     FrameArrived,
     LinkClosed,
     LinkEffect,
+    LinkLimits,
     LinkMachine,
     LinkOpened,
     LinkPeer,
     LinkState,
     WriteBytes,
+    frame,
+    frame_header,
 )
 from presence_actors.wire.peer import VERSION, VERSIONS
 

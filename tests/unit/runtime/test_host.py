@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost, Recorded
+from presence_actors.runtime.timers import Alarm
 
 
 class ManualClock:

@@ -13,10 +13,14 @@ from contextlib import closing
 import pytest
 
 from presence_actors.config import LogFormat
-from presence_actors.runtime.logs.files import FILES, LogFile, read_after
-from presence_actors.runtime.logs.handler import WAITING_BYTES_MAX, LogHandler
-from presence_actors.runtime.logs.lines import entry_of, parse_entries
-from presence_actors.runtime.pseudonyms import Pseudonyms
+from presence_actors.runtime.logs.files import (
+    FILES,
+    WAITING_BYTES_MAX,
+    LogFile,
+    LogHandler,
+    read_after,
+)
+from presence_actors.runtime.logs.lines import Pseudonyms, entry_of, parse_entries
 
 
 def record(text: str, *values: object, error: Exception | None = None) -> logging.LogRecord:
@@ -153,7 +157,7 @@ class Disk:
 
 @pytest.fixture
 def disk(monkeypatch):
-    monkeypatch.setattr("presence_actors.runtime.logs.handler._FLUSH_SECONDS", 60)
+    monkeypatch.setattr("presence_actors.runtime.logs.files._FLUSH_SECONDS", 60)
     made = Disk()
     with closing(made.handler):
         yield made

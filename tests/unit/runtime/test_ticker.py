@@ -9,7 +9,7 @@ import pytest
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.runtime.host import MachineHost
-from presence_actors.runtime.ticker import Role, Ticker
+from presence_actors.runtime.timers import Role, Ticker
 
 KNOBS = Knobs()
 START = 1_000

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.actors.idle_machines import collect_files
+from presence_actors.actors.ray.machine_tasks import collect_files
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskRead, SaveAnswered

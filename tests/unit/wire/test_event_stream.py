@@ -9,7 +9,7 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Diff, Entry, Err, ErrorCode, Goaway, Snap
 from presence_actors.wire.event_stream import EventAdapter, close_event, mark_event, retry_event
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 
 def fields(event: bytes) -> dict[str, str]:

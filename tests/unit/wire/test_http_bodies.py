@@ -31,7 +31,7 @@ from presence_actors.wire.http_bodies import (
     revocation_of,
     session_named,
 )
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 ALICE = UserId("alice")
 NOW = WallMs(1_764_000_000_000)

@@ -10,7 +10,7 @@ from presence_actors.wire.native_messages import (
     message_of,
     unique_fields,
 )
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 
 
 def test_fields_become_a_message_with_normalised_ids() -> None:

@@ -21,7 +21,7 @@ from presence_actors.wire.native_msgpack import (
     encode_client,
     encode_server,
 )
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused
 from tests.golden.frames import NATIVE_CLIENT, NATIVE_SERVER
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "native-v1-msgpack"

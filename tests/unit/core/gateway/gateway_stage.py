@@ -34,7 +34,7 @@ from presence_actors.core.messages import (
     Reach,
     Segment,
 )
-from presence_actors.core.replica.unsure_rows import resolve_unsure
+from presence_actors.core.replica.writer import resolve_unsure
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,

@@ -30,9 +30,7 @@ from presence_actors.core.messages import (
     Position,
 )
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.replica.merge_result import Interest, MergeResult
-from presence_actors.core.replica.origin_resync import OriginResync
-from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.replica.store import Interest, MergeResult, OriginResync, ShardStore
 from tests.unit.core.builders import (
     G0,
     HASHER,

@@ -25,13 +25,13 @@ from presence_actors.core.messages import (
     Layout,
     Operations,
     PeerMessage,
+    Roster,
     Segment,
     Worker,
     ZoneReport,
 )
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.roster import Roster
-from presence_actors.core.rules import REVOKED, revocation, rule_key
+from presence_actors.core.shared.rules import REVOKED, revocation, rule_key
 from tests.unit.core.builders import (
     G0,
     G1,

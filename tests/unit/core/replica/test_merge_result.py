@@ -5,13 +5,13 @@ from __future__ import annotations
 import numpy as np
 
 from crdt import REMOVED, LWWMap, Merged, Origin, PackedRows, Row
-from presence_actors.core.replica.merge_result import (
+from presence_actors.core.replica.store import (
     Interest,
     MergeResult,
+    ShardStore,
     live_counts,
     result_of_batch,
 )
-from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import (
     G0,
     G1,

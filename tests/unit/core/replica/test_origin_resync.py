@@ -6,7 +6,7 @@ import numpy as np
 
 from crdt import Key, Origin, PackedRows, Row, Rows
 from presence_actors.core.instants import Instant
-from presence_actors.core.replica.origin_resync import OriginResync
+from presence_actors.core.replica.store import OriginResync
 from tests.unit.core.builders import HASHER, W0, W1, entry
 
 ORIGIN = Origin(W1)

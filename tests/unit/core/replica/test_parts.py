@@ -8,12 +8,12 @@ import pytest
 
 from crdt import Origin, Row, Rows
 from presence_actors.core.epochs import entry_epoch
-from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import NodeId, Topic, name_of, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, ROWS_PER_SEGMENT_MAX
 from presence_actors.core.messages import Attach, Changed, Operations, Segment
-from presence_actors.core.replica import attached_gateways
+from presence_actors.core.replica.gateways import attachments
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.vocabulary import Diff, Sub
 from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W0, W1, at, end, entry, name, unstamped
@@ -143,7 +143,7 @@ def test_resumed_topics_are_looked_up_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each topic is sent once and complete, even if it changes before its batch."""
-    monkeypatch.setattr(attached_gateways, "TOPICS_PER_SEGMENT_MAX", 1)
+    monkeypatch.setattr(attachments, "TOPICS_PER_SEGMENT_MAX", 1)
     topics = [Topic(f"default/room:{number}") for number in range(3)]
     stage = Stage()
     rows = [entry(topic=topic) for topic in topics]

@@ -19,7 +19,7 @@ from presence_actors.core.instants import Now
 from presence_actors.core.limits import SAVE_INTERVAL_MS, SAVE_SLOW_MS, SAVE_URGENT_MS
 from presence_actors.core.messages import DURABLE, Beat, Handover, HandoverAck, Worker
 from presence_actors.core.replica import disk_writer
-from presence_actors.core.replica.session_notes import last_seen_records
+from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import SessionNote, Sessions, ShardKey, StoredShard
 from presence_actors.core.values import LastSeenValue

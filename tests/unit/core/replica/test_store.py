@@ -19,9 +19,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import name_of
 from presence_actors.core.limits import DROPPED_ROWS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
-from presence_actors.core.replica.merge_result import Interest
-from presence_actors.core.replica.origin_resync import OriginResync
-from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.replica.store import Interest, OriginResync, ShardStore
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import (
     G0,

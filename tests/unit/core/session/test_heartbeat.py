@@ -10,7 +10,7 @@ import pytest
 from presence_actors.core.events import HeartbeatsReceived
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
-from presence_actors.core.session.heartbeat import Heartbeat
+from presence_actors.core.session.connection import Heartbeat
 from presence_actors.core.vocabulary import Ping
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed
 

@@ -35,7 +35,7 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.session import Phase, SessionMachine
-from presence_actors.core.session.reconnect import ReconnectPolicy
+from presence_actors.core.session.connection import ReconnectPolicy
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX
 from presence_actors.core.vocabulary import (
     Bye,

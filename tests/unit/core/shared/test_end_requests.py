@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import CloseClient
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.end_requests import (
@@ -14,8 +14,7 @@ from presence_actors.core.shared.end_requests import (
 )
 from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.core.vocabulary import Set, Unset
-from presence_actors.wire.identifiers import identifier
-from presence_actors.wire.refusals import FrameRefused
+from presence_actors.wire.validation import FrameRefused, identifier
 from tests.unit.core.gateway.gateway_stage import Stage
 
 OWN = Topic("default/user:alice")

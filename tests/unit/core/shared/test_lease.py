@@ -1,4 +1,4 @@
-"""Tests the expiry of leases."""
+"""When leases expire, and how a stall postpones that."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from presence_actors.core.instants import Instant
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, StallGuard
+
+# Tests the expiry of leases.
 
 
 def table_of(**ends: int) -> LeaseTable[str]:
@@ -136,3 +138,42 @@ def test_prune_moves_the_deadline_of_a_renewed_lease_to_its_real_expiry() -> Non
     table.prune(Instant(100))
     assert table.deadline() == 200
     assert table.take_expired(Instant(200)) == ["alice"]
+
+
+# Tests when the stall guard suspends expiry.
+
+
+def stall_guard() -> StallGuard:
+    """Return a guard that is active for 500 ms after a stall of 1,000 ms."""
+    return StallGuard(Instant(0), stall_ms=1_000, span_ms=500)
+
+
+def test_a_short_delay_does_not_activate_the_guard() -> None:
+    guard = stall_guard()
+    guard.note(due=Instant(100), now=Instant(1_099))
+    assert not guard.is_active(Instant(1_099))
+
+
+def test_a_stall_activates_the_guard_for_its_span() -> None:
+    """The span includes its start and excludes its end."""
+    guard = stall_guard()
+    guard.note(due=Instant(100), now=Instant(1_100))
+    assert guard.is_active(Instant(1_100))
+    assert guard.is_active(Instant(1_599))
+    assert not guard.is_active(Instant(1_600))
+
+
+def test_only_another_stall_extends_the_span() -> None:
+    guard = stall_guard()
+    guard.note(due=Instant(100), now=Instant(2_000))
+    guard.note(due=Instant(2_010), now=Instant(2_020))
+    assert guard.until == 2_500
+    guard.note(due=Instant(2_100), now=Instant(4_000))
+    assert guard.until == 4_500
+
+
+def test_a_machine_without_a_deadline_cannot_be_late() -> None:
+    """Nothing was due, so nothing was missed."""
+    guard = stall_guard()
+    guard.note(due=None, now=Instant(99_000))
+    assert not guard.is_active(Instant(99_000))

@@ -2,16 +2,18 @@
 
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import Layout
-from presence_actors.core.shared.moves import (
+from presence_actors.core.shared.placement import (
     Progress,
     Wish,
     awaited,
     is_free_to_restart,
     is_free_to_stop,
+    members_of,
     next_layout,
+    placed_on,
+    retiring_from,
     workers_of,
 )
-from presence_actors.core.shared.placement import members_of, placed_on, retiring_from
 
 SHARDS = tuple(map(ShardId, range(16)))
 W0, W1, W2, W3 = NAMES = [NodeName(f"a/w{index}") for index in range(4)]

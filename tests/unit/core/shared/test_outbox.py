@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
-from presence_actors.core.shared.outbox import Outbox
+from presence_actors.core.shared.reliable_stream import Outbox
 from tests.unit.core.builders import end, entry
 
 ALICE, BOB, CAROL = (entry(user) for user in ("alice", "bob", "carol"))

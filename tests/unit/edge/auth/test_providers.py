@@ -7,8 +7,7 @@ import jwt
 import pytest
 
 from presence_actors.cli.options.flags import given_options
-from presence_actors.core.grants import Grants
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Grants, Scope
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint, mint_permit
 from presence_actors.errors import ConfigError
 from tests.key_pairs import KeyPair, jwks, provider

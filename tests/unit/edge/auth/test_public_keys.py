@@ -9,8 +9,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from presence_actors.core.grants import Grants, Names
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Grants, Names, Scope
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.keys import public_keys
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint, mint_permit

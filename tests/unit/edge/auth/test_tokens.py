@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.scopes import Scope
+from presence_actors.core.grants import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint
 from presence_actors.errors import ConfigError, UsageError

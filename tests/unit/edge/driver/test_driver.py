@@ -30,13 +30,13 @@ from presence_actors.core.vocabulary import (
     Sub,
 )
 from presence_actors.edge.auth.tokens import TokenVerifier
-from presence_actors.edge.driver import write_queue
+from presence_actors.edge.driver import delivery
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.runtime.ticker import Ticker
-from presence_actors.wire.dialog_output import Introduction, Turn
+from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.native import NativeAdapter
+from presence_actors.wire.stock.channels import Introduction, Turn
 
 
 class Ready:
@@ -371,7 +371,7 @@ def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -
         adapter = NativeAdapter()
         connections = [greeted(driver, FakeConn([], "a"), adapter) for _ in range(5)]
         flushed: list[int] = []
-        monkeypatch.setattr(write_queue, "monotonic", lambda: len(flushed) * 10e-6)
+        monkeypatch.setattr(delivery, "monotonic", lambda: len(flushed) * 10e-6)
         for index in range(1_500):
             conn = FakeConn([], "b")
             conn.flush = lambda index=index: flushed.append(index)  # type: ignore[method-assign,misc]
@@ -438,7 +438,7 @@ def test_long_ticks_starve_neither_a_fan_out_nor_a_pong(monkeypatch: pytest.Monk
     async def run() -> None:
         machine, log, ticks_s = Machine(), list[str](), 0.0
         driver, adapter = driver_of(machine, log), NativeAdapter()
-        monkeypatch.setattr(write_queue, "monotonic", lambda: ticks_s + len(log) * 20e-6)
+        monkeypatch.setattr(delivery, "monotonic", lambda: ticks_s + len(log) * 20e-6)
         conns = (FakeConn(log, str(number)) for number in range(1_500))
         connections = [driver.opened(one, adapter=adapter, address="") for one in conns]
         machine.effects = [

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from presence_actors.edge.driver.fair_queue import FairQueue
+from presence_actors.edge.driver.arrivals import FairQueue
 
 Story = Callable[[FairQueue, list[int]], Awaitable[None]]
 

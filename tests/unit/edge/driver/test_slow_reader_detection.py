@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
 from presence_actors.core.ids import ConnectionId
-from presence_actors.edge.driver.client import Client
+from presence_actors.edge.driver.connection import Client
+from presence_actors.edge.driver.delivery import SlowReaderDetector
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
 from tests.unit.edge.driver.test_driver import FakeConn
 
 LIMITS = EdgeLimits(lag_bytes_max=100, unsent_bytes_max=1_000)

@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Callable
 
 from presence_actors.core.ids import ConnectionId
-from presence_actors.edge.driver.client import Client
-from presence_actors.edge.driver.fair_queue import FairQueue
+from presence_actors.edge.driver.arrivals import FairQueue, UnauthenticatedClients
+from presence_actors.edge.driver.connection import Client
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from tests.unit.edge.driver.test_driver import FakeConn
 
 

@@ -6,11 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from presence_actors.core.ids import ConnectionId
-from presence_actors.edge.driver.fair_queue import FairQueue
-from presence_actors.edge.sockets.port_router import PortRouter
-from presence_actors.edge.sockets.proxies import Proxies
+from presence_actors.edge.driver.arrivals import FairQueue
+from presence_actors.edge.sockets.listener import PortRouter, Proxies
 from presence_actors.edge.sockets.upgrade import Admitted, Refused, UpgradeRequest
-from tests.unit.edge.sockets.test_request_head import HEAD
+from tests.unit.edge.sockets.test_upgrade import HEAD
 
 
 class Wire(asyncio.Transport):

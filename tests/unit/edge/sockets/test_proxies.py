@@ -2,7 +2,7 @@
 
 import pytest
 
-from presence_actors.edge.sockets.proxies import Proxies
+from presence_actors.edge.sockets.listener import Proxies
 from presence_actors.errors import ConfigError
 
 PROXIES = Proxies(["10.0.0.0/8", "2001:db8:1::/48"])

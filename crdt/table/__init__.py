@@ -1,0 +1,1 @@
+"""How a map stores its rows in memory. Start with `entries`."""

@@ -1,0 +1,224 @@
+"""Refuses the changes of a running cluster that users would notice, or that could not work."""
+
+from collections.abc import Iterable, Sequence
+from itertools import permutations
+from typing import Final
+
+import msgspec
+
+from presence_actors.actors.directory import Directory, Inspection
+from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, command_for
+from presence_actors.actors.settings import Settings
+from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import zone_of
+from presence_actors.errors import ConfigError, UsageError
+from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
+
+__all__ = [
+    "fixed_difference",
+    "require_coexistence",
+    "require_no_split",
+    "require_same_tokens",
+    "require_stand_ins",
+    "resized",
+]
+
+# Refuses the changes of a running cluster that users would notice, or that could not work.
+#
+# This module does no I/O. Each error names the cause and the remedy.
+
+_REPLICAS: Final = ClusterConfig().replicas
+#: Constraints between a timeout of one process and an interval of another:
+#: (the longer setting, the least factor, the shorter setting).
+_ACROSS_PROCESSES: Final = (
+    ("gateway_lease_ms", 4, "gateway_beat_ms"),
+    ("unreachable_after_ms", 4, "gossip_idle_ms"),
+    ("unreachable_after_ms", 1, "peer_silence_ms"),
+    ("unreachable_ms_max", 1, "grace_gateway_ms"),
+)
+
+
+def resized(
+    config: ClusterConfig,
+    *,
+    nodes: int | None = None,
+    workers: int | None = None,
+    gateways: int | None = None,
+    replicas: int | None = None,
+) -> ClusterConfig:
+    """Return a configuration with other counts, as in `Cluster.scale`.
+
+    Raises:
+        PresenceError: The counts are invalid.
+    """
+    if nodes is None and workers is None and gateways is None:
+        nodes, workers, gateways = config.nodes, config.workers, config.gateways
+    elif nodes is None:
+        nodes = 0
+        workers = config.workers if workers is None else workers
+        gateways = config.gateways if gateways is None else gateways
+    elif workers is not None or gateways is not None:
+        raise UsageError(
+            "--nodes cannot be combined with --workers or --gateways",
+            remedy="give --nodes for processes with both roles, or the others for separate ones",
+        )
+    elif nodes < 1:
+        raise ConfigError("nodes", nodes, "must be at least 1")
+    else:
+        workers = gateways = nodes
+    if replicas is None:
+        is_default = config.replicas == min(config.workers, _REPLICAS)
+        replicas = min(workers, _REPLICAS) if is_default else config.replicas
+    counts = {"nodes": nodes, "workers": workers, "gateways": gateways, "replicas": replicas}
+    return msgspec.structs.replace(config, **counts).check()
+
+
+def fixed_difference(running: ClusterConfig, wanted: ClusterConfig) -> str | None:
+    """Return why a difference needs a new cluster, or None if there is no such difference."""
+    fixed = (
+        ("--zone", "it is part of every name", running.zone != wanted.zone),
+        ("--shards", "every topic would change its shard", running.shards != wanted.shards),
+        ("--port", "clients and proxies know the ports", running.port != wanted.port),
+        ("--data", "the workers' files would stay behind", running.data != wanted.data),
+        (
+            "--link-tls",
+            "processes with and without it cannot link",
+            bool(running.link_tls) != bool(wanted.link_tls),
+        ),
+        (
+            "--link-tls-inside",
+            "processes with and without it cannot link",
+            running.link_tls_inside != wanted.link_tls_inside,
+        ),
+        (
+            "horizon_ms",
+            "all replicas need the same",
+            running.knobs.horizon_ms != wanted.knobs.horizon_ms,
+        ),
+    )
+    for option, why, differs in fixed:
+        if differs:
+            return f"{option} cannot change while the cluster runs, since {why}"
+    return None
+
+
+def require_coexistence(running: Sequence[Settings], wanted: Settings) -> None:
+    """Check that processes with the wanted settings can work beside all that run.
+
+    Raises:
+        UsageError: They cannot.
+    """
+    zone = wanted.config.zone
+    for settings in running:
+        if reason := fixed_difference(settings.config, wanted.config):
+            raise UsageError(
+                reason, remedy=f"run {command_for(zone, 'down')}, then {command_for(zone, 'up')}"
+            )
+        for one, other in permutations((settings.config.knobs, wanted.config.knobs)):
+            for longer, factor, shorter in _ACROSS_PROCESSES:
+                timeout_ms, interval_ms = getattr(one, longer), getattr(other, shorter)
+                if timeout_ms < factor * interval_ms:
+                    first = shorter if one is wanted.config.knobs else longer
+                    raise UsageError(
+                        f"a process with {longer} = {timeout_ms} would run beside one with "
+                        f"{shorter} = {interval_ms}, which needs {factor * interval_ms}",
+                        remedy=f"change {first} first, and the other in a second restart",
+                    )
+
+
+def require_same_tokens(running: Sequence[Settings], wanted: Settings) -> None:
+    """Check that the tokens of connected clients stay valid, since they reconnect with them.
+
+    A key that only some gateways accept is not in use yet, so a halted change can be taken back.
+
+    Raises:
+        UsageError: The key in use would be refused, or tokens would become necessary.
+    """
+    if all(map(_is_open, running)) and not _is_open(wanted):
+        raise UsageError(
+            "the gateways are open, and their clients have no tokens to reconnect with",
+            remedy="to disconnect them, add --refuse-old-tokens",
+        )
+    for key in (settings.token_key for settings in running):
+        is_in_use = key and all(key in (one.token_key, one.old_token_key) for one in running)
+        if is_in_use and key not in (wanted.token_key, wanted.old_token_key):
+            raise UsageError(
+                "clients could not reconnect with tokens of the current --jwt-key-file",
+                remedy="also give that file as --jwt-old-key-file, or add --refuse-old-tokens",
+            )
+
+
+def require_stand_ins(directory: Directory, wanted: ClusterConfig) -> None:
+    """Check that a second gateway and a second worker can serve while a process restarts.
+
+    Raises:
+        UsageError: The cluster has only one of either, and is not to get a second.
+    """
+    counts = {
+        "gateway": max(len(directory.gateways), wanted.gateways),
+        "worker": max(len(directory.workers), wanted.workers),
+    }
+    for role, count in counts.items():
+        if count == 1:
+            option = "--nodes" if wanted.nodes else f"--{role}s"
+            raise UsageError(
+                f"cluster {wanted.zone} has one {role}, so users would notice its restart",
+                remedy=f"add a second with: {command_for(wanted.zone, f'scale {option} 2')}",
+            )
+
+
+def _is_open(settings: Settings) -> bool:
+    return not (settings.token_key or settings.config.jwt_public_keys or settings.config.idp)
+
+
+# Refuses a change of the cluster secret after which two running processes could not link.
+
+
+def require_no_split(
+    running: Settings,
+    requested: Settings,
+    inspections: Iterable[Inspection | None],
+    directory: Directory,
+) -> None:
+    """Check that a process with the requested secret can link with every process that runs.
+
+    Args:
+        running: The settings of the running zone.
+        requested: The settings for a rolling restart. An empty secret keeps the running one.
+        inspections: The zone's seats. Their links tell which keys each peer has.
+        directory: The zone's directory, for the other zones.
+
+    Raises:
+        UsageError: A peer has none of the requested keys, or a key is dropped while another zone is
+            out of contact.
+    """
+    if requested.link_secret.value in (b"", running.link_secret.value):
+        return
+    zone = running.config.zone
+    before, after = (_fingerprints(settings) for settings in (running, requested))
+    if not before & after:
+        raise UsageError(
+            f"--secret-file shares no link secret with the running zone {zone}",
+            remedy=f"copy {LINK_SECRET_FILE} from its state folder to FILE, and change that with: "
+            "presence secret add FILE",
+        )
+    links = [link for one in inspections if one is not None for link in one.links if link.open]
+    for link in links:
+        if link.keys and after.isdisjoint(link.keys):
+            raise UsageError(
+                f"--secret-file drops the only link secret that {link.name} shares with its peers",
+                remedy=f"first restart zone {zone_of(link.name)} with the file that has both, "
+                f"which is {LINK_SECRET_FILE} in the state folder of zone {zone}",
+            )
+    silent = {report.zone for report in directory.zones}
+    silent -= {*directory.retired, *(zone_of(link.name) for link in links)}
+    if silent and before - after:
+        other = min(silent)
+        raise UsageError(
+            f"--secret-file drops a link secret, and zone {other} is out of contact",
+            remedy=f"wait for that zone, or run: {command_for(zone, f'retire-zone {other}')}",
+        )
+
+
+def _fingerprints(settings: Settings) -> set[str]:
+    return set(map(fingerprint_of, ClusterSecret.decode(settings.link_secret.value).keys))

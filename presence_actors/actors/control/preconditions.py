@@ -1,0 +1,205 @@
+"""Checks the preconditions for starting a cluster. Each error names the remedy."""
+
+import os
+import re
+import socket
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path
+
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.state_folder import StateFolder, command_for, find_secret
+from presence_actors.actors.settings import Settings
+from presence_actors.config import ClusterConfig, parse_address
+from presence_actors.core.ids import ZoneId
+from presence_actors.edge.auth.headers import check_origins, is_loopback
+from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.errors import ConfigError, UsageError
+from presence_actors.links.certificates import load_credentials
+from presence_actors.storage.record_file import require_readable
+from presence_actors.storage.worker_disk import files_of_zone
+
+
+def already_running(zone: str) -> UsageError:
+    """Return the error for starting a second cluster with the same name."""
+    return UsageError(
+        f"cluster {zone} is already running ({command_for(zone, 'status')})",
+        remedy=f"stop it with: {command_for(zone, 'down')}",
+    )
+
+
+def older_release_error(zone: str) -> UsageError:
+    """Return the error for a cluster that is too old to have the requested actor method."""
+    return UsageError(
+        f"cluster {zone} was started by an older release of presence-actors",
+        remedy=f"stop it with: {command_for(zone, 'down')}",
+    )
+
+
+def require_none_running(folder: StateFolder) -> None:
+    """Check that no cluster of this zone is running, and clean up after a dead one.
+
+    Raises:
+        UsageError: A cluster is running.
+    """
+    state = folder.read()
+    if state is None:
+        return
+    if state.local_ray is None or local_ray.is_running(state.local_ray):
+        raise already_running(state.config.zone)
+    # The local Ray is gone, for example after a reboot. Remove its remaining processes and files.
+    local_ray.stop(state.local_ray)
+
+
+def require_free_ports(config: ClusterConfig, *, besides: Collection[int] = ()) -> None:
+    """Check that the gateway ports and any fixed link ports can be bound, except `besides`.
+
+    Raises:
+        ConfigError: A port cannot be bound.
+    """
+    for setting, host, port in _ports(config):
+        if port in besides:
+            continue
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.socket(family) as probe:
+            # Bind like the actors do, so that connections in TIME_WAIT do not count.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((host, port))
+            except OSError as error:
+                option = f"--{setting.replace('_', '-')}"
+                # The gateways of a running cluster cannot change their ports.
+                choice = (
+                    "" if besides and setting == "port" else f" or choose another with {option}"
+                )
+                raise ConfigError(
+                    setting,
+                    port,
+                    f"cannot be listened on at {host} ({error.strerror}); free it{choice}",
+                ) from error
+
+
+def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
+    for index in range(config.gateways):
+        yield "port", config.host, config.port + index
+    # A link host other than loopback may be on another machine, so only the workers can check it.
+    if config.link_port and is_loopback(config.link_host):
+        for index in range(config.workers):
+            yield "link_port", config.link_host, config.link_port + index
+
+
+def require_valid(settings: Settings, folder: StateFolder) -> None:
+    """Check all that does not depend on the Ray or on whether the cluster is running.
+
+    Raises:
+        PresenceError: The settings are invalid or unsafe, or the data folder cannot be used.
+    """
+    config = settings.config.check()
+    require_valid_edge(settings)
+    require_valid_webhook(config, [key.value for key in settings.webhook_keys])
+    _require_guarded_metrics(settings)
+    require_usable_data(folder.data_folder(config), config.zone)
+    if os.path.isfile(config.logs):  # noqa: PTH113  # as for the data folder
+        raise ConfigError("logs", config.logs, "must be a folder")
+
+
+def require_usable_machine(config: ClusterConfig) -> None:
+    """Check what a cluster needs of this machine if all its processes are to run here.
+
+    Raises:
+        ConfigError: The certificate is unfit, the log cannot be written, or a port is in use.
+    """
+    require_usable_certificate(config)
+    if config.logs:
+        folder = Path(config.logs)
+        existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))  # noqa: PTH110
+        if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
+            raise ConfigError("logs", config.logs, f"must be writable, and {existing} is not")
+    require_free_ports(config)
+
+
+def require_startable(settings: Settings, folder: StateFolder, address: str | None) -> None:
+    """Make the checks of a start, and change nothing. A running cluster may keep its ports.
+
+    Raises:
+        PresenceError: A start would be refused.
+    """
+    config = settings.config
+    require_valid(settings, folder)
+    state = folder.read()
+    is_running = state is not None and (
+        state.local_ray is None or local_ray.is_running(state.local_ray)
+    )
+    if config.join and not settings.link_secret.value and not is_running:
+        find_secret(config, folder.path.parent)
+    if address not in (None, "auto"):
+        parse_address("address", str(address))
+    if address is None and is_running:
+        require_usable_certificate(config)
+    elif address is None:
+        require_usable_machine(config)
+
+
+def _require_guarded_metrics(settings: Settings) -> None:
+    config, token = settings.config, settings.metrics_token
+    if token is not None and not re.fullmatch(rb"[!-~]{16,}", token.value):
+        raise ConfigError(
+            "metrics-token-file",
+            settings.key_files.get("metrics_token_file", "..."),
+            "must hold one word of 16 or more ASCII characters, as from: openssl rand -hex 32",
+        )
+    guarded = token is not None or config.metrics_public or is_loopback(config.metrics_host)
+    if config.metrics_port is not None and not guarded:
+        raise ConfigError(
+            "metrics_host",
+            config.metrics_host,
+            "is not loopback, so it needs --metrics-token-file, or --metrics-public for no token",
+        )
+
+
+def require_valid_edge(settings: Settings) -> None:
+    """Refuse settings early that each gateway would otherwise refuse only in its own log.
+
+    Raises:
+        ConfigError: The settings are invalid or unsafe for serving clients.
+    """
+    config = settings.config
+    verifier = TokenVerifier.of(config, *settings.token_keys)
+    verifier.check_files()
+    check_origins(settings.allowed_origins)
+    if verifier.is_open and not is_loopback(config.host):
+        raise ConfigError(
+            "host",
+            config.host,
+            "needs --jwt-key-file: without a key a client can claim any identity, so gateways "
+            "listen on a loopback address only",
+        )
+    if config.faults and not is_loopback(config.link_host):
+        raise ConfigError("faults", True, "requires --link-host to be a loopback address")  # noqa: FBT003
+
+
+def require_usable_data(folder: Path | None, zone: str) -> None:
+    """Raise if the data folder is a file, or has files of a later release, on this machine."""
+    if folder is None:
+        return
+    if os.path.isfile(folder):  # noqa: PTH113  # `Path.is_file` raises if a parent is unreadable
+        raise ConfigError("data", str(folder), "must be a folder, or none")
+    for path in files_of_zone(folder, zone):
+        require_readable(path)
+
+
+def require_usable_certificate(config: ClusterConfig) -> None:
+    """Raise `ConfigError` if the files of `config.link_tls` on this machine are unfit."""
+    if config.link_tls:
+        load_credentials(Path(config.link_tls), ZoneId(config.zone))
+
+
+def require_valid_webhook(config: ClusterConfig, keys: Sequence[bytes]) -> None:
+    """Check that webhooks will be signed, so that app servers can verify them.
+
+    Raises:
+        ConfigError: There is an address without a key, or a key without an address.
+    """
+    if config.webhook and not keys:
+        raise ConfigError("webhook", config.webhook, "needs --webhook-key-file")
+    if keys and not config.webhook:
+        raise ConfigError("webhook", "", "must be given with --webhook-key-file")

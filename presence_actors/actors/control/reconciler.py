@@ -1,0 +1,260 @@
+"""Feeds the planner of changes (`core.rollout`) with the actors' reports, and records its progress.
+
+This module does no I/O. The progress is kept in the directory, where a later supervisor finds it.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from presence_actors.actors.control.spreading import Move, next_move
+from presence_actors.actors.control.supervision import Supervision
+from presence_actors.actors.directory import Change, Description, Inspection, Seat, actors_of
+from presence_actors.actors.settings import Settings
+from presence_actors.core.ids import NodeName
+from presence_actors.core.instants import Instant
+from presence_actors.core.messages import Layout
+from presence_actors.core.rollout import (
+    Actor,
+    Drain,
+    MoveShards,
+    Placement,
+    Rest,
+    Running,
+    Start,
+    Step,
+    Stop,
+    Undrain,
+    Wait,
+    next_step,
+    pending,
+)
+from presence_actors.core.shared.placement import Wish, awaited, is_free_to_restart, is_free_to_stop
+from presence_actors.core.views import GatewayView
+
+__all__ = ["DRAIN_REASON", "Reconciler"]
+
+#: Distinguishes the drains of a change from an operator's.
+DRAIN_REASON: Final = "this gateway is being replaced"
+#: An actor that is silent for this long is stopped without a drain, if it has to go.
+BROKEN_AFTER_MS: Final = 60_000
+#: A change counts as halted after an actor has failed to start for this long, or after this long
+#: without progress. A port may stay in use for a moment after the previous process has exited.
+START_ERROR_MS: Final = 5_000
+STALL_MS: Final = 90_000
+#: The time over which a gateway drains before it moves to another machine.
+_MOVE_SPREAD_MS: Final = 2_000
+
+
+class Reconciler:
+    """Decides the next step from the running cluster to the wanted one.
+
+    Args:
+        settings: The wanted settings.
+        supervision: Has the actors' descriptions and the directory.
+        is_ordered: Whether a command has just ordered a change.
+    """
+
+    def __init__(self, settings: Settings, supervision: Supervision, *, is_ordered: bool) -> None:
+        self._settings = settings
+        self._supervision = supervision
+        self._wanted = [_actor(name, seats) for name, seats in actors_of(settings.config).items()]
+        #: Cleared once the cluster is as wanted.
+        self._is_ordered = is_ordered
+        #: An actor that is to run on another machine. Cleared when the actor stops.
+        self._move: Move | None = None
+        #: {seat: the machine that its next actor starts on}.
+        self._machines: dict[NodeName, str] = {}
+        #: {text of a step since the last one that acted: when it first appeared}.
+        self._steps: dict[str, Instant] = {}
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the cluster may differ from the wanted one, so that `plan` has work."""
+        if self._is_ordered or self._move or self._supervision.change:
+            return True
+        return self._supervision.actors != actors_of(self._settings.config) or any(
+            one.generation != self._settings.generation for one in self._supervision.describe()
+        )
+
+    @property
+    def spread_ms(self) -> int:
+        """The time over which a gateway's clients are to move."""
+        return _MOVE_SPREAD_MS if self._move else self._settings.order.over_ms
+
+    def note_machines(self, machines: Collection[str]) -> None:
+        """Plan to move an actor if the live machines share the actors unevenly."""
+        if not self.is_changing and self._supervision.is_settled():
+            self._move = next_move(self._supervision.describe(), machines, self._layout.hosts)
+
+    def machine_for(self, seat: Seat) -> str | None:
+        """Return where a seat's actor is to start: where it ran, since its file is there."""
+        return self._machines.get(seat.node_name) or self._layout.hosts.get(seat.node_name)
+
+    def plan(self, gateways: Sequence[Inspection], now: Instant) -> Step | None:
+        """Return the next step for the supervisor, and update the wish and the directory's change.
+
+        Args:
+            gateways: The inspections of the gateways that have answered.
+            now: The current time.
+        """
+        supervision, config = self._supervision, self._settings.config
+        inspections = {one.description.name: one for one in gateways}
+        running = [self._report(name, inspections, now) for name in supervision.actors]
+        wish = supervision.wish
+        placed = Placement(frozenset(wish.workers), wish.replicas)
+        step = next_step(self._wanted, config.replicas, running, placed)
+        if step is None:
+            self._is_ordered, self._move, self._steps = False, None, {}
+            supervision.set_plan(None, wish._replace(resting=()))
+            return None
+        change = self._change(step, running, now)
+        if isinstance(step, MoveShards):
+            wish = Wish(sorted(step.to.workers), step.to.replicas, config.shards)
+        supervision.set_plan(change, wish._replace(resting=self._resting(step, running)))
+        if isinstance(step, Stop):
+            self._remember_machines(step.actors)
+        return step
+
+    def _report(self, name: str, inspections: dict[NodeName, Inspection], now: Instant) -> Running:
+        supervision = self._supervision
+        actor = _actor(name, supervision.actors[name])
+        described = [one for one in supervision.describe() if one.name in actor.seats]
+        inspection = inspections.get(actor.gateway or NodeName(""))
+        view = inspection.view if inspection and isinstance(inspection.view, GatewayView) else None
+        failure = self._failure(actor, described, view, now)
+        ailment = failure or self._ailment(actor, inspection)
+        is_broken = (
+            any(one.trouble for one in described)
+            or (supervision.silent_ms(name, now) or 0) >= BROKEN_AFTER_MS
+            or (ailment is not None and name in self._starting)
+        )
+        is_stale = any(one.generation != self._settings.generation for one in described)
+        is_misplaced = self._move is not None and self._move.actor == name
+        # An actor that an earlier supervisor has created may fail before it can report anything.
+        is_suspect = is_broken and not described and name in supervision.adopted
+        layout, progress, worker = self._layout, supervision.progress(), actor.worker
+        return Running(
+            actor,
+            is_outdated=is_stale or is_misplaced or is_suspect,
+            is_up=failure is None,
+            ailment=ailment,
+            is_broken=is_broken,
+            accepts=view is not None and view.draining is None,
+            is_draining=view is not None and view.draining == DRAIN_REASON,
+            clients=0 if view is None else max(view.connections, view.sessions),
+            http_sessions=inspection.http_sessions if inspection else None,
+            has_shards=worker is not None and not is_free_to_stop(worker, layout, progress),
+            is_resting=worker in layout.resting,
+            is_released=worker is not None
+            and is_free_to_restart(worker, layout, progress, shards=self._settings.config.shards),
+        )
+
+    def _failure(
+        self, actor: Actor, described: list[Description], view: GatewayView | None, now: Instant
+    ) -> str | None:
+        """Return why an actor is not up, or None."""
+        for one in described:
+            if one.trouble:
+                return f"{one.name} cannot start: {one.trouble}"
+        is_silent = self._supervision.silent_ms(actor.name, now) is not None
+        if is_silent or not described or (actor.gateway and view is None):
+            is_new = actor.name in self._starting
+            return f"{actor.name} {'is starting' if is_new else 'does not answer'}"
+        listens = (one.link_address and (one.role == "worker" or one.url) for one in described)
+        return None if all(listens) else f"{actor.name} is starting"
+
+    def _ailment(self, actor: Actor, gateway: Inspection | None) -> str | None:
+        """Return what an actor that is up has yet to do, or None."""
+        supervision = self._supervision
+        if gateway is not None and isinstance(gateway.view, GatewayView):
+            linked = {*actor.seats, *(link.name for link in gateway.links if link.open)}
+            for one in supervision.describe():
+                if one.role == "worker" and one.name not in linked:
+                    why = [
+                        f" ({link.trouble})"
+                        for link in gateway.links
+                        if link.name == one.name and link.trouble
+                    ]
+                    return f"{actor.gateway} has no link to {one.name}{''.join(why[:1])}"
+            if not all(one.attached and one.ready for one in gateway.view.attachments):
+                return f"{actor.gateway} lacks a synced replica"
+        tasks = awaited(self._layout, supervision.wish, supervision.progress())
+        return f"{actor.worker} {tasks[actor.worker]}" if actor.worker in tasks else None
+
+    @property
+    def _layout(self) -> Layout:
+        return self._supervision.directory.layout or Layout({}, self._settings.config.replicas)
+
+    @property
+    def _starting(self) -> tuple[str, ...]:
+        change = self._supervision.change
+        return () if change is None else change.starting
+
+    def _change(self, step: Step, running: list[Running], now: Instant) -> Change:
+        text, before = _text_of(step), self._supervision.change
+        if isinstance(step, Start | Drain | Stop) and text not in self._steps:
+            self._steps = {}
+        since = self._steps.setdefault(text, now)
+        is_bounded = isinstance(step, Wait) and step.is_bounded
+        if is_bounded:
+            self._steps = {}
+        is_failing = any(
+            one.trouble and one.trouble in text for one in self._supervision.describe()
+        )
+        is_halted = (is_failing and now - since >= START_ERROR_MS) or (
+            now - max(self._steps.values(), default=now) >= STALL_MS
+        )
+        started = [actor.name for actor in step.actors] if isinstance(step, Start) else []
+        ailing = {one.actor.name for one in running if one.ailment is not None}
+        return Change(
+            step=text,
+            action=(before.action if before else "") if isinstance(step, Wait) else text,
+            pending=tuple(one.actor.name for one in pending(self._wanted, running)),
+            starting=(*(name for name in self._starting if name in ailing), *started),
+            leaving=tuple(one.actor.name for one in running if one.is_draining or one.is_resting),
+            is_halted=is_halted,
+        )
+
+    def _resting(self, step: Step, running: list[Running]) -> tuple[NodeName, ...]:
+        """Return the workers that are about to restart, or have yet to sync after a restart."""
+        leaving = pending(self._wanted, running)
+        settled = {
+            one.actor.worker
+            for one in running
+            if one not in leaving and (one.ailment is None or one.actor.name not in self._starting)
+        }
+        # A new rest ends one of an earlier wish. Otherwise no replica might be left to take over.
+        resting = set() if isinstance(step, Rest) else {*self._supervision.wish.resting} - settled
+        if isinstance(step, Rest | Stop):
+            actors = [step.actor] if isinstance(step, Rest) else step.actors
+            resting |= {actor.worker for actor in actors if actor.worker is not None}
+        return tuple(actor.worker for actor in self._wanted if actor.worker in resting)
+
+    def _remember_machines(self, stopping: list[Actor]) -> None:
+        hosts = {one.name: one.host for one in self._supervision.describe() if one.host}
+        for actor in stopping:
+            self._machines |= {seat: hosts[seat] for seat in actor.seats if seat in hosts}
+            if self._move is not None and self._move.actor == actor.name:
+                self._machines |= dict.fromkeys(actor.seats, self._move.machine)
+                self._move = None
+
+
+def _actor(name: str, seats: Sequence[Seat]) -> Actor:
+    return Actor(name, **{seat.role: seat.node_name for seat in seats})
+
+
+def _text_of(step: Step) -> str:
+    match step:
+        case Start(actors) | Stop(actors):
+            verb = "starting" if isinstance(step, Start) else "stopping"
+            return f"{verb} {', '.join(actor.name for actor in actors)}"
+        case MoveShards():
+            return "moving shards"
+        case Drain(actor):
+            return f"draining {actor.gateway}"
+        case Undrain(actor):
+            return f"ending the drain of {actor.gateway}"
+        case Rest(actor):
+            return f"relieving {actor.worker}"
+        case Wait(reason):
+            return reason

@@ -1,0 +1,1 @@
+"""Wraps Ray's API: the connection, the placement of actors, and tasks on single machines."""

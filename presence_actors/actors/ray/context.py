@@ -1,0 +1,63 @@
+"""Looks up this process's node, addresses and restart state in Ray."""
+
+import os
+import warnings
+from typing import Any, Final
+
+import ray
+
+from presence_actors.actors.local.addresses import external_address, is_wildcard, local_host
+from presence_actors.config import ClusterConfig
+from presence_actors.edge.auth.headers import is_loopback
+
+#: A placeholder host that stands for the address of the Ray node that the actor runs on.
+NODE_HOST: Final = "node"
+
+
+def ray_node() -> str:
+    """Return the machine that this process runs on: its address, which outlives its Ray."""
+    return _node_address()
+
+
+def control_address() -> str:
+    """Return the address of Ray's control service, as `HOST:PORT`."""
+    return str(ray.get_runtime_context().gcs_address)
+
+
+def has_token() -> bool:
+    """Return whether this process's Ray asks for a token. Ray has no public API for this."""
+    library: Any = ray._raylet  # noqa: SLF001
+    return bool(library.get_authentication_mode() != library.AuthenticationMode.DISABLED)
+
+
+def token_file() -> str:
+    """Return where Ray looks for its token on this machine."""
+    return os.environ.get("RAY_AUTH_TOKEN_PATH") or os.path.expanduser("~/.ray/auth_token")  # noqa: PTH111  # never raises
+
+
+def is_restarted() -> bool:
+    """Return whether Ray started this incarnation to replace an earlier one."""
+    with warnings.catch_warnings():
+        # This property uses a deprecated name inside Ray.
+        warnings.simplefilter("ignore")
+        return bool(ray.get_runtime_context().was_current_actor_reconstructed)
+
+
+def link_host(config: ClusterConfig) -> str:
+    """Return the host on which this process's peer links listen and are dialled."""
+    return _node_address() if config.link_host == NODE_HOST else config.link_host
+
+
+def public_host(host: str) -> str:
+    """Return the host at which other machines reach a server of this process that binds `host`."""
+    if not is_wildcard(host):
+        return host
+    node = _node_address()
+    # Ray's node address is IPv4. For a local Ray it is loopback, which other machines cannot reach.
+    if host == "::" or is_loopback(node):
+        return external_address(host) or local_host(host)
+    return node
+
+
+def _node_address() -> str:
+    return str(ray.util.get_node_ip_address())  # type: ignore[no-untyped-call]  # ships no types

@@ -1,0 +1,188 @@
+"""Reaches the disks of a Ray's machines: checks the release, moves record files, reads the log."""
+
+import sys
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import msgspec
+from ray.exceptions import RayError
+
+from presence_actors.actors.ray import actor_factory, connection
+from presence_actors.actors.release import Installation, this_installation, this_release
+from presence_actors.config import ClusterConfig
+from presence_actors.errors import UsageError
+from presence_actors.runtime.logs.files import Cursor, read_after
+from presence_actors.storage import moving
+from presence_actors.storage.errors import DiskError
+
+__all__ = ["collect_files", "is_needed_at_start", "move_file", "require_installed"]
+
+# Checks that this process's release can run on every machine of its Ray.
+
+_REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
+#: The exit status of a shell that does not find the program.
+_NOT_FOUND: Final = 127
+
+
+def require_installed() -> None:
+    """Check that every machine has this release at the same path, with the same Ray and Python.
+
+    Raises:
+        UsageError: A machine does not. The message names it and the difference.
+    """
+    machines = actor_factory.machine_addresses()
+    with ThreadPoolExecutor() as threads:
+        errors = list(threads.map(_find_error, machines, machines.values()))
+    if error := next(filter(None, errors), None):
+        raise error
+
+
+def is_needed_at_start() -> bool:
+    """Return whether Ray runs in another environment, while all machines have this release's."""
+
+    def prefix() -> str:
+        return sys.prefix
+
+    with connection.translated("a machine"):
+        if all(actor_factory.run_on(one, prefix) == prefix() for one in actor_factory.machines()):
+            return False
+    try:
+        require_installed()
+    except UsageError:
+        return False
+    return True
+
+
+def _find_error(address: str, machine: str) -> UsageError | None:
+    # Ray sends a local function with its code, so Ray's own environment needs no package of ours.
+    def run(command: str) -> tuple[int, str]:
+        import subprocess  # noqa: PLC0415
+
+        return subprocess.getstatusoutput(command)  # noqa: S605  # quoted by `Release.command`
+
+    release, ours = this_release(), this_installation()
+    with connection.translated(f"machine {address}"):
+        status, output = actor_factory.run_on(machine, run, release.command(_REPORT))
+    last_line = output.rpartition("\n")[2]
+    install = "install this release at the same path on every machine"
+    if status == _NOT_FOUND:
+        return UsageError(f"machine {address} has no {release.python}", remedy=install)
+    if status:
+        return UsageError(f"{release.python} fails on {address}: {last_line}", remedy=install)
+    theirs = msgspec.json.decode(last_line, type=Installation)
+    if (theirs.ray, theirs.python) != (ours.ray, ours.python):
+        return UsageError(
+            f"{release.python} on {address} has Ray {theirs.ray} on Python {theirs.python}, and "
+            f"the cluster Ray {ours.ray} on Python {ours.python}",
+            remedy="install the same there; to change either, see docs/takeover.md",
+        )
+    if theirs.digest != ours.digest:
+        return UsageError(
+            f"{release.folder} on {address} has other code than release {release}", remedy=install
+        )
+    return None
+
+
+# Moves record files from machines that will host no worker, and with a worker that moves.
+#
+# Only workers read files. Otherwise a cluster that starts with fewer workers than before would lack
+# the records on the remaining machines, and could reveal invisible users.
+
+
+class RunOn(Protocol):
+    """Calls a function on a machine, and returns the result."""
+
+    def __call__(self, machine: str, function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
+        """Block until the function has returned."""
+        ...
+
+
+def collect_files(
+    folder: Path, config: ClusterConfig, machines: Sequence[str], run_on: RunOn
+) -> None:
+    """Move the zone's files from the machines without a worker to those with one.
+
+    Args:
+        folder: The data folder on every machine.
+        config: The cluster's configuration.
+        machines: All machines, in the order in which they get workers.
+        run_on: Calls a function on a machine.
+
+    Raises:
+        UsageError: A file cannot be moved. It stays where it is.
+    """
+    used, idle = machines[: config.workers], machines[config.workers :]
+    if not idle:
+        return
+    try:
+        files = {one: run_on(one, moving.list_files, folder, config.zone) for one in machines}
+        seen = {file for machine in used for file in files[machine]}
+        for place, source in enumerate(idle):
+            for file in files[source]:
+                if file not in seen:
+                    seen.add(file)
+                    move_file(folder / file.name, source, used[place % len(used)], run_on)
+    except DiskError as error:
+        raise UsageError(
+            f"a file in {folder} cannot be moved from a machine without a worker ({error})",
+            remedy="fix that, or start a worker on every machine",
+        ) from error
+
+
+def move_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
+    """Move a file that no worker has open. The next worker that starts at `target` takes it.
+
+    Raises:
+        DiskError: The file cannot be moved. It stays where it is.
+    """
+    content = run_on(source, moving.read_file, path.parent, path.name)
+    run_on(target, moving.add_file, path.parent, path.name, content)
+    run_on(source, moving.remove_file, path.parent, path.name)
+
+
+# Reads a zone's log on all machines of a Ray.
+
+
+class MachineLogs:
+    """Follows the log at one path on each machine. The cluster need not be running.
+
+    Args:
+        path: The current file.
+        address: The Ray, `HOST:PORT` or `auto`.
+        zone: The zone's name.
+        warn: Called with a line when a machine's log becomes unreadable.
+    """
+
+    def __init__(self, path: Path, *, address: str, zone: str, warn: Callable[[str], None]) -> None:
+        connection.open_to(address, zone=zone, settings={})
+        self._path = path
+        self._warn = warn
+        self._cursors: dict[str, Cursor] = {}
+        self._unreadable: set[str] = set()
+
+    def read_more(self) -> str:
+        """Return the lines since the last call, one machine after another.
+
+        Raises:
+            Unavailable: Ray does not answer.
+        """
+        with connection.translated("the list of Ray's machines"):
+            machines = actor_factory.machine_addresses()
+        return "".join(self._read(machine, node) for machine, node in machines.items())
+
+    def _read(self, machine: str, node: str) -> str:
+        text: str
+        try:
+            text, self._cursors[machine] = actor_factory.run_on(
+                node, read_after, self._path, self._cursors.get(machine, {})
+            )
+        except RayError as error:
+            if machine not in self._unreadable:
+                cause = str(error).strip().rpartition("\n")[2]
+                self._warn(f"the log on {machine} cannot be read ({cause})")
+            self._unreadable.add(machine)
+            return ""
+        self._unreadable.discard(machine)
+        return text

@@ -1,0 +1,1 @@
+"""Hosts a worker or a gateway inside a `NodeActor`. Start with `process.py`."""

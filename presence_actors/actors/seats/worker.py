@@ -1,0 +1,220 @@
+"""Hosts a worker: the replicas of several shards."""
+
+import asyncio
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from crdt import KeyHasher, Row
+from presence_actors.actors.directory import Description, Directory, Inspection
+from presence_actors.actors.seats.process import HostedSeat, Process, end_process, serve_reports
+from presence_actors.actors.settings import Settings
+from presence_actors.actors.takeover_reports import (
+    SeatState,
+    ZoneState,
+    ask_zone,
+    serve_seat,
+    serve_zone,
+)
+from presence_actors.core.effects import (
+    Dial,
+    Discard,
+    Notify,
+    Report,
+    RestoreResult,
+    Save,
+    Send,
+    WorkerEffect,
+)
+from presence_actors.core.events import (
+    DeadlineReached,
+    FlushRequested,
+    OpenRequested,
+    RestoreRequested,
+    WorkerEvent,
+)
+from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of
+from presence_actors.core.limits import SAVED_ROWS_MAX
+from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.stored import Restored, ShardChanges, ShardKey
+from presence_actors.edge.webhooks import WebhookSender
+from presence_actors.links.cluster_secret import ClusterSecret
+from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.timers import Ticker
+from presence_actors.storage.driver import DiskDriver
+from presence_actors.storage.worker_disk import WorkerDisk
+
+#: How often `stop` checks whether all changes are saved, and how often at most.
+_FLUSH_POLL_SECONDS: Final = 0.01
+_FLUSH_POLLS_MAX: Final = 400
+#: Beyond this many entries, computing the digests would stall the clients of a node.
+_DIGEST_ENTRIES_MAX: Final = 10_000
+
+
+class HostedWorker(HostedSeat):
+    """Hosts a `WorkerMachine`. With `first`, the worker has no earlier state to recover."""
+
+    def __init__(
+        self, process: Process, settings: Settings, ticker: Ticker, *, first: bool
+    ) -> None:
+        super().__init__(process)
+        config = settings.config
+        machine = WorkerMachine(
+            process.node,
+            shards=config.shards,
+            replicas=config.replicas,
+            knobs=config.knobs,
+            hasher=KeyHasher.derived_from(ClusterSecret.decode(settings.link_secret.value).hashing),
+            first=first,
+            joins=bool(config.join),
+            now=process.born,
+            speaks=bool(config.webhook),
+            has_disk=settings.data_folder is not None,
+        )
+        host: MachineHost[WorkerEvent, WorkerEffect] = MachineHost(
+            machine,
+            carry_out=self._carry_out,
+            deadline_reached=DeadlineReached(),
+            on_broken=end_process,
+            timer=ticker.timer_for("worker"),
+            name=process.node,
+        )
+        keys = [key.value for key in settings.webhook_keys]
+        self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
+        process.drive(host, machine.inspect)
+        process.health.counters = lambda: {"deltas_refused": machine.refusals}
+        serve_seat(process, self._seat_state)
+        serve_zone(process, settings)
+        self._machine = machine
+        serve_reports(process, machine)
+        self._host = host
+        self._shards = config.shards
+        self._disk: DiskDriver | None = None
+        if settings.data_folder is not None:
+            files = WorkerDisk(Path(settings.data_folder), name_of(process.node))
+            process.health.folders["data"] = settings.data_folder
+            self._disk = DiskDriver(files, post=host.post, on_broken=end_process)
+        #: Set by the first directory that lists workers.
+        self._has_read = False
+        #: Set by `stop`, until the last save has been answered.
+        self._owes_save = False
+        self._restored = RestoreResult(None)
+
+    async def start(self) -> None:
+        """Lock the worker's file, and listen for peers."""
+        if self._disk is not None:
+            await self.process.retry(self._disk.lock)
+        await super().start()
+
+    async def stop(self) -> None:
+        """Save all changes, and close the file."""
+        if self._disk is None or self._disk.is_closed:
+            return
+        self._owes_save = True
+        self._host.post(FlushRequested())
+        clock = SystemClock()
+        for _ in range(_FLUSH_POLLS_MAX):
+            if self._machine.is_flushed(clock.now()):
+                self._owes_save = False
+                break
+            await asyncio.sleep(_FLUSH_POLL_SECONDS)
+        await self._disk.close()
+
+    def set_directory(self, directory: Directory) -> int:
+        """Apply a directory. The first one tells which files belong to other workers here."""
+        if self._disk is not None and directory.workers and not self._has_read:
+            self._has_read, here = True, self.process.describe().host
+            self._disk.read([entry.name for entry in directory.workers if entry.host == here])
+        return super().set_directory(directory)
+
+    def read_arrived_files(self) -> None:
+        """Take over the files that the supervisor has brought from other machines."""
+        if self._disk is not None and self._has_read:
+            self._disk.read_arrived()
+
+    def open_shards(self) -> list[ShardId]:
+        """Let the shards that wait for their records serve without them, and return those."""
+        waiting = [
+            one.shard for one in self._machine.inspect(digests=False).replicas if one.awaits_records
+        ]
+        self._host.post(OpenRequested())
+        return waiting
+
+    def inspect(self) -> Inspection:
+        """Return the inspection, with the state of the worker's file."""
+        return self._with_disk(super().inspect())
+
+    def report(self, *, digests: bool = False) -> Inspection:
+        """Return the inspection for a survey, with digests only if they are cheap."""
+        view = self._machine.inspect(digests=False)
+        if digests and sum(replica.entries for replica in view.replicas) <= _DIGEST_ENTRIES_MAX:
+            view = self._machine.inspect()
+        return self._with_disk(self.process.inspect(view))
+
+    def _with_disk(self, inspection: Inspection) -> Inspection:
+        disk = None if self._disk is None else self._disk.inspect()
+        if disk is not None and disk.trouble is None and self._owes_save:
+            disk = msgspec.structs.replace(disk, trouble="the last save has not finished")
+        return msgspec.structs.replace(inspection, disk=disk)
+
+    async def ask_zone(self, worker: NodeName) -> ZoneState | None:
+        """Return the state of a worker's zone, which may be another one, for a takeover."""
+        return await ask_zone(self.process, worker)
+
+    def _seat_state(self) -> SeatState:
+        view = self._machine.inspect(digests=False)
+        is_ready = view.ready and not view.handing_over
+        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
+
+    def export(
+        self, shard: ShardId, node: NodeId | None, saved: SavedUpTo
+    ) -> tuple[NodeId, ShardChanges, SavedUpTo] | None:
+        """Return the next part of a backup, or None without a synced replica of the shard.
+
+        `node` and `saved` are from the previous part. If another incarnation answered then, the
+        shard starts over.
+        """
+        replica = self._machine.replica(shard)
+        if replica is None or not replica.is_ready:
+            return None
+        saved = saved if node == replica.node else SavedUpTo()
+        key = ShardKey(self._shards, shard)
+        part = changes_since(replica, key, saved, limit=SAVED_ROWS_MAX, with_sessions=True)
+        return replica.node, *part
+
+    def restore(
+        self,
+        shard: ShardId,
+        records: list[Row],
+        replace: bool,  # noqa: FBT001  # `Cluster.ask` passes it positionally
+    ) -> dict[Restored, int] | None:
+        """Restore records, and return the counts; None without a synced replica of the shard."""
+        self._host.post(RestoreRequested(shard, records, replace))
+        return self._restored.counts
+
+    def _carry_out(self, effect: WorkerEffect) -> None:
+        match effect:
+            case Send(to=to, messages=messages):
+                self.process.send(to, messages)
+            case Report():
+                self.process.report(effect)
+            case Dial():
+                self.process.dial(effect)
+            case Notify() if self._webhooks is not None:
+                self._webhooks.send(effect)
+            case Save() | Discard() if self._disk is not None:
+                self._disk.carry_out(effect)
+            case RestoreResult():
+                self._restored = effect
+            case Notify() | Save() | Discard():
+                pass
+
+    def describe(self) -> Description:
+        """Return the description, with the worker's progress and its reports of other zones."""
+        reports = tuple(self._machine.zone_reports)
+        return msgspec.structs.replace(
+            self.process.describe(), zones=reports, progress=self._machine.progress()
+        )

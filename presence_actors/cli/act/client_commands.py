@@ -1,0 +1,243 @@
+"""`presence watch | set | join | who`: commands that act as a client."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from presence_actors.cli.gateways import (
+    KeyFile,
+    LocalZone,
+    Namespace,
+    Token,
+    Url,
+    connected,
+    find_gateways,
+    get_topic,
+    mint_token,
+    token_factory,
+)
+from presence_actors.cli.output import console, print_json
+from presence_actors.cli.quantities import parse_end, parse_or_warn
+from presence_actors.errors import PresenceError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.client import Event, EventStream
+
+_out = console()
+
+For = Annotated[str | None, typer.Option("--for", help="Exit after this time, such as 10s or 5m.")]
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(watch)
+    app.command(name="set")(set_intent)
+    app.command()(join)
+    app.command()(who)
+
+
+def watch(  # noqa: PLR0913  # each is an option
+    users: Annotated[list[str], typer.Argument(help="Users to watch.")],
+    *,
+    url: Url = None,
+    token: Token = None,
+    me: Annotated[str, typer.Option("--as", help="User to connect as.")] = "viewer",
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    duration: For = None,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one line of JSON per event.")
+    ] = False,
+) -> None:
+    """Show the status of users, then every change."""
+    seconds = _seconds(duration)
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or token_factory(me, gateways.key, namespace)
+
+    async def run() -> None:
+        from presence_actors.cli.act.rendering import event_fields, statuses_table
+
+        async with connected(gateways.urls, bearer) as client:
+            events = client.events()
+            watched = await client.watch(users)
+            events.clear()
+            if as_json:
+                for status in watched.statuses.values():
+                    print_json(event_fields(status))
+            else:
+                _out.print(statuses_table(watched.statuses))
+            await _print_events(events, seconds, as_json=as_json)
+
+    _run(run())
+
+
+def set_intent(  # noqa: PLR0913  # each is an option
+    user: Annotated[str, typer.Argument(help="User to set the status for.")],
+    status: Annotated[
+        str, typer.Argument(help="away, dnd, invisible, or online to clear the status.")
+    ],
+    *,
+    text: Annotated[str, typer.Option(help="Status text.")] = "",
+    emoji: Annotated[str, typer.Option(help="Status emoji.")] = "",
+    until: Annotated[
+        str | None,
+        typer.Option(help="Clear the status after a duration (30m, 1h30m, 2d) or at 17:30."),
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+) -> None:
+    """Set a user's status on all devices. Connects briefly as that user."""
+    statuses = ("online", "away", "dnd", "invisible")
+    if status not in statuses:
+        raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(statuses)}")
+    end = None if until is None else parse_end("--until", until, int(time.time() * 1000))
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or mint_token(user, gateways.key, namespace)
+
+    async def run() -> None:
+        async with connected(gateways.urls, bearer) as client:
+            intent = "" if status == "online" else status
+            await client.set_intent(intent, text=text, emoji=emoji, until=end)
+        ending = "" if until is None else f" {'until' if ':' in until else 'for'} {until}"
+        _out.print(f"{user} shows {status}{ending}" if intent else f"{user} has no manual status")
+
+    _run(run())
+
+
+def join(  # noqa: PLR0913  # each is an option
+    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
+    *,
+    me: Annotated[str, typer.Option("--as", help="User to join as.")],
+    device: Annotated[str, typer.Option(help="Device to join from.")] = "desktop",
+    status: Annotated[str, typer.Option(help="online, away or dnd.")] = "online",
+    meta: Annotated[
+        list[str] | None, typer.Option(help="Metadata visible to others, key=value; repeatable.")
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    duration: For = None,
+) -> None:
+    """Join a room and show its members and changes, until Ctrl-C or --for."""
+    fields = dict(_field(text) for text in meta or [])
+    seconds = _seconds(duration)
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or token_factory(me, gateways.key, namespace)
+
+    async def run() -> None:
+        from presence_actors.cli.act.rendering import entries_table
+
+        async with connected(gateways.urls, bearer, device=device, status=status) as client:
+            events = client.events()
+            joined = await client.join(room, meta=fields)
+            events.clear()
+            table = entries_table(joined.entries.values(), joined.view.unreachable)
+            _out.print(f"in {joined.topic} now:")
+            _out.print(table)
+            await _print_events(events, seconds)
+
+    _run(run())
+
+
+def who(
+    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
+    *,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+) -> None:
+    """List the current members of a room, over HTTP."""
+    gateways = find_gateways(url, key_file, zone)
+    gateway, key = gateways.urls[0], gateways.key
+    bearer = token or (None if key is None else mint_token("viewer", key, namespace))
+
+    async def run() -> None:
+        import msgspec
+
+        from presence_actors.cli.act.rendering import entries_table
+        from presence_actors.core.effects import TopicAnswer
+
+        pages: list[TopicAnswer] = []
+        while not pages or pages[-1].next is not None:
+            page = pages[-1].next if pages else None
+            body = await get_topic(gateway, room, bearer, page=page)
+            try:
+                pages.append(msgspec.json.decode(body, type=TopicAnswer))
+            except msgspec.DecodeError as error:
+                raise PresenceError(f"{gateway} sent an unexpected response: {error}") from error
+        answer = msgspec.structs.replace(
+            pages[0],
+            entries=[entry for page in pages for entry in page.entries],
+            unreachable=[ref for page in pages for ref in page.unreachable],
+            next=None,
+        )
+        if as_json:
+            print_json(answer)
+            return
+        _out.print(entries_table(answer.entries, answer.unreachable))
+        if answer.quality != "complete":
+            silent = f", silent: {', '.join(answer.silent)}" if answer.silent else ""
+            _out.print(f"the view is {answer.quality}{silent}")
+
+    _run(run())
+
+
+def _field(text: str) -> tuple[str, object]:
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise UsageError(f"--meta {text!r}", remedy="write key=value, such as mood=curious")
+    try:
+        return name, json.loads(value)
+    except ValueError:
+        return name, value
+    except RecursionError as error:
+        raise UsageError(f"--meta {name} is nested too deeply") from error
+
+
+async def _print_events(
+    events: EventStream[Event], seconds: float | None, *, as_json: bool = False
+) -> None:
+    """Print each event until the time is up."""
+    from presence_actors.cli.act.rendering import clock, event_fields, line_of
+    from presence_actors.client import Status
+
+    #: {user: the last status line printed for that user}.
+    printed: dict[str, str | None] = {}
+    try:
+        async with asyncio.timeout(seconds):
+            async for event in events:
+                if as_json:
+                    print_json(event_fields(event))
+                    continue
+                line = line_of(event)
+                if isinstance(event, Status):
+                    if printed.get(event.user) == line:
+                        continue  # Only the user's devices changed.
+                    printed[event.user] = line
+                if line is not None:
+                    _out.print(f"{clock(int(time.time() * 1000))} {line}")
+    except TimeoutError:
+        return
+
+
+def _seconds(duration: str | None) -> float | None:
+    return None if duration is None else parse_or_warn("--for", duration) / 1000
+
+
+def _run(work: Coroutine[None, None, None]) -> None:
+    asyncio.run(work)

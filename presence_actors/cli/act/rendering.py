@@ -1,0 +1,246 @@
+"""Formats the lines and tables that `presence watch`, `join`, `who` and `explain` print."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+from rich.table import Table
+
+from presence_actors.cli.output import clean, table
+from presence_actors.client import (
+    Connected,
+    Count,
+    Ended,
+    Event,
+    Interrupted,
+    Join,
+    Lagging,
+    Leave,
+    Refused,
+    Snapshot,
+    Status,
+    Update,
+    View,
+)
+from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
+from presence_actors.core.ids import zone_of
+from presence_actors.core.values import Meta
+from presence_actors.core.vocabulary import Entry
+
+__all__ = ["clock", "entries_table", "event_fields", "line_of", "lines_of", "statuses_table"]
+
+# Formats the lines and tables that `presence watch`, `join` and `who` print.
+
+
+def clock(wall_ms: int | None) -> str:
+    """Format a timestamp in local time, with the date unless it is today."""
+    if wall_ms is None:
+        return ""
+    then = time.localtime(wall_ms / 1000)
+    today = time.strftime("%F") == time.strftime("%F", then)
+    return time.strftime("%T" if today else "%F %T", then)
+
+
+def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each kind of event
+    """Format an event as one line, or return None for events that are not displayed."""
+    match event:
+        case Join(entry=entry):
+            return f"+ {_format_entry(entry)}"
+        case Update(entry=entry):
+            return f"~ {_format_entry(entry)}"
+        case Leave(entry=entry, reason=reason):
+            return clean(f"- {entry.key} ({entry.device})  {reason or 'reason unknown'}")
+        case View(quality=quality, silent=silent, unreachable=unreachable):
+            parts = [f"? the view of {event.topic} is {quality}"]
+            parts.extend(["silent: " + ", ".join(silent)] if silent else [])
+            word = "entry" if len(unreachable) == 1 else "entries"
+            parts.extend([f"{len(unreachable)} {word} unreachable"] if unreachable else [])
+            return clean("  ".join(parts))
+        case Status():
+            return clean(f"  {event.user} is {'  '.join(_status_parts(event))}")
+        case Interrupted(reason=reason):
+            return clean(f"! the connection is lost ({reason}); reconnecting")
+        case Connected(gateway=gateway):
+            return clean(f"! connected to {gateway}")
+        case Count(topic=topic, users=users, devices=devices):
+            return clean(f"  {topic}: {users} users on {devices} devices")
+        case Lagging(step=step, behind_ms=behind_ms):
+            return clean(f"! too slow to read for {behind_ms} ms: {step}")
+        case Refused(topic=topic, message=message):
+            return clean(f"! {topic} is no longer granted: {message}")
+        case Snapshot() | Ended():
+            return None
+
+
+def event_fields(event: Event) -> dict[str, object]:
+    """Return an event's kind, such as `status`, and its fields, for JSON output."""
+    derived = {"certain": event.certain} if isinstance(event, Status) else {}
+    return {"event": type(event).__name__.lower(), **msgspec.structs.asdict(event), **derived}
+
+
+def statuses_table(statuses: Mapping[str, Status]) -> Table:
+    """Return a table of users and their statuses."""
+    result = _table("user", "status", "devices", "since", "")
+    for user, status in statuses.items():
+        parts = _status_parts(status)
+        result.add_row(
+            clean(user),
+            parts[0],
+            clean(", ".join(status.devices)),
+            clock(status.since),
+            clean("  ".join(parts[1:])),
+        )
+    return result
+
+
+def entries_table(entries: Iterable[Entry], unreachable: Iterable[str] = ()) -> Table:
+    """Return a table of the devices in a room."""
+    unreachable_refs = set(unreachable)
+    result = _table("user", "status", "device", "since", "meta")
+    for entry in sorted(entries, key=lambda entry: (entry.key, entry.since, entry.ref)):
+        result.add_row(
+            clean(entry.key),
+            "unreachable" if entry.ref in unreachable_refs else entry.shown,
+            clean(entry.device),
+            clock(entry.since),
+            clean(_format_meta(entry.meta)),
+        )
+    return result
+
+
+def _table(*columns: str) -> Table:
+    result = table(None, *columns)
+    result.box, result.pad_edge, result.header_style = None, False, "bold"
+    return result
+
+
+def _format_entry(entry: Entry) -> str:
+    return clean(
+        f"{entry.key} ({entry.device}) is {entry.shown}  {_format_meta(entry.meta)}".rstrip()
+    )
+
+
+def _format_meta(meta: Meta) -> str:
+    return json.dumps(msgspec.to_builtins(meta), ensure_ascii=False) if meta else ""
+
+
+def _status_parts(status: Status) -> list[str]:
+    parts = [status.status.value]
+    parts.extend([f'{status.emoji} "{status.text}"'.strip()] if status.text else [])
+    parts.extend([status.emoji] if status.emoji and not status.text else [])
+    parts.extend([f"uncertain, as of {clock(status.as_of)}"] if status.as_of is not None else [])
+    if status.last_seen is not None and not status.devices:
+        parts.append(f"last seen {clock(status.last_seen)}")
+    return parts
+
+
+# Formats the explanation of a user's status for a terminal.
+
+#: The characters of a ref that tell the sessions of one user apart in the history.
+_REF_CHARACTERS: Final = 6
+
+
+def lines_of(explanation: Explanation) -> list[str]:
+    """Return the lines to print: the verdict, the sessions, the transitions and the reach."""
+    entries, transitions = explanation.entries, explanation.transitions
+    lines = [
+        *_verdict(explanation),
+        "",
+        "Sessions:" if entries else "Sessions: none",
+        *(line for entry in entries for line in _entry(entry, explanation.at)),
+        "",
+        "Transitions, oldest first:" if transitions else "Transitions: none recorded",
+        *_aligned([_transition(one) for one in transitions]),
+        "",
+        *_reach(explanation),
+    ]
+    return [clean(line) for line in lines]
+
+
+def _verdict(explanation: Explanation) -> Iterator[str]:
+    shown, intent, rules = explanation.shown, explanation.intent, explanation.restrictions
+    audience = "" if explanation.watcher is None else f" to {explanation.watcher}"
+    yield f"{explanation.user} shows as {shown.status}{audience}: {explanation.because}."
+    yield (
+        f"Rule {explanation.rule}, in the namespace {explanation.namespace}, "
+        f"according to {explanation.gateway} at {clock(explanation.at)}."
+    )
+    if (until := explanation.awaits_clients_until) is not None:
+        yield f"Waiting until {clock(until)} for the clients from before the restart."
+    if shown.last_seen is not None:
+        reason = f" ({shown.reason})" if shown.reason else ""
+        yield f"Shown as last seen at {clock(shown.last_seen)}{reason}."
+    if intent is not None and intent.status:
+        verb = "expired at" if intent.is_expired else "until"
+        end = "without an expiry" if intent.until is None else f"{verb} {clock(intent.until)}"
+        yield f"Intent: {intent.status}, set at {clock(intent.made)}, {end}."
+    if rules.hidden_from and explanation.watcher is None:
+        watchers = "1 watcher" if rules.hidden_from == 1 else f"{rules.hidden_from} watchers"
+        yield f"Hidden from {watchers}; add --as WATCHER for what one of them sees."
+    if not rules.shares_last_seen:
+        yield "The last-seen time is private."
+    if rules.revoked_up_to is not None:
+        yield f"Tokens issued up to {clock(rules.revoked_up_to)} are revoked."
+    if rules.forgotten_at is not None:
+        yield f"Forgotten at {clock(rules.forgotten_at)}, with all earlier transitions."
+    if explanation.silent:
+        yield f"No contact with {', '.join(explanation.silent)}; sessions there may be missing."
+
+
+def _entry(entry: ExplainedEntry, now: int) -> Iterator[str]:
+    status = f"{entry.status} (idle)" if entry.is_idle else entry.status
+    mark = ", decides" if entry.decides else ""
+    yield f"  {entry.device} {entry.ref} at {entry.gateway}: {status}{mark}"
+    facts = [_state(entry), f"began {clock(entry.since)}"]
+    if entry.last_heard is not None:
+        age_s = max(0, now - entry.last_heard) // 1_000
+        facts.append(f"last heard {clock(entry.last_heard)} ({age_s} s ago)")
+    if entry.unreachable_since is not None:
+        facts.append(f"unreachable since {clock(entry.unreachable_since)}")
+    if not entry.is_replicated:
+        facts.append("not at the replica yet, so watchers lack it")
+    yield f"    {'; '.join(facts)}"
+    if entry.rooms:
+        yield f"    in {', '.join(entry.rooms)}"
+
+
+def _state(entry: ExplainedEntry) -> str:
+    return {
+        EntryState.CONNECTED: "connected",
+        EntryState.HTTP: f"HTTP session with a lease until {clock(entry.ends)}",
+        EntryState.GRACE: f"disconnected, grace period until {clock(entry.ends)}",
+        EntryState.ENDING: "the gateway has ended the session or given it up",
+        EntryState.GATEWAY_SILENT: "the gateway does not answer",
+        EntryState.GATEWAY_RESTARTED: "the gateway has restarted since",
+        EntryState.OTHER_ZONE: f"ask zone {zone_of(entry.gateway)} for last heard and rooms",
+    }[entry.state]
+
+
+def _transition(transition: Transition) -> tuple[str, ...]:
+    ref = (transition.ref or "")[:_REF_CHARACTERS]
+    until = "" if transition.until is None else f" until {clock(transition.until)}"
+    session = f"{transition.device or ''} {ref}"
+    return clock(transition.at), session, transition.gateway or "", transition.text + until
+
+
+def _aligned(rows: list[tuple[str, ...]]) -> Iterator[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
+
+
+def _reach(explanation: Explanation) -> Iterator[str]:
+    if explanation.reaches_back_to is not None:
+        yield f"The history reaches back to {clock(explanation.reaches_back_to)}."
+    names: dict[str, list[str]] = {}
+    for ring in sorted(explanation.rings, key=lambda ring: ring.since):
+        reason = "earlier ones are overwritten" if ring.is_full else "when the process started"
+        names.setdefault(f"transitions since {clock(ring.since)}, {reason}", []).append(ring.name)
+    for text, seats in names.items():
+        yield f"  {', '.join(sorted(seats))}: {text}"
+    if explanation.unanswered:
+        yield f"No answer from {', '.join(explanation.unanswered)}; their records are missing."

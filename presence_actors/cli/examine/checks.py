@@ -1,0 +1,388 @@
+"""The checks of `presence doctor`: clocks, files, limits, versions and ports."""
+
+import asyncio
+import base64
+import enum
+import hashlib
+import http.client
+import secrets
+import socket
+import stat
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+import psutil
+
+from presence_actors.actors.directory import Environment, FolderSpace, Inspection
+from presence_actors.actors.health.diagnosis import (
+    TroubleKind,
+    diagnose,
+    listed,
+    notes_of,
+    seconds,
+    utc_text,
+)
+from presence_actors.actors.health.monitor import ray_answers
+from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets, seat_of
+from presence_actors.actors.local.state_folder import command_for
+from presence_actors.cli.examine.survey_client import connection_to
+from presence_actors.core.ids import zone_of
+from presence_actors.core.views import GatewayView
+from presence_actors.edge.auth.headers import is_loopback
+from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.wire.native import SUBPROTOCOL
+
+__all__ = ["Check", "Level", "check_ports", "check_socket", "check_survey", "privacy_check"]
+
+# Judges clocks, files, limits and versions for `presence doctor`. Does no I/O.
+
+_MB: Final = 10**6
+#: Below this, a worker's next save may fail.
+_DISK_BYTES_MIN: Final = 100 * _MB
+_DISK_BYTES_LOW: Final = 1_000 * _MB
+#: The share of memory and of a gateway's connections that should stay free.
+_FREE_SHARE_LOW: Final = 0.1
+#: A lower limit on open files is a system's default, and too low for a gateway.
+_DESCRIPTORS_LOW: Final = 10_000
+#: The backlog that gateways ask for.
+_BACKLOG: Final = 4_096
+_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_AREAS: Final = {
+    TroubleKind.CLOCK_OFF: "clocks",
+    TroubleKind.DISK: "files",
+    TroubleKind.CERTIFICATE: "files",
+}
+
+
+class Level(enum.StrEnum):
+    """The result of a check."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAILURE = "failure"
+
+
+class Check(msgspec.Struct, frozen=True):
+    """One line of `presence doctor`. The text of a finding ends with its remedy."""
+
+    area: str
+    level: Level
+    text: str
+
+
+def check_survey(survey: Survey, own: Environment) -> list[Check]:
+    """Return the checks that need only the survey, and the command's own environment."""
+    troubles = diagnose(survey)
+    kinds = {trouble.kind for trouble in troubles}
+    checks = [Check(_AREAS.get(one.kind, "cluster"), Level.FAILURE, one.text) for one in troubles]
+    checks += [Check("cluster", Level.WARNING, note) for note in notes_of(survey)]
+    if not kinds - {*_AREAS} and all(survey.seats.values()):
+        text = f"all {len(survey.processes())} processes of zone {survey.zone} answer"
+        checks.append(Check("cluster", Level.OK, text))
+    if TroubleKind.CLOCK_OFF not in kinds:
+        checks += _clocks(survey)
+    if TroubleKind.CERTIFICATE not in kinds:
+        checks += _certificates(survey)
+    environments: dict[str, Environment] = {}
+    for name, inspection in survey.answers().items():
+        if inspection.signals and (environment := inspection.signals.environment):
+            environments[survey.process_of(name)] = environment
+            checks += _machine(inspection.description.host, environment)
+    checks += [*_connections(survey), *_versions(survey, environments, own)]
+    return _once_for_each_subject(checks)
+
+
+def privacy_check(path: str, mode: int, *, is_folder: bool = False, where: str = "") -> Check:
+    """Check that only its owner has access to a file or folder."""
+    if not mode & _OTHERS:
+        return Check("files", Level.OK, f"{path}{where} is private")
+    remedy = f"chmod {'700' if is_folder else '600'} {path}"
+    return Check("files", Level.FAILURE, f"other accounts may read {path}{where}; run: {remedy}")
+
+
+def _once_for_each_subject(checks: Iterable[Check]) -> list[Check]:
+    """Drop repetitions by the processes of one machine, which differ at most in their figures."""
+    unique: dict[tuple[Level, str], Check] = {}
+    for check in checks:
+        subject = check.text if check.level is Level.FAILURE else check.text.partition(" has ")[0]
+        unique.setdefault((check.level, subject), check)
+    return list(unique.values())
+
+
+def _clocks(survey: Survey) -> Iterator[Check]:
+    offsets = clock_offsets(survey)
+    own_ms, allowed_ms = offsets.pop(COMMAND, 0), survey.drift_ms_max
+    spread_ms = max(offsets.values()) - min(offsets.values())
+    text = f"the clocks differ by {seconds(spread_ms)}, of {seconds(allowed_ms)} allowed"
+    if spread_ms > allowed_ms // 2:
+        yield Check("clocks", Level.WARNING, f"{text}; check that each machine runs NTP")
+    else:
+        yield Check("clocks", Level.OK, text)
+    if abs(own_ms) > allowed_ms:
+        side = "ahead of" if own_ms > 0 else "behind"
+        yield Check(
+            "clocks",
+            Level.WARNING,
+            f"this machine's clock is {seconds(abs(own_ms))} {side} the cluster's, so tokens "
+            "signed here may be refused; synchronise both",
+        )
+
+
+def _certificates(survey: Survey) -> Iterator[Check]:
+    ends = [one.certificate.expires for one in survey.answers().values() if one.certificate]
+    if ends:
+        yield Check("files", Level.OK, f"the certificates are valid until {utc_text(min(ends))}")
+
+
+def _machine(host: str, environment: Environment) -> Iterator[Check]:
+    for purpose, folder in environment.folders.items():
+        yield _folder(f"the {purpose} folder {folder.path} on {host}", folder)
+    for path, mode in environment.key_files.items():
+        yield privacy_check(path, mode, where=f" on {host}")
+    free, total = environment.memory_free_bytes, environment.memory_total_bytes
+    yield _limit(
+        f"the memory of {host} has {_size(free)} of {_size(total)} free",
+        "add memory or a machine" if free < _FREE_SHARE_LOW * total else None,
+    )
+    descriptors = environment.descriptors_max
+    yield _limit(
+        f"a process on {host} may open {descriptors} files",
+        "start Ray after: ulimit -n 65536" if 0 <= descriptors < _DESCRIPTORS_LOW else None,
+    )
+    if (backlog := environment.backlog_max) is not None:
+        yield _limit(
+            f"{backlog} connections may wait at a port of {host}",
+            f"run: sysctl net.core.somaxconn={_BACKLOG}" if backlog < _BACKLOG else None,
+        )
+
+
+def _folder(subject: str, folder: FolderSpace) -> Check:
+    if folder.trouble is not None:
+        text = f"{subject} cannot be used ({folder.trouble}); mend it, or choose another"
+        return Check("files", Level.FAILURE, text)
+    text = f"{subject} has {_size(folder.free_bytes)} of {_size(folder.total_bytes)} free"
+    if folder.free_bytes < _DISK_BYTES_LOW:
+        level = Level.FAILURE if folder.free_bytes < _DISK_BYTES_MIN else Level.WARNING
+        return Check("files", level, f"{text}; free some space")
+    if folder.mode & stat.S_IWOTH and not folder.mode & stat.S_ISVTX:
+        text = f"any account may delete the files in {subject}; run: chmod o-w {folder.path}"
+        return Check("files", Level.WARNING, text)
+    return Check("files", Level.OK, text)
+
+
+def _connections(survey: Survey) -> Iterator[Check]:
+    scale = command_for(survey.zone, "scale")
+    for name, inspection in survey.answers().items():
+        limit = inspection.signals.connections_max if inspection.signals else None
+        if limit and isinstance(view := inspection.view, GatewayView):
+            is_near = limit - view.connections < _FREE_SHARE_LOW * limit
+            yield _limit(
+                f"{seat_of(name).actor_name} has {view.connections} of {limit} connections",
+                f"add a gateway with: {scale}" if is_near else None,
+            )
+
+
+def _limit(text: str, remedy: str | None) -> Check:
+    if remedy is None:
+        return Check("limits", Level.OK, text)
+    return Check("limits", Level.WARNING, f"{text}; {remedy}")
+
+
+def _versions(
+    survey: Survey, environments: Mapping[str, Environment], own: Environment
+) -> Iterator[Check]:
+    restart = command_for(survey.zone, "restart --rolling")
+    same_ray = "commands that use Ray will fail, so install the cluster's version here"
+    for field, title, remedy in (
+        ("release", "release", f"to run this command's release, run: {restart}"),
+        ("ray", "Ray", same_ray),
+        ("python", "Python", same_ray),
+        ("protocol", "peer protocol", f"to run this command's release, run: {restart}"),
+    ):
+        ours = getattr(own, field)
+        others: dict[object, list[str]] = {}
+        for process, environment in environments.items():
+            if (version := getattr(environment, field)) != ours:
+                others.setdefault(version, []).append(process)
+        for version, processes in others.items():
+            text = f"{title} is {version} at {listed(processes)}, and {ours} here; {remedy}"
+            yield Check("versions", Level.WARNING, text)
+        if environments and not others:
+            yield Check("versions", Level.OK, f"{title} is {ours}, as here")
+    unknown = sorted({survey.process_of(name) for name in survey.answers()} - {*environments})
+    if unknown:
+        yield Check(
+            "versions",
+            Level.WARNING,
+            f"versions and limits are unknown at {listed(unknown)}, after a start or on an earlier "
+            "release; try again in a moment, or upgrade the cluster",
+        )
+    links = [link for one in survey.answers().values() for link in one.links]
+    spoken = {(zone_of(link.name), link.version) for link in links if link.version}
+    for zone, version in sorted(spoken):
+        if zone != survey.zone and version < own.protocol:
+            text = f"links with zone {zone} speak the older protocol {version}; upgrade both zones"
+            yield Check("versions", Level.WARNING, text)
+
+
+def _size(count: int) -> str:
+    return f"{count / _MB:.0f} MB" if count < 1_000 * _MB else f"{count / _MB / 1_000:.1f} GB"
+
+
+# Connects to a cluster's own ports for `presence doctor`. Sends no token, so no user signs in.
+
+_TIMEOUT_SECONDS: Final = 3.0
+_THREADS: Final = 32
+#: RFC 6455, section 1.3.
+_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+_NETWORK: Final = "check the firewall between this machine and that one"
+
+Probe = Callable[[], Check]
+
+
+def check_ports(survey: Survey, urls: Sequence[str] = ()) -> list[Check]:
+    """Check all ports at once. With `urls`, the cluster's private addresses are left alone."""
+    answers = survey.answers()
+    direct = {one.description.url for one in answers.values()}
+    entries = [entry for entry in survey.directory.gateways if entry.name in answers]
+    # A draining gateway refuses on purpose, but a URL that it shares must work.
+    public = [
+        one.url for one in entries if one.url not in direct and not _drains(answers[one.name])
+    ]
+    probes: list[Probe] = [partial(check_socket, url) for url in dict.fromkeys([*urls, *public])]
+    if not urls:
+        probes += _private_probes(survey)
+    with ThreadPoolExecutor(_THREADS) as threads:
+        checks = list(threads.map(lambda probe: probe(), probes))
+    for url in dict.fromkeys(public):
+        if url.startswith("ws://") and not is_loopback(urlsplit(url).hostname or ""):
+            text = f"clients send their tokens to {url} without TLS; use a proxy and wss://"
+            checks.append(Check("ports", Level.WARNING, text))
+    return [*checks, *_ray_tokens(survey)]
+
+
+def check_socket(url: str, name: str = "the public URL") -> Check:
+    """Open a WebSocket, and close it before `hello`."""
+    key = base64.b64encode(secrets.token_bytes(16))
+    accept = base64.b64encode(hashlib.sha1(key + _ACCEPT_SUFFIX, usedforsecurity=False).digest())
+    headers = {
+        "Connection": "Upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": key.decode(),
+        "Sec-WebSocket-Protocol": SUBPROTOCOL,
+    }
+    response = _get(url, "/ws", headers)
+    if isinstance(response, str):
+        return _failure(f"{name} cannot be reached at {url} ({response}); {_NETWORK}")
+    if response.status == http.client.SERVICE_UNAVAILABLE:
+        return _failure(f"{name} refuses clients at {url}; see presence status")
+    if response.getheader("Sec-WebSocket-Accept") != accept.decode():
+        return _failure(
+            f"{name} answers a WebSocket handshake at {url} with status {response.status}; check "
+            "--public-url, and that a proxy passes on the headers Upgrade and Connection"
+        )
+    return Check("ports", Level.OK, f"{name} accepts WebSockets at {url}")
+
+
+def _private_probes(survey: Survey) -> Iterator[Probe]:
+    """Yield a probe for each address of the processes, except loopback on other machines."""
+    own = {one.address for addresses in psutil.net_if_addrs().values() for one in addresses}
+    ray_addresses: dict[str, None] = {}
+    for seat, inspection in survey.answers().items():
+        described, name = inspection.description, seat_of(seat).actor_name
+        bypass_proxy(filter(None, (described.url, described.metrics_url)))
+        is_here = described.host in own or is_loopback(described.host)
+        reaches = partial(_is_reachable, is_here=is_here)
+        if described.url and reaches(urlsplit(described.url).hostname):
+            if _drains(inspection):
+                yield partial(Check, "ports", Level.OK, f"{name} is drained, and takes no clients")
+            else:
+                yield partial(check_socket, described.url, name)
+        if described.metrics_url and reaches(urlsplit(described.metrics_url).hostname):
+            yield partial(_check_metrics, described.metrics_url, name)
+        if described.role == "worker" and (link := described.link_address) and reaches(link[0]):
+            yield partial(_check_link, link, name)
+        address = inspection.signals.ray_address if inspection.signals else ""
+        if address and reaches(address.rpartition(":")[0]):
+            ray_addresses[address] = None
+    yield from (partial(_check_ray, address) for address in ray_addresses)
+
+
+def _is_reachable(host: str | None, *, is_here: bool) -> bool:
+    return is_here or not is_loopback(host or "")
+
+
+def _drains(inspection: Inspection) -> bool:
+    return isinstance(inspection.view, GatewayView) and inspection.view.draining is not None
+
+
+def _check_metrics(url: str, name: str) -> Check:
+    response = _get(url, "", {})
+    if isinstance(response, str):
+        return _failure(
+            f"the metrics of {name} cannot be reached at {url} ({response}); {_NETWORK}"
+        )
+    if response.status not in (http.client.OK, http.client.UNAUTHORIZED):
+        return _failure(f"{url} answers with status {response.status}; see the log of {name}")
+    return Check("ports", Level.OK, f"{name} serves metrics at {url}")
+
+
+def _check_link(address: tuple[str, int], name: str) -> Check:
+    where = f"{address[0]}:{address[1]}"
+    try:
+        socket.create_connection(address, _TIMEOUT_SECONDS).close()
+    except OSError as error:
+        # Only the cluster's machines and other zones need this port.
+        text = f"the links of {name} cannot be reached at {where} ({_reason(error)}); {_NETWORK}"
+        return Check("ports", Level.WARNING, text)
+    return Check("ports", Level.OK, f"{name} listens for peer links at {where}")
+
+
+def _check_ray(address: str) -> Check:
+    if asyncio.run(ray_answers(address, timeout_s=_TIMEOUT_SECONDS)):
+        return Check("ports", Level.OK, f"Ray's control service answers at {address}")
+    text = (
+        f"Ray's control service cannot be reached at {address}, so most commands fail; {_NETWORK}"
+    )
+    return Check("ports", Level.WARNING, text)
+
+
+def _ray_tokens(survey: Survey) -> Iterator[Check]:
+    signals = (one.signals for one in survey.answers().values() if one.signals)
+    for address, has_token in sorted({(one.ray_address, one.ray_has_token) for one in signals}):
+        if has_token:
+            yield Check("ports", Level.OK, "Ray's ports need a token")
+        elif address:
+            is_local = is_loopback(address.rpartition(":")[0])
+            yield Check(
+                "ports",
+                Level.WARNING if is_local else Level.FAILURE,
+                f"Ray needs no token, so any program that reaches {address} can run code and read "
+                "all secrets; start Ray with RAY_AUTH_MODE=token",
+            )
+
+
+def _get(url: str, suffix: str, headers: dict[str, str]) -> http.client.HTTPResponse | str:
+    """Return the closed response to a request, or why there is none. Follows no redirect."""
+    connection, path = connection_to(url, timeout_s=_TIMEOUT_SECONDS)
+    try:
+        connection.request("GET", path + suffix, headers=headers)
+        with connection.getresponse() as response:
+            return response
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        return _reason(error)
+    finally:
+        connection.close()
+
+
+def _reason(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error)
+
+
+def _failure(text: str) -> Check:
+    return Check("ports", Level.FAILURE, text)

@@ -1,0 +1,139 @@
+"""`presence status | doctor`: commands that examine a running cluster."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from presence_actors.cli.cluster_access import Address, Zone, state_dir_of
+from presence_actors.cli.output import AsJson, clean, console, print_json
+from presence_actors.cli.quantities import parse_or_warn
+from presence_actors.errors import ConfigError, Unavailable
+
+if TYPE_CHECKING:
+    from presence_actors.cli.examine.checks import Check
+
+_TIMEOUT_MS_MAX: Final = 60_000
+_AREAS: Final = ("cluster", "ports", "files", "clocks", "limits", "versions")
+_SECRET_FILES: Final = ("cluster_secret", "client_key", "ray_token")
+_STYLES: Final = {"warning": "yellow", "failure": "red"}
+
+Url = Annotated[
+    list[str] | None,
+    typer.Option("--url", help="Ask this gateway; repeatable. Default: those of --zone."),
+]
+SecretFile = Annotated[
+    Path | None,
+    typer.Option(help="File with the cluster secret, for --url. Default: that of --zone."),
+]
+Timeout = Annotated[str, typer.Option(help="How long to wait for each process.")]
+
+_out = console()
+_err = console(stderr=True)
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(status)
+    app.command()(doctor)
+
+
+def status(
+    *,
+    zone: Zone = "a",
+    address: Address = None,
+    url: Url = None,
+    secret_file: SecretFile = None,
+    timeout: Timeout = "300ms",
+    as_json: AsJson = False,
+) -> None:
+    """Show nodes, shards, replicas, lags, sessions and links.
+
+    If there are problems, lists them first and exits with status 1.
+    """
+    from presence_actors.actors.health.diagnosis import diagnose, notes_of
+    from presence_actors.cli.examine.survey_client import find_survey
+    from presence_actors.cli.examine.tables import tables_of
+
+    survey = find_survey(
+        zone,
+        address=address,
+        urls=url or (),
+        secret_file=secret_file,
+        digests=as_json,
+        timeout_s=_seconds(timeout),
+    )
+    troubles = diagnose(survey)
+    for trouble in troubles:
+        (_err if as_json else _out).print(f"trouble: {clean(trouble.text)}", style="red")
+    if as_json:
+        print_json(survey.by_long_name())
+    else:
+        for note in notes_of(survey):
+            _out.print(f"note: {clean(note)}", style="yellow")
+        for table in tables_of(survey):
+            _out.print(table)
+    if troubles:
+        raise typer.Exit(1)
+
+
+def doctor(
+    *,
+    zone: Zone = "a",
+    address: Address = None,
+    url: Url = None,
+    secret_file: SecretFile = None,
+    timeout: Timeout = "3s",
+    as_json: AsJson = False,
+) -> None:
+    """Check a running cluster from outside: ports, files, clocks, limits and versions.
+
+    Prints one line for each check, and exits with status 1 if one fails.
+    """
+    from presence_actors.actors.health.monitor import measure_environment
+    from presence_actors.cli.examine.checks import Check, Level, check_ports, check_survey
+    from presence_actors.cli.examine.survey_client import find_survey
+
+    try:
+        survey = find_survey(
+            zone,
+            address=address,
+            urls=url or (),
+            secret_file=secret_file,
+            timeout_s=_seconds(timeout),
+        )
+    except Unavailable as error:
+        checks = [Check("cluster", Level.FAILURE, str(error))]
+    else:
+        checks = [*check_ports(survey, url or ()), *check_survey(survey, measure_environment({}))]
+    if not url:
+        checks += _state_checks(state_dir_of(zone))
+    checks.sort(key=lambda check: _AREAS.index(check.area))
+    if as_json:
+        print_json({"checks": checks})
+    else:
+        for check in checks:
+            line = f"{check.level:<8} {check.area:<9} {clean(check.text)}"
+            _out.print(line, style=_STYLES.get(check.level))
+    if any(check.level is Level.FAILURE for check in checks):
+        raise typer.Exit(1)
+
+
+def _state_checks(folder: Path) -> list["Check"]:
+    """Check the state folder, and name each of its secrets that is not private."""
+    from presence_actors.actors.health.monitor import modes_of
+    from presence_actors.cli.examine.checks import Level, privacy_check
+
+    secrets = modes_of(str(folder / name) for name in _SECRET_FILES).items()
+    files = (privacy_check(path, mode) for path, mode in secrets)
+    return [
+        *(privacy_check(*found, is_folder=True) for found in modes_of([str(folder)]).items()),
+        *(check for check in files if check.level is not Level.OK),
+    ]
+
+
+def _seconds(timeout: str) -> float:
+    timeout_ms = parse_or_warn("--timeout", timeout)
+    if not 0 < timeout_ms <= _TIMEOUT_MS_MAX:
+        raise ConfigError("--timeout", timeout, "must be between 1ms and 1m")
+    return timeout_ms / 1_000

@@ -1,0 +1,285 @@
+"""Gets the survey of a zone for `presence status` and `presence doctor`.
+
+Gateways are asked first, all at once. Ray is used only if none answers, because importing it and
+connecting to it takes seconds.
+"""
+
+import asyncio
+import base64
+import http.client
+import queue
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+import msgspec
+
+from presence_actors.actors.directory import seats_of
+from presence_actors.actors.health.monitor import ray_answers
+from presence_actors.actors.health.survey import (
+    Survey,
+    decode_survey,
+    in_order,
+    least_offset_ms,
+    survey_of,
+)
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.addresses import bracketed
+from presence_actors.actors.local.state_folder import (
+    LINK_SECRET_FILE,
+    ClusterState,
+    StateFolder,
+    command_for,
+    parse_secret,
+)
+from presence_actors.cli.cluster_access import attach, state_dir_of
+from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.output import clean, warn
+from presence_actors.edge.auth.headers import operator_token
+from presence_actors.errors import ConfigError, Unavailable, UsageError
+from presence_actors.links.cluster_secret import ClusterSecret
+from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.http_proxy import bypass_proxy, proxy_for
+
+__all__ = ["connection_to", "find_survey", "merge"]
+
+#: The time for a gateway's own work and the network, on top of its wait for the other seats.
+_MARGIN_SECONDS: Final = 0.1
+#: The same with `--url`, where the way may be long and no Ray can answer instead.
+_REMOTE_MARGIN_SECONDS: Final = 3.0
+_RAY_PROBE_SECONDS: Final = 1.0
+#: Also the text of a socket's own timeout.
+_TIMED_OUT: Final = "timed out"
+_REASONS: Final = {
+    401: "it has another cluster secret",
+    404: "it is no gateway, or runs an earlier release",
+}
+
+
+class _Answer(NamedTuple):
+    """A response's body, with the times of the request and of the response."""
+
+    before: int
+    after: int
+    body: bytes
+
+
+def find_survey(
+    zone: str,
+    *,
+    address: str | None = None,
+    urls: Sequence[str] = (),
+    secret_file: Path | None = None,
+    digests: bool = False,
+    timeout_s: float,
+) -> Survey:
+    """Return the survey from the gateways at `urls`, or else from the zone's gateways or its Ray.
+
+    Raises:
+        UsageError: No such cluster runs, or the cluster secret is missing.
+        Unavailable: Neither a gateway nor Ray answers.
+    """
+    folder = StateFolder(state_dir_of(zone))
+    query = f"timeout_ms={round(timeout_s * 1_000)}&digests={digests:d}"
+    if urls:
+        if address is not None:
+            raise UsageError("--url and --address exclude each other", remedy="give one of them")
+        token, wait_s = _token(folder, secret_file), timeout_s + _REMOTE_MARGIN_SECONDS
+        surveys, reasons = _ask_gateways(urls, token, query, wait_s=wait_s, zone=None)
+        if not surveys:
+            raise Unavailable(what=f"no gateway answers ({reasons})", where="")
+        return merge(surveys)
+    state = folder.read()
+    if state is None and address is None:
+        raise UsageError(
+            f"no cluster {zone} is running here",
+            remedy=f"start one with: {command_for(zone, 'up')}",
+        )
+    if state is None or address not in (None, state.address):
+        return _ask_ray(zone, address)
+    # Gateways outlive the head of a local Ray, but only by seconds.
+    if state.local_ray is not None and not local_ray.is_running(state.local_ray):
+        raise UsageError(
+            f"cluster {zone} was started here, but its Ray is gone",
+            remedy=f"clean up with: {command_for(zone, 'down')}",
+        )
+    known = folder.gateway_urls(state)
+    bypass_proxy(known)
+    surveys, reasons = [], "none is known"
+    if known and (secret_file or (folder.path / LINK_SECRET_FILE).exists()):
+        token, wait_s = _token(folder, secret_file), timeout_s + _MARGIN_SECONDS
+        surveys, reasons = _ask_gateways(known, token, query, wait_s=wait_s, zone=zone)
+    if not surveys:
+        if _TIMED_OUT in reasons:
+            warn(f"waiting for Ray, because no gateway answers ({reasons})")
+        _require_ray(state, reasons)
+    survey = merge(surveys) if surveys else _ask_ray(zone, address)
+    if state.local_ray is None:
+        urls = [url for one in survey.answers().values() if (url := one.description.url)]
+        folder.note_gateways(urls if all(survey.seats.values()) else [*urls, *known])
+    return survey
+
+
+def merge(surveys: Sequence[Survey]) -> Survey:
+    """Combine the surveys of gateways that reach different seats, as during a partition."""
+    best = max(surveys, key=lambda one: (one.directory.version, len(one.answers())))
+    seats = dict(best.seats)
+    for survey in surveys:
+        seats.update({name: one for name, one in survey.answers().items() if not seats.get(name)})
+    return msgspec.structs.replace(best, seats={name: seats[name] for name in in_order(seats)})
+
+
+def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnection, str]:
+    """Return an unopened connection to a gateway's URL, and the URL's path.
+
+    Raises:
+        ConfigError: The URL is invalid.
+    """
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname, parts.port
+        if not host or parts.scheme not in ("ws", "wss", "http", "https"):
+            raise ValueError(url)  # noqa: TRY301  # reported like the errors of `urlsplit`
+        is_tls = parts.scheme in ("wss", "https")
+        kind = http.client.HTTPSConnection if is_tls else http.client.HTTPConnection
+        connection = kind(host, port or kind.default_port, timeout=timeout_s)
+        if proxy := proxy_for(url):
+            connection = _through(proxy, connection)
+    except (ValueError, http.client.InvalidURL) as error:
+        raise ConfigError("url", url, "must look like ws://HOST:PORT or wss://HOST") from error
+    return connection, parts.path.rstrip("/").removesuffix("/ws")
+
+
+class _ForwardedConnection(http.client.HTTPConnection):
+    """A connection to a proxy that forwards plain HTTP. Most proxies tunnel only to port 443."""
+
+    origin: str
+    login: dict[str, str]
+
+    def putrequest(self, method: str, url: str, *args: bool, **options: bool) -> None:
+        super().putrequest(method, self.origin + url, *args, **options)
+        for header in self.login.items():
+            self.putheader(*header)
+
+
+def _through(proxy: str, direct: http.client.HTTPConnection) -> http.client.HTTPConnection:
+    """Return a connection that reaches the server of `direct` through a proxy."""
+    parts, login = urlsplit(proxy), {}
+    address = (parts.hostname or "", parts.port or http.client.HTTP_PORT)
+    if parts.username:
+        pair = unquote(f"{parts.username}:{parts.password or ''}").encode()
+        login["Proxy-Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
+    if isinstance(direct, http.client.HTTPSConnection):
+        tunnel = http.client.HTTPSConnection(*address, timeout=direct.timeout)
+        tunnel.set_tunnel(direct.host, direct.port, login)
+        return tunnel
+    plain = _ForwardedConnection(*address, timeout=direct.timeout)
+    plain.origin, plain.login = f"http://{bracketed(direct.host)}:{direct.port}", login
+    return plain
+
+
+def _token(folder: StateFolder, secret_file: Path | None) -> str:
+    if secret_file is not None:
+        secret = parse_secret(read_secret(secret_file, "secret-file"), str(secret_file))
+    elif (folder.path / LINK_SECRET_FILE).exists():
+        secret = parse_secret(folder.read_link_secret(), str(folder.path / LINK_SECRET_FILE))
+    else:
+        raise UsageError(
+            "gateways give their status only to holders of the cluster secret",
+            remedy=f"copy {LINK_SECRET_FILE} from the cluster's state folder, and pass it with "
+            "--secret-file",
+        )
+    return operator_token(ClusterSecret.decode(secret).keys)
+
+
+def _ask_gateways(
+    urls: Iterable[str], token: str, query: str, *, wait_s: float, zone: str | None
+) -> tuple[list[Survey], str]:
+    """Return the surveys that arrive until one is complete, and why the other gateways failed."""
+    results: queue.SimpleQueue[tuple[str, _Answer | str]] = queue.SimpleQueue()
+    connections = {url: connection_to(url, timeout_s=wait_s) for url in urls}
+
+    def ask(url: str) -> None:
+        connection, path = connections[url]
+        results.put((url, _request(connection, f"{path}/v1/status?{query}", token)))
+
+    for url in connections:
+        # A daemon, so that a gateway or a name server that hangs cannot delay the exit.
+        threading.Thread(target=ask, args=(url,), daemon=True).start()
+    deadline = time.monotonic() + wait_s
+    surveys: list[Survey] = []
+    reasons = dict.fromkeys(connections, _TIMED_OUT)
+    for _ in connections:
+        try:
+            url, answer = results.get(timeout=max(0, deadline - time.monotonic()))
+        except queue.Empty:
+            break
+        # Decode in this thread only: msgspec crashes if two threads first use a type at once.
+        result = answer if isinstance(answer, str) else _decode(answer)
+        if isinstance(result, str):
+            reasons[url] = result
+        elif result.zone != (zone := zone or result.zone):
+            reasons[url] = f"it belongs to zone {result.zone}"
+        else:
+            surveys.append(result)
+            if result.directory.version and all(result.seats.values()):
+                break
+            if result.directory.version:
+                # A gateway beyond a partition answers about as soon; one that hangs never does.
+                deadline = min(deadline, time.monotonic() + _MARGIN_SECONDS)
+    return surveys, "; ".join(f"{url}: {reason}" for url, reason in reasons.items())
+
+
+def _request(connection: http.client.HTTPConnection, path: str, token: str) -> _Answer | str:
+    """Return a gateway's answer, or why there is none."""
+    clock = SystemClock()
+    before = clock.now().wall
+    try:
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+        response = connection.getresponse()
+        answer = _Answer(before, clock.now().wall, response.read())
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        return clean(getattr(error, "strerror", None) or str(error))
+    finally:
+        connection.close()
+    if response.status != http.client.OK:
+        return _REASONS.get(response.status, f"it answers with status {response.status}")
+    return answer
+
+
+def _decode(answer: _Answer) -> Survey | str:
+    try:
+        survey = decode_survey(answer.body)
+    except ValueError:
+        return "this release cannot read its answer"
+    offset_ms = -least_offset_ms(survey.wall, before=answer.before, after=answer.after)
+    return msgspec.structs.replace(survey, command_offset_ms=offset_ms)
+
+
+def _require_ray(state: ClusterState, reasons: str) -> None:
+    """Fail at once if Ray cannot answer. Its own library would try for a long time."""
+    zone = state.config.zone
+    if state.address == "auto":
+        return
+    if not asyncio.run(ray_answers(state.address, timeout_s=_RAY_PROBE_SECONDS)):
+        raise Unavailable(
+            what=f"Ray cannot be reached, and no gateway answers ({reasons}); check that the "
+            f"machines and their Ray run, and then start again with: {command_for(zone, 'up')}",
+            where=state.address,
+        )
+
+
+def _ask_ray(zone: str, address: str | None) -> Survey:
+    cluster = attach(zone, address)
+    directory, inspections = cluster.directory(), cluster.inspect()
+    seats = {seat.node_name: inspections[seat.actor_name] for seat in seats_of(cluster.config)}
+    return survey_of(
+        seats,
+        source=max(seats, key=lambda name: seats[name] is not None),
+        wall=SystemClock().now().wall,
+        directory=directory,
+        config=cluster.config,
+    )

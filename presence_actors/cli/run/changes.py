@@ -1,0 +1,250 @@
+"""`presence scale | restart | drain | drain-zone | retire-zone`: change a cluster while it runs."""
+
+import dataclasses
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
+from presence_actors.cli.options.flags import with_cluster_options
+from presence_actors.cli.options.values import GivenOptions, Value, differences
+from presence_actors.cli.output import report_unreached, say, stages, warn
+from presence_actors.cli.quantities import parse_span
+from presence_actors.cli.run.configuration import print_warnings
+from presence_actors.errors import PresenceError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.state_folder import ClusterState, StateFolder
+    from presence_actors.actors.settings import Settings
+
+# `presence scale | restart`: commands that change a cluster while it runs.
+
+Over = Annotated[str, typer.Option(help="Spread the reconnects of each gateway over this time.")]
+Wait = Annotated[bool, typer.Option(help="Wait until the change is complete.")]
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(scale)
+    app.command()(with_cluster_options(restart, changes=True))
+
+
+def scale(  # each is an option
+    *,
+    nodes: Annotated[int | None, typer.Option(help="Number of nodes.")] = None,
+    workers: Annotated[int | None, typer.Option(help="Number of workers, set apart.")] = None,
+    gateways: Annotated[int | None, typer.Option(help="Number of gateways, set apart.")] = None,
+    replicas: Annotated[int | None, typer.Option(help="Number of replicas per shard.")] = None,
+    over: Over = "10s",
+    wait: Wait = True,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Add or remove processes while the cluster runs, without presence events.
+
+    Counts that are not given stay as they are.
+    """
+    if nodes is workers is gateways is replicas is None:
+        raise UsageError(
+            "no size is given", remedy="add --nodes, --workers, --gateways or --replicas"
+        )
+    over_ms = parse_span("--over", over)
+    cluster = attach(zone, address)
+    running = cluster.settings()
+    with stages("Checking"):
+        cluster.scale(
+            nodes=nodes,
+            workers=workers,
+            gateways=gateways,
+            replicas=replicas,
+            over_ms=over_ms,
+            wait=False,
+        )
+    _follow(cluster, running, wait=wait)
+
+
+def restart(
+    given: GivenOptions,
+    *,
+    rolling: Annotated[
+        bool, typer.Option("--rolling", help="Restart one process at a time; required.")
+    ] = False,
+    refuse_old_tokens: Annotated[
+        bool,
+        typer.Option("--refuse-old-tokens", help="Let a new key disconnect the old key's clients."),
+    ] = False,
+    over: Over = "10s",
+    wait: Wait = True,
+) -> None:
+    """Restart the processes with this release and new options, without presence events.
+
+    Takes the options of `presence up`. Those that are not given stay as they are.
+    """
+    from presence_actors.actors.local.state_folder import command_for
+
+    if not rolling:
+        raise UsageError(
+            "restart needs --rolling",
+            remedy=f"add it; to restart all at once, run {command_for(given.zone, 'down')}, "
+            f"then {command_for(given.zone, 'up')}",
+        )
+    over_ms = parse_span("--over", over)
+    cluster = attach(given.zone, given.address)
+    running = cluster.settings()
+    if given.values.keys() & {"workers", "gateways"} and "nodes" not in given.values:
+        counts = {name: Value(getattr(running.config, name)) for name in ("workers", "gateways")}
+        given = dataclasses.replace(given, values=counts | given.values)
+    wanted = given.applied_to(running)
+    with given.located_errors(), stages("Checking"):
+        print_warnings(given, wanted)
+        cluster.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
+    _follow(cluster, running, wait=wait)
+
+
+def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:
+    """Print what changes, and then each step once."""
+    from presence_actors.actors.local.state_folder import command_for
+
+    zone = cluster.config.zone
+    for difference in differences(before, cluster.settings()):
+        say(str(difference))
+    goes_on = f"the change of cluster {zone} goes on; see: {command_for(zone, 'status')}"
+    if not wait:
+        say(goes_on)
+        return
+    printed = ["preparing"]
+    with stages("Changing") as report:
+
+        def progress(step: str) -> None:
+            report(step)
+            if (action := step.partition(":")[0]) not in printed[-1:]:
+                printed.append(action)
+                say(action)
+
+        try:
+            cluster.wait_changed(progress)
+        except KeyboardInterrupt:
+            warn(goes_on)
+            raise
+    say(f"cluster {zone} is up to date: {', '.join(cluster.gateway_urls)}")
+
+
+# `presence drain-zone | retire-zone | cut | heal`: commands that involve several zones.
+
+
+def register_zones(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command(name="drain-zone")(drain_zone)
+    app.command(name="retire-zone")(retire_zone)
+    app.command()(cut)
+    app.command()(heal)
+
+
+def drain_zone(
+    zone: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to empty.")],
+    *,
+    to: Annotated[str, typer.Option(metavar="ZONE", help="The zone that takes over.")] = "",
+    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
+    timeout: Annotated[str, typer.Option(help="Stop waiting after this time.")] = "10m",
+    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    address: Address = None,
+) -> None:
+    """Move all clients to another zone without events, and wait until it has saved all records."""
+    from presence_actors.actors import drain
+    from presence_actors.actors.local.state_folder import command_for
+
+    if undo == bool(to):
+        raise UsageError("drain-zone needs either --to ZONE or --undo")
+    spread_ms, timeout_s = parse_span("--over", over), parse_span("--timeout", timeout) / 1_000
+    cluster = attach(zone, address)
+    if undo:
+        drain.end_zone_drain(cluster)
+        say(f"zone {zone} accepts clients again")
+        return
+    with stages(f"Asking zone {to}") as report:
+        drain.drain_zone(cluster, to, spread_ms=spread_ms, timeout_s=timeout_s, progress=report)
+    say(f"zone {zone} is empty, and zone {to} has all its records")
+    say(f"next, in every other zone: presence retire-zone {zone} --zone {to}")
+    say(f"and then: {command_for(zone, 'down')}")
+
+
+def retire_zone(
+    retired: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to retire.")],
+    *,
+    zone: Zone = "a",
+    address: Address = None,
+    undo: Annotated[bool, typer.Option("--undo", help="Restore a retired zone.")] = False,
+) -> None:
+    """Retire a zone that will not come back, and report its users as gone."""
+    cluster = attach(zone, address)
+    if undo:
+        report_unreached(cluster.restore_zone(retired))
+        say(f"zone {zone} expects zone {retired} again")
+        return
+    report_unreached(cluster.retire_zone(retired))
+    say(f"zone {retired} is retired in zone {zone}: its users leave")
+
+
+def cut(
+    source: Annotated[str, typer.Argument(help="A zone on this machine, such as a.")],
+    target: Annotated[str, typer.Argument(help="The other zone.")],
+) -> None:
+    """Silently partition two zones on this machine (both need up --faults)."""
+    _require_faults(source)
+    theirs = _require_faults(target)
+    cluster = attach(source, None)
+    report_unreached(cluster.cut_zone(target, theirs.config.workers))
+    say(f"zones {source} and {target} are partitioned; reconnect them with: presence heal")
+
+
+def heal() -> None:
+    """Remove all faults from the zones on this machine that allow them (up --faults)."""
+    from presence_actors.actors.local.state_folder import states_folder, zones_of
+
+    healed: list[str] = []
+    failures: list[str] = []
+    for folder in zones_of(states_folder()):
+        zone = folder.path.name
+        try:
+            if _heal_zone(folder):
+                healed.append(zone)
+        except PresenceError as error:
+            # One failure must not leave the other zones partitioned.
+            failures.append(f"zone {zone} is not healed: {error}")
+    if healed:
+        say(f"healed: {', '.join(healed)}")
+    if failures:
+        raise PresenceError(" | ".join(failures))
+    if not healed:
+        raise UsageError(
+            "no cluster on this machine allows faults",
+            remedy="start one with: presence up --faults",
+        )
+
+
+def _heal_zone(folder: "StateFolder") -> bool:
+    """Remove a zone's faults. Return False if it has no cluster that allows faults."""
+    state = folder.read()
+    if state is None or not state.config.faults:
+        return False
+    with attached_to(state.config.zone) as cluster:
+        report_unreached(cluster.heal())
+    return True
+
+
+def _require_faults(zone: str) -> "ClusterState":
+    from presence_actors.actors.local.state_folder import StateFolder, command_for
+
+    state = StateFolder(state_dir_of(zone)).read()
+    if state is None:
+        raise UsageError(
+            f"no zone {zone} was started on this machine",
+            remedy=f"start it with: {command_for(zone, 'up --faults')}",
+        )
+    if not state.config.faults:
+        raise UsageError(
+            f"zone {zone} does not allow faults",
+            remedy=f"start it with: {command_for(zone, 'up --faults')}",
+        )
+    return state

@@ -1,0 +1,139 @@
+"""`presence fault`: injects faults into the links between actors, and into their clocks."""
+
+import contextlib
+from typing import Annotated, Final
+
+import typer
+
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
+from presence_actors.cli.output import report_unreached, say
+from presence_actors.config import parse_duration
+from presence_actors.errors import ConfigError, UsageError
+
+fault_app = typer.Typer(
+    no_args_is_help=True, help="Inject faults into links and clocks (needs up --faults)."
+)
+
+#: Stamps from a fast clock disturb the cluster for this long after the fault is healed.
+_CLOCK_OFFSET_MS_MAX: Final = 60_000
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.add_typer(fault_app, name="fault")
+
+
+OneWay = Annotated[bool, typer.Option("--one-way", help="Only from source to target.")]
+Source = Annotated[str, typer.Argument(help="An actor, such as w0 or g1.")]
+Target = Annotated[str, typer.Argument(help="The actor at the other end.")]
+
+
+@fault_app.command()
+def cut(
+    source: Source,
+    target: Target,
+    *,
+    one_way: OneWay = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Silently drop all frames between two actors."""
+    _require_actors_elsewhere(zone, source, target)
+    report_unreached(attach(zone, address).cut(source, target, one_way=one_way))
+    _print_heal_hint(zone)
+
+
+@fault_app.command()
+def delay(
+    source: Source,
+    target: Target,
+    duration: Annotated[str, typer.Argument(help="Delay in each direction, such as 50ms.")],
+    *,
+    one_way: OneWay = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Delay every frame between two actors."""
+    delay_ms = parse_duration("delay", duration)
+    _require_actors_elsewhere(zone, source, target)
+    cluster = attach(zone, address)
+    report_unreached(cluster.inject("delay", source, target, one_way=one_way, delay_ms=delay_ms))
+    _print_heal_hint(zone)
+
+
+@fault_app.command()
+def loss(
+    source: Source,
+    target: Target,
+    fraction: Annotated[str, typer.Argument(help="Fraction to drop, such as 5% or 0.05.")],
+    *,
+    one_way: OneWay = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Drop a fraction of the frames between two actors."""
+    share = _parse_fraction(fraction)
+    _require_actors_elsewhere(zone, source, target)
+    cluster = attach(zone, address)
+    report_unreached(cluster.inject("loss", source, target, one_way=one_way, loss=share))
+    _print_heal_hint(zone)
+
+
+@fault_app.command()
+def clock(
+    actor: Source,
+    offset: Annotated[str, typer.Argument(help="How far ahead, such as 10s; at most 1m.")],
+    *,
+    behind: Annotated[bool, typer.Option("--behind", help="Set the clock back instead.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Make the clock of an actor's process wrong."""
+    offset_ms = parse_duration("offset", offset)
+    if offset_ms > _CLOCK_OFFSET_MS_MAX:
+        raise ConfigError("offset", offset, "must be at most 1m")
+    cluster = attach(zone, address)
+    report_unreached(cluster.shift_clock(actor, -offset_ms if behind else offset_ms))
+    _print_heal_hint(zone)
+
+
+@fault_app.command()
+def heal(*, zone: Zone = "a", address: Address = None) -> None:
+    """Remove all faults."""
+    report_unreached(attach(zone, address).heal())
+    say(f"zone {zone} has no faults")
+
+
+def _print_heal_hint(zone: str) -> None:
+    from presence_actors.actors.local.state_folder import command_for
+
+    say(f"fault injected; remove it with: {command_for(zone, 'fault heal')}")
+
+
+def _require_actors_elsewhere(zone: str, *names: str) -> None:
+    """Check that the named actors of other zones exist, for zones started on this machine.
+
+    The cluster itself checks the names of its own actors.
+    """
+    from presence_actors.actors.directory import find_seat
+    from presence_actors.actors.local.state_folder import StateFolder
+
+    for name in names:
+        other, slash, _ = name.partition("/")
+        if not slash or other == zone:
+            continue
+        state = None
+        with contextlib.suppress(ConfigError, UsageError):
+            state = StateFolder(state_dir_of(other)).read()
+        if state is not None:
+            find_seat(state.config, name)
+
+
+def _parse_fraction(text: str) -> float:
+    try:
+        value = float(text.removesuffix("%")) / (100 if text.endswith("%") else 1)
+    except ValueError:
+        value = -1.0
+    if not 0 <= value <= 1:
+        raise ConfigError("loss", text, "must be a fraction such as 5% or 0.05")
+    return value

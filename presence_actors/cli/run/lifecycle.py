@@ -1,0 +1,315 @@
+"""`presence up | down`: start a cluster from flags and a configuration file, and stop it."""
+
+import contextlib
+import signal
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
+from presence_actors.cli.examine.logs import echoed_log
+from presence_actors.cli.options.flags import with_cluster_options
+from presence_actors.cli.options.values import GivenOptions, require_same
+from presence_actors.cli.output import (
+    ENDING_SIGNALS,
+    AsJson,
+    console,
+    print_json,
+    say,
+    stages,
+    warn,
+)
+from presence_actors.cli.quantities import parse_or_warn, parse_span
+from presence_actors.cli.run.configuration import print_warnings
+from presence_actors.errors import PresenceError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.settings import Settings
+
+# `presence up`: starts a cluster from flags and a configuration file.
+
+#: How often `--foreground` checks that the cluster is alive.
+_POLL_SECONDS: Final = 0.2
+
+Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
+Machines = Annotated[
+    int,
+    typer.Option(min=0, help="With --address: wait until that Ray runs on this many machines."),
+]
+Foreground = Annotated[
+    bool,
+    typer.Option(
+        "--foreground",
+        help="Run until Ctrl-C or SIGTERM, then stop the cluster. Prints the log meanwhile.",
+    ),
+]
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's command."""
+    app.command()(with_cluster_options(up))
+
+
+def up(
+    given: GivenOptions,
+    *,
+    wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
+    timeout: Timeout = "3m",
+    machines: Machines = 0,
+    foreground: Foreground = False,
+) -> None:
+    """Start a cluster. It keeps running until `presence down`.
+
+    If the cluster is already running with other options, says what would change, and fails.
+    """
+    requested = given.settings()
+    timeout_s = parse_span("--timeout", timeout) / 1_000
+    if machines and given.address is None:
+        raise UsageError("--machines needs a running Ray", remedy="name it with --address")
+    with echoed_log(requested.config) if foreground else contextlib.nullcontext():
+        with given.located_errors():
+            print_warnings(given, requested)
+            cluster = _start(
+                requested, given, machines, wait=wait, timeout_s=timeout_s, tied=foreground
+            )
+        announce = partial(
+            _print_started, cluster, has_key=requested.token_key is not None, waited=wait
+        )
+        if foreground:
+            run_in_foreground(cluster, announce)
+        else:
+            announce()
+
+
+def _start(
+    requested: "Settings",
+    given: GivenOptions,
+    machines: int,
+    *,
+    wait: bool,
+    timeout_s: float,
+    tied: bool,
+) -> "Cluster":
+    """Return the running cluster if it matches the request, or start one if none is running."""
+    from presence_actors.actors.release import require_ray
+
+    require_ray()
+    from presence_actors.actors.cluster import Cluster, find_running, prepare_start
+    from presence_actors.actors.control.preconditions import require_valid
+    from presence_actors.actors.local.state_folder import StateFolder
+
+    zone, address = requested.config.zone, given.address
+    state_dir = state_dir_of(zone)
+    with stages("Starting Ray") as report:
+
+        def progress(stage: str) -> None:
+            report(f"waiting for {stage}")
+
+        if address is not None:
+            folder = StateFolder(state_dir)
+            require_valid(requested, folder)
+            prepare_start(
+                address,
+                folder,
+                zone=zone,
+                machines=machines,
+                timeout_s=timeout_s,
+                progress=progress,
+            )
+        running = find_running(zone, state_dir=state_dir, address=address)
+        if running is not None:
+            require_same(running.settings(), requested, given)
+            if wait:
+                running.wait_ready(progress, timeout_s=timeout_s)
+            return running
+        return Cluster.start_with(
+            requested,
+            state_dir=state_dir,
+            address=address,
+            wait=wait,
+            timeout_s=timeout_s,
+            tied=tied,
+            progress=progress,
+        )
+
+
+def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
+    from presence_actors.actors.local.addresses import is_wildcard
+    from presence_actors.actors.local.state_folder import command_for
+    from presence_actors.edge.auth.headers import is_loopback_host
+
+    config, urls = cluster.config, cluster.gateway_urls
+    say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
+    if urls and not (has_key or config.jwt_public_keys or config.idp):
+        say(f"open to all users of this machine; web page: http{urls[0].removeprefix('ws')}/")
+    if urls and is_wildcard(config.host) and not config.public_url:
+        if any(is_loopback_host(url.partition("//")[2]) for url in urls):
+            warn("found no address that other machines can reach; set one with --public-url")
+        else:
+            say("clients receive these addresses; if they need different ones, set --public-url")
+    for address, why in cluster.unreached.items() if waited else ():
+        warn(f"no contact with {address} yet, and still trying: {why}")
+    for address in cluster.link_addresses[:1]:
+        tls = " --link-tls DIR" if config.link_tls else ""
+        say(f"to join another zone to it: presence up --zone NAME --join {address}{tls}")
+    if metrics := [one.metrics_url for one in cluster.descriptions() if one.metrics_url]:
+        say(f"metrics: {', '.join(metrics)}")
+    if waited and (wait := cluster.restart_wait()):
+        say(wait)
+    say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")
+    _warn_if_retired(cluster)
+
+
+def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
+    """Keep a cluster running until SIGINT or SIGTERM. SIGTERM succeeds unless records are lost.
+
+    Args:
+        cluster: The cluster, which is stopped on exit.
+        announce: Prints that the cluster is up. Called after the signal handlers are installed,
+            because a service manager may send a signal as soon as it reads that line.
+    """
+    received: list[int] = []
+    # Use handlers, not a mask: Ray's threads would receive a signal that this thread blocks.
+    before = {
+        number: signal.signal(number, lambda number, _frame: received.append(number))
+        for number in ENDING_SIGNALS
+    }
+    try:
+        try:
+            announce()
+            while cluster.is_alive() and not received:
+                time.sleep(_POLL_SECONDS)
+        finally:
+            lost = cluster.stop()
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+    if not received:
+        raise PresenceError(f"cluster {cluster.config.zone} has ended: its Ray is gone")
+    report_down(cluster.config.zone, lost)
+    if received[0] == signal.SIGINT:
+        raise KeyboardInterrupt
+
+
+def _warn_if_retired(ours: "Cluster") -> None:
+    """Warn about zones on this machine that have retired this zone and so hide its users.
+
+    The zones joined with this one are recognised by their shared link secret.
+    """
+    from presence_actors.actors.local.state_folder import (
+        StateFolder,
+        command_for,
+        states_folder,
+        zones_of,
+    )
+
+    zone = ours.config.zone
+    secret = StateFolder(state_dir_of(zone)).read_link_secret()
+    # A process can be connected to only one Ray at a time.
+    ours.disconnect()
+    for folder in zones_of(states_folder()):
+        other = folder.path.name
+        # Skip zones that cannot be queried, for example because their Ray is gone.
+        with contextlib.suppress(PresenceError):
+            if other == zone or folder.read_link_secret() != secret:
+                continue
+            with attached_to(other) as cluster:
+                retired = zone in cluster.directory().retired
+            if retired:
+                undo = command_for(other, f"retire-zone {zone} --undo")
+                warn(
+                    f"zone {other} has retired zone {zone}, and hides its users; undo with: {undo}"
+                )
+
+
+# `presence down | drain | webhooks`: commands that operate a running cluster.
+
+_out = console()
+
+
+def register_cluster(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(down)
+    app.command()(drain)
+    app.command()(webhooks)
+
+
+def drain(
+    gateway: Annotated[str, typer.Argument(help="A gateway, such as g0.")],
+    *,
+    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
+    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Move a gateway's clients to other gateways, without presence events.
+
+    The gateway's process keeps running. On a node, its worker keeps serving its replicas.
+    """
+    from presence_actors.actors import drain as drain_module
+    from presence_actors.actors.local.state_folder import command_for
+
+    spread_ms = parse_or_warn("--over", over)
+    cluster = attach(zone, address)
+    if undo:
+        say(f"{drain_module.end_drain(cluster, gateway)} accepts clients again")
+        return
+    name = drain_module.drain(cluster, gateway, spread_ms=spread_ms)
+    say(f"{name} is moving its clients to other gateways over {over}, and refuses new ones")
+    left = drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
+    again = command_for(zone, f"drain {gateway} --undo")
+    state = "is empty" if left is None else f"still has {left}"
+    say(f"{name} {state}; to accept clients again: {again}")
+
+
+def down(
+    *,
+    force: Annotated[bool, typer.Option("--force", help="Stop even if records are lost.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Stop a cluster, and the Ray that was started for it.
+
+    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
+    """
+    from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.state_folder import StateFolder, command_for
+
+    folder = StateFolder(state_dir_of(zone))
+    if address is None and folder.read() is None:
+        say(f"no cluster {zone} is running here")
+        return
+    cluster = Cluster.find(zone, state_dir=folder.path, address=address)
+    with stages("Stopping"):
+        if not force and (unsaved := cluster.unsaved()):
+            at = "" if address is None else f" --address {address}"
+            raise PresenceError(
+                f"cluster {zone} keeps running, as stopping would lose {unsaved}; free or mend "
+                f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
+                f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
+            )
+        lost = cluster.stop()
+    report_down(zone, lost)
+
+
+def report_down(zone: str, lost: str | None) -> None:
+    """Say that a cluster has stopped, or raise `PresenceError` with what it has lost."""
+    if lost is not None:
+        raise PresenceError(f"cluster {zone} is down, and has lost {lost}")
+    say(f"cluster {zone} is down")
+
+
+def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
+    """Show how many webhooks are waiting, delivered, failed and abandoned."""
+    from presence_actors.cli.examine.tables import webhook_counts, webhook_tables_of
+
+    inspections = attach(zone, address).inspect()
+    if as_json:
+        print_json(webhook_counts(inspections))
+        return
+    for table in webhook_tables_of(inspections):
+        _out.print(table)

@@ -1,0 +1,139 @@
+"""Checks what an application passes to the client, and calls its functions for credentials."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.events import PermitFetched
+from presence_actors.core.ids import RequestId
+from presence_actors.core.limits import META_DEPTH_MAX
+from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit
+from presence_actors.errors import Unavailable, UsageError
+from presence_actors.wire.native import FrameRefused, decode_client, encode_client, room_topic
+from presence_actors.wire.native_messages import check_values
+from presence_actors.wire.permit_claims import expiry_of
+from presence_actors.wire.validation import identifier
+
+__all__ = [
+    "PermitRenewals",
+    "PermitSource",
+    "checked",
+    "text_of",
+    "token_of",
+    "topic_of",
+    "user_of",
+]
+
+# Normalises an application's requests as a gateway would, and rejects invalid ones locally.
+
+
+def checked(message: ClientMessage) -> ClientMessage:
+    """Return the message as a gateway will decode it. Raise `UsageError` if it is invalid."""
+    try:
+        # Check before encoding: JSON encodes NaN as `null`, which would remove the field.
+        check_values(msgspec.to_builtins(message, str_keys=True))
+        decoded = decode_client(encode_client(message))
+    except FrameRefused as error:
+        raise UsageError(error.message) from error
+    except RecursionError:
+        raise UsageError(f"a value is nested more than {META_DEPTH_MAX} levels deep") from None
+    except (TypeError, ValueError, OverflowError) as error:
+        raise UsageError(f"meta cannot be written as JSON: {error}") from error
+    return message if decoded is None else decoded
+
+
+def topic_of(room: str) -> str:
+    """Return the full topic name of a room. Raise `UsageError` if the name is invalid."""
+    try:
+        return room_topic(room)
+    except FrameRefused as error:
+        raise UsageError(error.message) from error
+
+
+def user_of(user: str) -> str:
+    """Return the canonical form of a user name. Raise `UsageError` if the name is invalid."""
+    try:
+        return identifier(user, what="user")
+    except FrameRefused as error:
+        raise UsageError(error.message) from error
+
+
+async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:
+    """Fetch a token from the application's function. Raise `UsageError` if it is malformed."""
+    token = get_token()
+    token = await token if inspect.isawaitable(token) else token
+    checked(Hello(token=token))
+    return token
+
+
+# Fetches permits from the application's functions.
+
+#: A permit, or a plain or async function that returns one.
+PermitSource = str | Callable[[], str | Awaitable[str]]
+
+_FETCH_S: Final = 10.0
+
+
+async def text_of(source: PermitSource) -> str:
+    """Return the permit of a source. An exception of the application's function passes through.
+
+    Raises:
+        UsageError: The permit is not a string, or does not fit into a frame.
+        Unavailable: The function did not return in time.
+    """
+    text = source() if callable(source) else source
+    if inspect.isawaitable(text):
+        try:
+            text = await asyncio.wait_for(text, _FETCH_S)
+        except TimeoutError as error:
+            raise Unavailable(what="no permit in time", where="the permit function") from error
+    if not text or not isinstance(text, str):
+        raise UsageError("the permit is empty or not a string")
+    checked(ShowPermit(permit=text))
+    return text
+
+
+class PermitRenewals:
+    """Performs the effect `FetchPermit`.
+
+    Args:
+        post: Receives the result of each fetch.
+    """
+
+    def __init__(self, post: Callable[[PermitFetched], None]) -> None:
+        self._post = post
+        #: {offer: (its source, the number that equal sources share)}.
+        self._sources: dict[RequestId, tuple[PermitSource, int]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def add(self, offer: RequestId, source: PermitSource, *, keep: Iterable[RequestId]) -> int:
+        """Remember the source of an offer and return its number. Drop all but those to `keep`."""
+        kept = {key: self._sources[key] for key in keep}
+        number = next((number for other, number in kept.values() if other == source), offer)
+        self._sources = {**kept, offer: (source, number)}
+        return number
+
+    def fetch(self, offer: RequestId) -> None:
+        """Call the function of an offer in the background."""
+        task = asyncio.create_task(self._fetch(offer, self._sources[offer][0]))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def cancel(self) -> None:
+        """Cancel all fetches."""
+        for task in self._tasks:
+            task.cancel()
+
+    async def _fetch(self, offer: RequestId, source: PermitSource) -> None:
+        fetched = PermitFetched(offer)
+        # After a failure, the session fetches again while the last permit is valid.
+        with contextlib.suppress(Exception):
+            text = await text_of(source)
+            fetched = PermitFetched(offer, text, expiry_of(text))
+        self._post(fetched)

@@ -1,0 +1,253 @@
+"""Decides what a client's token and permits allow."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
+
+from crdt import Key, Row
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.grants import Action, Permit
+from presence_actors.core.ids import Topic, user_topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import PERMITS_PER_TOPIC_MAX, PERMITTED_TOPICS_MAX
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.rules import (
+    ALL,
+    REVOKED,
+    REVOKED_ID,
+    REVOKED_ROOM,
+    Markers,
+    ends_at,
+    is_revocation,
+    rule_key,
+)
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
+
+__all__ = ["TOKEN_REVOKED", "Credentials", "Revocations"]
+
+# The token and the permits that a client has shown.
+
+_NO_PERMITS: Final[Mapping[str, Sequence[Permit]]] = MappingProxyType({})
+
+
+class Credentials:
+    """A client's newest token and its permits. `Revocations` decides what they allow."""
+
+    __slots__ = ("_permits", "identity", "issued")
+
+    def __init__(self, identity: Identity, wall: WallMs, permits: Iterable[Permit] = ()) -> None:
+        self.identity = identity
+        self.issued = wall if identity.issued is None else identity.issued
+        #: {topic without namespace: its permits, the one that expires first at the front}.
+        self._permits = _NO_PERMITS
+        for permit in permits:
+            self.add(permit)
+
+    @property
+    def topic(self) -> Topic:
+        """The topic of the token's user."""
+        return user_topic(self.identity.namespace, self.identity.user)
+
+    def is_for(self, permit: Permit) -> bool:
+        """Return whether a permit was issued to the token's user."""
+        return (permit.namespace, permit.user) == (self.identity.namespace, self.identity.user)
+
+    def add(self, permit: Permit) -> bool:
+        """Keep a permit. Return False if it is another user's or exceeds the limit of topics."""
+        topics = dict.fromkeys(permit.grants.topics())
+        fresh = sum(topic not in self._permits for topic in topics)
+        if not self.is_for(permit) or len(self._permits) + fresh > PERMITTED_TOPICS_MAX:
+            return False
+        permits = self._permits = self._permits if isinstance(self._permits, dict) else {}
+        # Topics with the same permits share their list, so each list is compared only once.
+        replaced: dict[int, tuple[Sequence[Permit], Sequence[Permit]]] = {}
+        for topic in topics:
+            old = permits.get(topic, ())
+            if id(old) not in replaced:
+                others = [one for one in old if one != permit]
+                by_expiry = sorted([*others, permit], key=lambda one: one.expires)
+                replaced[id(old)] = old, by_expiry[-PERMITS_PER_TOPIC_MAX:]
+            permits[topic] = replaced[id(old)][1]
+        return True
+
+    def inherit(self, earlier: Credentials) -> None:
+        """Keep the permits of the same user's earlier credentials, if these have none."""
+        if not self._permits and earlier.topic == self.topic:
+            self._permits = earlier._permits
+
+    def opens_all_of(self, earlier: Credentials) -> bool:
+        """Return whether the token has an earlier one's user and permissions, and is no older."""
+        is_same = (self.topic, self.identity.grants) == (earlier.topic, earlier.identity.grants)
+        return is_same and self.issued >= earlier.issued
+
+    def permits_for(self, topic: str) -> Sequence[Permit]:
+        """Return the permits that name a topic, which has no namespace."""
+        return self._permits.get(topic, ())
+
+    def names_any(self, token_ids: Collection[str]) -> bool:
+        """Return whether the token or a permit has one of these ids."""
+        return self.identity.token_id in token_ids or any(
+            permit.token_id in token_ids for permit in self._all_permits()
+        )
+
+    def drop_expired(self, wall: WallMs) -> WallMs | None:
+        """Drop the expired permits, and return when the next one expires."""
+        if not self._permits:
+            return None
+        valid = {id(old): [one for one in old if one.expires > wall] for old in self._lists()}
+        self._permits = {
+            topic: valid[id(old)] for topic, old in self._permits.items() if valid[id(old)]
+        }
+        return min((permit.expires for permit in self._all_permits()), default=None)
+
+    def _all_permits(self) -> Iterator[Permit]:
+        for permits in self._lists():
+            yield from permits
+
+    def _lists(self) -> Iterable[Sequence[Permit]]:
+        return {id(permits): permits for permits in self._permits.values()}.values()
+
+
+# Keeps all revocations, and decides what a client's token and permits allow.
+#
+# Replicas send every revocation to every attached gateway. A revoked token is therefore refused at
+# once, without a round trip.
+
+TOKEN_REVOKED: Final = Err(
+    code=ErrorCode.UNAUTHORIZED, message="the token has been revoked; get a new one"
+)
+_VERBS: Final = {Action.JOIN: "joining", Action.WATCH: "watching", Action.SAY: "broadcasting in"}
+
+
+class Revocations:
+    """The revocations of all namespaces, until they end."""
+
+    def __init__(self, upstreams: Upstreams, markers: Markers) -> None:
+        self._markers = markers
+        self._upstreams = upstreams
+        self._rows: dict[Key, Row] = {}
+        #: {a user's topic: the keys of the user's revocations that end in a wildcard}.
+        self._patterns: dict[str, dict[Key, None]] = {}
+        self._ends: LeaseTable[Key] = LeaseTable()
+
+    @property
+    def rows(self) -> Iterable[Row]:
+        """The newest version of each revocation."""
+        return self._rows.values()
+
+    def merge(self, records: Iterable[Row], now: Now) -> list[Row]:
+        """Store the revocations among durable records, and return those that are new."""
+        new: list[Row] = []
+        for row in filter(is_revocation, records):
+            stored = self._rows.get(row.key)
+            if stored is None or stored.order < row.order:
+                self._rows[row.key] = row
+                if row.key[2].startswith(REVOKED_ROOM) and row.key[2].endswith("*"):
+                    self._patterns.setdefault(row.key[0], {})[row.key] = None
+                self._schedule_end(row, now)
+                new.append(row)
+        return new
+
+    def drop_ended(self, now: Now) -> None:
+        """Drop the revocations that outlived all tokens that they apply to."""
+        for key in self._ends.take_expired(now.instant):
+            if key in self._rows:
+                self._schedule_end(self._rows[key], now)
+
+    def drop_erased(self) -> None:
+        """Drop the revocations that name forgotten users. Markers refuse these users' tokens."""
+        for row in [*filter(self._markers.erases, self._rows.values())]:
+            self._drop(row.key)
+
+    def _drop(self, key: Key) -> None:
+        del self._rows[key]
+        self._ends.release(key)
+        if key in self._patterns.get(key[0], ()):
+            del self._patterns[key[0]][key]
+            if not self._patterns[key[0]]:
+                del self._patterns[key[0]]
+
+    def _schedule_end(self, row: Row, now: Now) -> None:
+        end = ends_at(row)
+        if end is not None and end <= now.wall:
+            self._drop(row.key)
+        elif end is not None:
+            self._ends.renew(row.key, Instant(now.instant + end - now.wall))
+
+    def are_loaded(self, identity: Identity) -> bool:
+        """Return whether the shards with this token's revocations have ever been synced here."""
+        if identity.issued is None:
+            return True  # The token counts as new, so no earlier revocation applies.
+        topics = (user_topic(identity.namespace, user) for user in (identity.user, ALL))
+        return all(self._upstreams.of(topic).was_synced for topic in topics)
+
+    def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
+        """Return whether a token or a permit is revoked as a whole."""
+        marker = self._markers.find(token.namespace, token.user)
+        if marker is not None and issued // 1_000 <= marker.at // 1_000:
+            return True
+        return bool(self._rows) and (
+            self._covers(rule_key(token.namespace, token.user, REVOKED), issued)
+            or self._covers(rule_key(token.namespace, ALL, REVOKED), issued)
+            or rule_key(token.namespace, ALL, REVOKED_ID + token.token_id) in self._rows
+        )
+
+    def revoked_up_to(self, namespace: str, user: str) -> WallMs | None:
+        """Return the time up to which a user's tokens are revoked, alone or with the namespace."""
+        rows = (self._rows.get(rule_key(namespace, one, REVOKED)) for one in (user, ALL))
+        return max((WallMs(row.epoch) for row in rows if row is not None), default=None)
+
+    def opens_all(self, credentials: Credentials) -> bool:
+        """Return whether `allows` needs no look at the topic."""
+        return credentials.identity.grants is None and not self._rows
+
+    def allows(self, credentials: Credentials, action: Action, topic: str, wall: WallMs) -> bool:
+        """Return whether an unrevoked token, or one of its permits, opens a topic."""
+        identity = credentials.identity
+        if self.opens_all(credentials):
+            return True
+        rule = self._latest_for(identity, topic)
+        is_granted = identity.grants is None or identity.grants.allows(action, topic)
+        return (is_granted and not self._covers(rule, credentials.issued)) or any(
+            permit.expires > wall
+            and permit.grants.allows(action, topic)
+            and not (self._covers(rule, permit.issued) or self.is_revoked(permit, permit.issued))
+            for permit in credentials.permits_for(topic)
+        )
+
+    def refusal(
+        self,
+        credentials: Credentials,
+        action: Action,
+        topics: Iterable[str],
+        wall: WallMs,
+        request: int | str | None = None,
+    ) -> Err | None:
+        """Return the error for a revoked token or for the first forbidden topic, if any."""
+        if self.is_revoked(credentials.identity, credentials.issued):
+            return Err(code=TOKEN_REVOKED.code, message=TOKEN_REVOKED.message, id=request)
+        for topic in () if self.opens_all(credentials) else topics:
+            if not self.allows(credentials, action, topic, wall):
+                return Err(
+                    code=ErrorCode.FORBIDDEN,
+                    message=f"neither the token nor a valid permit allows {_VERBS[action]} {topic}",
+                    id=request,
+                    topic=topic,
+                    action=action,
+                )
+        return None
+
+    def _latest_for(self, identity: Identity, topic: str) -> Key:
+        """Return the key of a user's latest revocation that matches a topic, or else its own."""
+        exact = latest = rule_key(identity.namespace, identity.user, REVOKED_ROOM + topic)
+        for pattern in self._patterns.get(exact[0], ()):
+            up_to = WallMs(self._rows[pattern].epoch)
+            if exact[2].startswith(pattern[2][:-1]) and not self._covers(latest, up_to):
+                latest = pattern
+        return latest
+
+    def _covers(self, key: Key, issued: WallMs) -> bool:
+        row = self._rows.get(key)
+        return row is not None and issued <= row.epoch

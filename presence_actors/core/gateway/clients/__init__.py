@@ -1,0 +1,1 @@
+"""The connections of clients, and the handlers of their frames."""

@@ -1,0 +1,215 @@
+"""One connection, and the lease that its heartbeats renew."""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+from typing import NamedTuple, cast
+
+from crdt import VersionVector
+from presence_actors.core.gateway.access.credentials import Credentials
+from presence_actors.core.gateway.context import EventContext
+from presence_actors.core.gateway.sessions.session import SessionKey
+from presence_actors.core.gateway.topics.views import UserView, is_of_user
+from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant, Now
+from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.rate_limits import TokenBucket
+from presence_actors.core.vocabulary import (
+    ErrorCode,
+    Identity,
+    Intent,
+    KeyRange,
+    Ping,
+    Pong,
+    Set,
+    Sub,
+    Unsub,
+)
+
+__all__ = ["Connection", "FriendList", "Heartbeats", "Subscription"]
+
+# What a gateway keeps for each authenticated connection.
+
+
+class Subscription(NamedTuple):
+    """The options of a client's subscription to one topic."""
+
+    #: Whether the client wants only counts.
+    counts: bool
+    #: The range of users, or None for all.
+    keys: KeyRange | None
+
+
+class FriendList:
+    """The users that one connection watches. Each is in `queued` or in `views`."""
+
+    __slots__ = ("owed", "queued", "views")
+
+    def __init__(self) -> None:
+        #: The users that wait for the list's turn, each with whether it was sent as `unknown`.
+        self.queued: dict[Topic, bool] = {}
+        self.views: dict[Topic, UserView] = {}
+        #: Those of `views` whose first status is unsent, each with when it stops waiting to load.
+        self.owed: dict[UserView, Instant] = {}
+
+
+class Connection:
+    """An authenticated client connection."""
+
+    __slots__ = (
+        "_intent_made",
+        "_requests",
+        "account",
+        "bad_frames",
+        "credentials",
+        "friends",
+        "held",
+        "hello_at",
+        "lease_ms",
+        "listening",
+        "rooms",
+        "session",
+        "supports_counts",
+        "takes_doubt",
+        "takes_lists",
+    )
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        *,
+        lease_ms: int | None,
+        supports_counts: bool = True,
+        account: str | None = None,
+    ) -> None:
+        self.credentials = credentials
+        #: The account in `UserQuotas`, if limits per user apply.
+        self.account = account
+        #: Whether the client's protocol has count frames.
+        self.supports_counts = supports_counts
+        #: How long the client may be silent. None for an event stream, which cannot send frames.
+        self.lease_ms = lease_ms
+        #: The key of the session, once the client has sent `hello`.
+        self.session: SessionKey | None = None
+        #: When the `hello` arrived.
+        self.hello_at: Now | None = None
+        #: Whether the client has announced `DOUBT_CAP`, and `STATUSES_CAP`.
+        self.takes_doubt = self.takes_lists = False
+        #: The subscribed rooms and users.
+        self.rooms: dict[Topic, Subscription] = {}
+        self.friends = FriendList()
+        #: While the connection is held: each subscription's cursor, and whether it is new.
+        self.held: dict[Topic, tuple[VersionVector | None, bool]] | None = None
+        #: The rooms in which the client listens to broadcasts.
+        self.listening: dict[Topic, None] = {}
+        self.bad_frames = 0
+        self._intent_made: Instant | None = None
+        #: The request rate limit. Created on first use, since most clients send few requests.
+        self._requests: TokenBucket | None = None
+
+    @property
+    def identity(self) -> Identity:
+        """The identity in the newest token."""
+        return self.credentials.identity
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of subscribed rooms and users."""
+        return len(self.rooms) + len(self.friends.views) + len(self.friends.queued)
+
+    def topics(self) -> list[Topic]:
+        """Return the subscribed rooms and users."""
+        return [*self.rooms, *self.friends.views, *self.friends.queued]
+
+    def allow_request(self, now: Instant, *, count: int = 1) -> bool:
+        """Count a request, and return whether it is within the rate limit."""
+        if self._requests is None:
+            self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_COOLDOWN_MS)
+        return self._requests.take(count, now)
+
+    def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
+        """Return whether a `set` only restates an existing entry, as after a reconnect.
+
+        The `since` of a new entry is within `drift_ms_max` of our wall clock: either as it reads
+        now, or as projected from the `hello`, in case the clock was set in between. A `since` that
+        is further ahead comes from another gateway's clock, and also marks a restatement.
+        """
+        if not isinstance(message, Set) or message.since is None or self.hello_at is None:
+            return False
+        since, projected = message.since, self.hello_at.wall + (now.instant - self.hello_at.instant)
+        return min(abs(now.wall - since), abs(projected - since)) > drift_ms_max
+
+    def date_intent(self, intent: Intent, now: Now, unread_since: Instant) -> Instant:
+        """Return when the user made an intent; later than the connection's previous intent.
+
+        The frame arrived between `unread_since` and now, which differ only after a stall. The
+        client's `made` picks a time within these bounds. Without it the earliest counts.
+        """
+        arrived = (
+            unread_since if self.hello_at is None else max(unread_since, self.hello_at.instant)
+        )
+        made = arrived - intent.age_ms
+        if intent.made is not None:
+            made = max(made, now.instant - max(intent.age_ms, now.wall - intent.made))
+        if self._intent_made is not None:
+            made = max(made, self._intent_made + 1)
+        self._intent_made = Instant(made)
+        return self._intent_made
+
+    def named(self, message: Sub | Unsub) -> tuple[list[Topic], list[Topic]]:
+        """Return the topics of the rooms and of the users in a `sub` or `unsub`."""
+        namespace = self.identity.namespace
+        topics = [Topic(f"{namespace}/{name}") for name in message.topics]
+        users = cast("list[Topic]", [f"{namespace}/user:{user}" for user in message.users])
+        return [*filterfalse(is_of_user, topics)], [*filter(is_of_user, topics), *users]
+
+
+# Takes in the heartbeats of connected clients.
+#
+# A heartbeat renews one lease and goes no further: replicas never see it. Any other frame renews
+# the lease, too. The driver delivers heartbeats that need no `pong` in batches, and the others
+# singly. `Connections.close_expired` closes silent connections. A session without a socket sends
+# its heartbeats as HTTP commands, which `core.gateway.http.commands` handles.
+#
+# How leases are stored and batched is free to change. A heartbeat must only move a deadline further
+# away, because `GatewayMachine.handle` does not look for new deadlines after one.
+
+
+class Heartbeats:
+    """The leases of all connections that can send frames."""
+
+    def __init__(self, context: EventContext, *, lease_ms: int) -> None:
+        self._context = context
+        self._lease_ms = lease_ms
+        self.leases: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        #: Heartbeats received so far, for metrics.
+        self.count = 0
+
+    def renew(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Grant or renew the lease of a connection. Event streams have none."""
+        if connection.lease_ms is not None:
+            self.leases.renew(connection_id, self._context.after(connection.lease_ms))
+
+    def last_frame_at(self, connection_id: ConnectionId, connection: Connection) -> Instant:
+        """Return when a connection last renewed its lease, which may have expired just now."""
+        expiry = self.leases.expiry_of(connection_id) or self._context.now.instant
+        return Instant(expiry - (connection.lease_ms or 0))
+
+    def on_batch(self, connections: list[ConnectionId]) -> None:
+        """Renew leases for heartbeats that need no answer.
+
+        Only clients of our own protocol are batched, and all of those have the default lease.
+        """
+        self.leases.prolong(connections, self._context.after(self._lease_ms))
+        self.count += len(connections)
+
+    def on_ping(self, connection_id: ConnectionId, connection: Connection, ping: Ping) -> None:
+        """Renew one lease, and send a `pong` unless the heartbeat is quiet."""
+        self.renew(connection_id, connection)
+        if connection.session is None:
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
+            return
+        self.count += 1
+        if not ping.quiet:
+            self._context.send(connection_id, Pong(t=ping.t, server_ms=self._context.now.wall))

@@ -1,0 +1,389 @@
+"""Sends connections the first statuses of their users, and the marks of doubt."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from crdt import Row
+from presence_actors.config import Knobs
+from presence_actors.core import limits
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.clients.connection import Connection, FriendList
+from presence_actors.core.gateway.context import EventContext
+from presence_actors.core.gateway.http.queries import Queries
+from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
+from presence_actors.core.gateway.topics.statuses import frame_of, marked, remove_watcher
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.views import Status, UserView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
+from presence_actors.core.instants import Instant
+from presence_actors.core.messages import Changed
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.values import LeaveReason, decode_end
+from presence_actors.core.vocabulary import Doubt, Statuses, StatusFrame, UserStatus
+
+__all__ = ["Doubts", "FriendLists"]
+
+# Loads the users that connections watch, and sends their first statuses.
+#
+# A list is answered at once if the gateway knows its users and has not done a tick's work since the
+# last tick. Otherwise it waits for its turn. After the loss of a node, sessions therefore resume
+# first, and their lists follow.
+
+_OFFLINE: Final = UserStatus.OFFLINE
+#: A list reaches its client in one write, so this many known users are one unit of work.
+_USERS_PER_WORK: Final = 4
+
+
+class FriendLists:
+    """Takes each watched user from `FriendList.queued` through `owed` to its watchers."""
+
+    def __init__(self, context: EventContext, subscriptions: Subscriptions, wait_ms: int) -> None:
+        self._context = context
+        self._subscriptions = subscriptions
+        self._wait_ms = wait_ms
+        #: The lists that wait for their turn, each with its share of `backlog`.
+        self._turns: OrderedDict[ConnectionId, tuple[Connection, int]] = OrderedDict()
+        #: The number of users in those lists.
+        self.backlog = 0
+        #: The lists that wait for users to load, by user, and when they are sent `unknown`.
+        self._loading: dict[ConnectionId, Connection] = {}
+        self._awaited: dict[Topic, dict[ConnectionId, None]] = {}
+        self._overdue: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        #: The work that may be done before the next tick.
+        self._left = limits.WORK_PER_TICK
+
+    def queue(self, connection_id: ConnectionId, friends: FriendList, topics: list[Topic]) -> None:
+        """Add users to a list, or take them back to the start. Nothing is sent before `start`."""
+        if friends.views:
+            self.remove(connection_id, friends, topics)
+        friends.queued.update(dict.fromkeys(topics, False))
+
+    def start(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Send the statuses of the queued users, now or in turn, and then their changes."""
+        if not connection.friends.queued:
+            return
+        # The next tick closes a connection with an expired token before it serves any list.
+        expires = connection.identity.expires
+        is_expired = expires is not None and expires <= self._context.now.wall
+        if self._turns or self._left <= 0 or is_expired:
+            self._line_up(connection_id, connection)
+        else:
+            self._serve(connection_id, connection)
+
+    def pause(self, connection_id: ConnectionId, friends: FriendList) -> None:
+        """Take a whole list back to the start."""
+        self.queue(connection_id, friends, [*friends.views])
+        self._leave_line(connection_id)
+
+    def forget(self, connection_id: ConnectionId, friends: FriendList) -> None:
+        """Remove a closed connection."""
+        self.remove(connection_id, friends, [*friends.views])
+        self._leave_line(connection_id)
+
+    def remove(
+        self, connection_id: ConnectionId, friends: FriendList, topics: Iterable[Topic]
+    ) -> None:
+        """Remove from a list those of these users that it has."""
+        for topic in topics:
+            view = friends.views.pop(topic, None)
+            if view is None:
+                friends.queued.pop(topic, None)
+                continue
+            if remove_watcher(view, connection_id) is None:
+                del friends.owed[view]
+                self._stop_awaiting(topic, connection_id)
+            view.lists -= 1
+            if not view.lists:
+                self._subscriptions.settle(view, self._context.now)
+        if not friends.owed:
+            self._stop_loading(connection_id)
+        else:
+            self._overdue.renew(connection_id, self._context.now.instant)  # The rest may be loaded.
+
+    def warn(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Send `unknown`, once, for the queued users of a list that cannot start."""
+        queued = connection.friends.queued
+        topics = [topic for topic, is_warned in queued.items() if not is_warned]
+        queued.update(dict.fromkeys(topics, True))
+        users = (UserId(topic.partition("/user:")[2]) for topic in topics)
+        for user in users:
+            self._context.send(connection_id, StatusFrame(user=user, status=UserStatus.UNKNOWN))
+
+    def repeat_offline(self, connection_id: ConnectionId, connection: Connection) -> int:
+        """Send each `offline` of a list again, with the present mark. Return the work."""
+        friends = connection.friends
+        views: list[UserView] = []
+        statuses: list[Status] = []
+        for view in friends.views.values():
+            status = view.apart.get(connection_id, view.status) if view.apart else view.status
+            is_offline = status is _OFFLINE or frame_of(view, status).status is _OFFLINE
+            if is_offline and view not in friends.owed:
+                views.append(view)
+                statuses.append(status)
+        self._send(connection_id, connection, views, statuses)
+        return 1 + len(friends.views) // _USERS_PER_WORK
+
+    def note_loaded(self, topics: Iterable[Topic]) -> None:
+        """Give the lists that wait for these topics the next turns."""
+        woken: dict[ConnectionId, None] = {}
+        for topic in topics if self._awaited else ():
+            woken.update(self._awaited.pop(topic, ()))
+        for connection_id in reversed(woken):
+            self._line_up(connection_id, self._loading[connection_id])
+            self._turns.move_to_end(connection_id, last=False)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next list stops waiting for its users to load."""
+        return self._overdue.deadline()
+
+    def run_due(self) -> None:
+        """Serve the lists of one tick."""
+        self._left = limits.WORK_PER_TICK
+        for late in self._overdue.take_expired(self._context.now.instant) if self._loading else ():
+            self._line_up(late, self._loading[late])
+        while self._turns and self._left > 0:
+            connection_id, (connection, size) = self._turns.popitem(last=False)
+            self.backlog -= size
+            self._serve(connection_id, connection)
+
+    def _line_up(self, connection_id: ConnectionId, connection: Connection) -> None:
+        size = len(connection.friends.queued) + len(connection.friends.owed)
+        self.backlog += size - self._turns.get(connection_id, (connection, 0))[1]
+        self._turns[connection_id] = connection, size
+
+    def _leave_line(self, connection_id: ConnectionId) -> None:
+        if connection_id in self._turns:
+            self.backlog -= self._turns.pop(connection_id)[1]
+
+    def _serve(self, connection_id: ConnectionId, connection: Connection) -> None:
+        friends, subscriptions = connection.friends, self._subscriptions
+        fresh, friends.queued = subscriptions.want_users(friends.queued), {}
+        for view in fresh:
+            view.lists += 1
+            friends.views[view.topic] = view  # The view's string, so that all lists share it.
+        ready = [*friends.owed, *fresh]
+        unloaded = [view for view in ready if not view.loaded]
+        self._left -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
+        if unloaded:
+            friends.owed.update(dict.fromkeys(fresh, self._context.after(self._wait_ms)))
+            ready = self._wait_for(unloaded, connection_id, connection)
+        if not (unloaded and friends.owed):
+            friends.owed = {}
+            self._stop_loading(connection_id)
+        statuses = subscriptions.audiences.add(
+            connection_id, ready, self._context.now, is_sweeping=subscriptions.is_sweeping
+        )
+        self._send(connection_id, connection, ready, statuses)
+
+    def _wait_for(
+        self, unloaded: list[UserView], connection_id: ConnectionId, connection: Connection
+    ) -> list[UserView]:
+        """Wait for users to load. Remove and return the owed users that go out without them."""
+        owed, now = connection.friends.owed, self._context.now.instant
+        for view in unloaded:
+            if owed[view] > now:
+                self._awaited.setdefault(view.topic, {})[connection_id] = None
+            else:
+                self._stop_awaiting(view.topic, connection_id)
+        ready: list[UserView] = []
+        is_brief = next(iter(owed.values())) > now and self._subscriptions.load_soon(unloaded)
+        if not (connection.takes_lists and is_brief):
+            ready = [view for view, until in owed.items() if view.loaded or until <= now]
+        for view in ready:
+            del owed[view]
+        if owed:
+            self._loading[connection_id] = connection
+            self._overdue.renew(connection_id, next(iter(owed.values())))
+        return ready
+
+    def _stop_awaiting(self, topic: Topic, connection_id: ConnectionId) -> None:
+        if (waiting := self._awaited.get(topic)) is not None:
+            waiting.pop(connection_id, None)
+            if not waiting:
+                del self._awaited[topic]
+
+    def _stop_loading(self, connection_id: ConnectionId) -> None:
+        if self._loading.pop(connection_id, None) is not None:
+            self._overdue.release(connection_id)
+
+    def _send(
+        self,
+        connection_id: ConnectionId,
+        connection: Connection,
+        views: list[UserView],
+        statuses: list[Status],
+    ) -> None:
+        subscriptions, to = self._subscriptions, [connection_id]
+        as_of = None if connection.takes_doubt else subscriptions.reporter.mark
+        singles: list[StatusFrame] = []
+        if as_of or not connection.takes_lists:
+            singles = [
+                StatusFrame(user=view.user, status=_OFFLINE, as_of=as_of)
+                if status is _OFFLINE
+                else marked(frame_of(view, status), as_of)
+                for view, status in zip(views, statuses, strict=True)
+            ]
+        if connection.takes_lists:
+            size = limits.ENTRIES_PER_PART_MAX
+            parts = (slice(start, start + size) for start in range(0, len(views), size))
+            frames = [
+                Deliver(to, _list_frame(views[part], (singles or statuses)[part])) for part in parts
+            ]
+        else:
+            frames = [Deliver(to, frame) for frame in singles]
+        self._context.effects.extend(frames)
+        subscriptions.frames += len(frames)
+        subscriptions.deliveries += len(frames)
+
+
+def _list_frame(views: list[UserView], statuses: Sequence[Status]) -> Statuses:
+    offline: list[UserId] = []
+    others: list[StatusFrame] = []
+    for view, status in zip(views, statuses, strict=True):
+        if status is _OFFLINE:
+            offline.append(view.user)
+        else:
+            others.append(frame_of(view, status))
+    return Statuses(offline=offline, statuses=others)
+
+
+# Tells subscribers that no `offline` is certain while a server is silent.
+#
+# Published statuses have no mark. A client with `DOUBT_CAP` gets one `Doubt` frame when the mark
+# comes or goes. For the others, each `offline` frame gets `as_of`, and is sent again when that
+# changes. Hidden users take the same path as absent ones.
+#
+# Stock clients have no marks, so a timeout during a silence leaves a room a moment late. The
+# session may have resumed at a gateway that had no replica either, and that is about to announce
+# it. A session that is known to have resumed stays in its rooms for the whole doubt.
+
+_TIMEOUTS = (LeaveReason.TIMEOUT, LeaveReason.REPLACED)
+_EVER = Instant(1 << 62)
+
+
+class Doubts:
+    """Follows `Upstreams.silence`, and passes its changes to all topics in slices."""
+
+    def __init__(
+        self,
+        context: EventContext,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
+        lists: FriendLists,
+        queries: Queries,
+        knobs: Knobs,
+    ) -> None:
+        self._context = context
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        #: Set when the silent servers may have changed. Cleared by `update`.
+        self.is_outdated = False
+        #: The connections that take `Doubt` frames.
+        self._capable: dict[ConnectionId, None] = {}
+        #: The other connections, and those that are still to be sent their offline users again.
+        self._others: dict[ConnectionId, Connection] = {}
+        self._repeats: OrderedDict[ConnectionId, Connection] = OrderedDict()
+        self._lists = lists
+        self._queries = queries
+        self._knobs = knobs
+        #: The tombstones that are held back, each with when it is due.
+        self._held: LeaseTable[Row] = LeaseTable()
+        #: Whether the last tick had no room for all of those that were due.
+        self._is_releasing = False
+        #: Per shard that was cut off: until when its tombstones stay held back.
+        self._stays: dict[ShardId, Instant] = {}
+
+    def add(self, connection_id: ConnectionId, connection: Connection) -> None:
+        """Add a connection that takes no `Doubt` frames so far."""
+        self._others[connection_id] = connection
+
+    def note_capable(self, connection: ConnectionId) -> None:
+        """Send `Doubt` frames to a connection, beginning with the present doubt."""
+        self._capable[connection] = None
+        self._others.pop(connection).takes_doubt = True
+        if (since := self._upstreams.silence.since) is not None:
+            self._context.send(connection, Doubt(as_of=since))
+
+    def forget(self, connection: ConnectionId) -> None:
+        """Remove a connection."""
+        self._capable.pop(connection, None)
+        self._others.pop(connection, None)
+        self._repeats.pop(connection, None)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next slice is due, or the silence ends."""
+        is_due = self._repeats or self._is_releasing
+        return self._context.now.instant if is_due else self._upstreams.silence.ends_at
+
+    def screen(self, changed: Changed) -> Changed:
+        """Return changes without the timeouts that are held back."""
+        if self._upstreams.silence.since is None:
+            return changed
+        for row in filter(self._is_timeout, changed.rows):
+            self._held.renew(row, self._due(row))
+        rows = [row for row in changed.rows if row not in self._held]
+        return msgspec.structs.replace(changed, rows=rows)
+
+    def _due(self, row: Row) -> Instant:
+        if decode_end(row.value).reason == LeaveReason.REPLACED:
+            return self._context.after(self._knobs.unreachable_ms_max)
+        return self._context.after(self._knobs.unreachable_after_ms)
+
+    def _is_timeout(self, row: Row) -> bool:
+        view = None if row.live else self._subscriptions.room(Topic(row.key[0]))
+        is_shown = view is not None and row.key in view.published.entries
+        return is_shown and decode_end(row.value).reason in _TIMEOUTS
+
+    def update(self) -> None:
+        """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
+        silence, now = self._upstreams.silence, self._context.now
+        if not (self.is_outdated or self._held or self._is_releasing or silence.ends_at):
+            return
+        since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
+        # The mark must outlast the changes that it covers.
+        self._upstreams.note_silences(now, may_end=not self._subscriptions.schedule.is_behind)
+        for upstream in filter(lambda one: one.cut_off, self._upstreams.by_shard):
+            self._stays[upstream.shard] = self._context.after(self._knobs.unreachable_after_ms)
+        limit = limits.WORK_PER_TICK // TOPIC_WORK
+        due = self._held.take_expired(now.instant if silence.since else _EVER, at_most=limit)
+        self._is_releasing = len(due) == limit
+        for row in due:
+            stays = self._stays.get(self._upstreams.of(Topic(row.key[0])).shard)
+            if silence.since and stays and stays > now.instant:
+                self._held.renew(row, stays)
+            else:
+                self._subscriptions.merge_late(row, now)
+        if (since, before) != (silence.since, (silence.names, silence.ends_at)):
+            self._subscriptions.review_rooms()
+        if since != silence.since:
+            self._repeats.update(self._others)
+            self._queries.review_statuses()
+            if self._capable:
+                self._context.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
+
+    def deliver(self, frames: list[Deliver]) -> None:
+        """Send the frames of a tick with their marks, and then the next slice."""
+        if self._upstreams.silence.since is None:
+            self._context.effects.extend(frames)
+        else:
+            for frame in frames:
+                self._deliver_marked(frame)
+        left = limits.WORK_PER_TICK
+        while self._repeats and left > 0:
+            left -= self._lists.repeat_offline(*self._repeats.popitem(last=False))
+
+    def _deliver_marked(self, frame: Deliver) -> None:
+        status, effects = frame.message, self._context.effects
+        if not isinstance(status, StatusFrame) or status.status != UserStatus.OFFLINE:
+            effects.append(frame)
+            return
+        if plain := [one for one in frame.connections if one in self._capable]:
+            effects.append(Deliver(plain, status))
+        if others := [one for one in frame.connections if one not in self._capable]:
+            effects.append(Deliver(others, self._subscriptions.reporter.marked(status)))

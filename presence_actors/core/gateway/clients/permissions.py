@@ -1,0 +1,403 @@
+"""Ends what a revocation, an expiry or a marker has stopped allowing."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, filterfalse, islice
+from typing import Final
+
+import msgspec
+
+from crdt import Row
+from presence_actors.core.events import PermitShown
+from presence_actors.core.explanation import Cause
+from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED, Credentials, Revocations
+from presence_actors.core.gateway.clients.broadcasts import Broadcaster
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
+from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.context import EventContext
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.sessions.session import Session
+from presence_actors.core.gateway.topics.schedule import Sweeps
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.table import View
+from presence_actors.core.gateway.topics.views import UserView
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.rules import ALL, REVOKED_ID, is_marker
+from presence_actors.core.values import LeaveReason
+from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
+
+__all__ = ["ForgottenUsers", "Permissions"]
+
+# Takes permits and renewed tokens, and ends what a client's credentials have stopped allowing.
+#
+# Requests are checked when they arrive. After a revocation, an expiry, a renewal or a resume, all
+# that the user has at this gateway is checked again, before the next frames are published.
+
+#: The minimum time between two scans for revoked token ids. Each scan visits all clients.
+_SCAN_INTERVAL_MS: Final = 500
+#: A renewal with other permissions counts as one more request for each this many subscriptions.
+_CHECKS_PER_REQUEST: Final = 20
+_TOO_OFTEN: Final = Err(
+    code=ErrorCode.RATE_LIMITED,
+    message="the token's permissions change too often; the previous token still applies",
+    retry_after_ms=REQUESTS_COOLDOWN_MS,
+)
+_USERS_AT_ONCE: Final = 2 * DUE_AT_ONCE
+
+
+class Permissions:
+    """Keeps the connections and sessions of a gateway within their permissions."""
+
+    def __init__(  # each is a part of the gateway
+        self,
+        context: EventContext,
+        *,
+        revocations: Revocations,
+        watchers: Watchers,
+        connections: Connections,
+        registry: SessionRegistry,
+        subscription_requests: SubscriptionRequests,
+        broadcaster: Broadcaster,
+    ) -> None:
+        self._context = context
+        self._revocations = revocations
+        self._watchers = watchers
+        self._connections = connections
+        self._registry = registry
+        self._subscription_requests = subscription_requests
+        self._broadcaster = broadcaster
+        #: The users to check on the next tick, by topic.
+        self._due: dict[Topic, None] = {}
+        #: When the first permit of each user expires.
+        self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
+        #: The token ids and the namespaces that were revoked since the last scan.
+        self._token_ids: dict[str, None] = {}
+        self._namespaces: dict[str, None] = {}
+        self._next_scan_at = Instant(0)
+        self._scans = Sweeps()
+
+    # Credentials.
+
+    def admits(self, connection_id: ConnectionId, identity: Identity) -> bool:
+        """Return whether a token is unrevoked. Send the error if it is revoked."""
+        issued = self._context.now.wall if identity.issued is None else identity.issued
+        is_revoked = self._revocations.is_revoked(identity, issued)
+        if is_revoked:
+            self._context.send(connection_id, TOKEN_REVOKED)
+        return not is_revoked
+
+    def may_renew(
+        self, connection_id: ConnectionId, connection: Connection, token: Identity
+    ) -> bool:
+        """Return whether a token is unrevoked and the check that it causes is within the limit."""
+        now = self._context.now
+        if not self.admits(connection_id, token):
+            return False
+        cost = 1 + (connection.subscriptions + len(connection.listening)) // _CHECKS_PER_REQUEST
+        is_free = Credentials(token, now.wall).opens_all_of(connection.credentials)
+        if is_free or connection.allow_request(now.instant, count=cost):
+            return True
+        self._context.send(connection_id, _TOO_OFTEN)
+        return False
+
+    def renew(self, connection_id: ConnectionId, connection: Connection, token: Identity) -> None:
+        """Replace a connection's token. The permits stay, unless the user changes."""
+        now, old = self._context.now, connection.credentials
+        new = Credentials(token, now.wall)
+        new.inherit(old)
+        if (session := self._connections.session_of(connection)) is not None:
+            self._registry.note_token(session, token)
+        if new.topic == old.topic:
+            connection.credentials = new
+        else:
+            self._watchers.remove(connection_id, connection, now)
+            connection.credentials = new
+            self._watchers.add(connection_id, connection, now)
+            self._subscription_requests.resubscribe(connection_id)
+        if not new.opens_all_of(old):
+            # A check on the next tick would be late for a broadcast, which waits for no tick.
+            self._check_connection(connection_id, connection)
+
+    def resume(self, connection: Connection, session: Session) -> None:
+        """Pass the permits of a session to its new connection, which may have a narrower token."""
+        self._registry.note_token(session, connection.identity)
+        if session.credentials is not None:
+            connection.credentials.inherit(session.credentials)
+            if not connection.credentials.opens_all_of(session.credentials):
+                self.check_soon(session.topic)
+            session.credentials = None
+
+    def on_permit(self, event: PermitShown) -> None:
+        """Keep a permit that a client has shown."""
+        connection, permit = self._connections.by_id.get(event.connection), event.permit
+        if connection is None:
+            return
+        credentials = connection.credentials
+        if not credentials.is_for(permit):
+            code, error = ErrorCode.FORBIDDEN, "the permit's ns and sub are not this session's"
+        elif self._revocations.is_revoked(permit, permit.issued):
+            code, error = ErrorCode.FORBIDDEN, "the permit has been revoked; get a new one"
+        elif not credentials.add(permit):
+            code = ErrorCode.TOO_MANY
+            error = f"the permits of a session may name {PERMITTED_TOPICS_MAX} rooms and users"
+        else:
+            self._check_by(credentials.topic, permit.expires)
+            self._context.accept(event.connection, event.request, None)
+            return
+        if event.request is not None:
+            self._context.refuse(event.connection, event.request, code, error)
+
+    def check_soon(self, user: Topic) -> None:
+        """Check all that a user has at this gateway on the next tick."""
+        self._due[user] = None
+        self._context.agenda.wake()
+
+    def note_records(self, records: Iterable[Row]) -> None:
+        """Take the revocations among durable records."""
+        for row in self._revocations.merge(records, self._context.now):
+            topic, user, kind = row.key
+            if kind.startswith(REVOKED_ID):
+                self._token_ids[kind[len(REVOKED_ID) :]] = None
+            elif user == ALL:
+                self._namespaces[topic.partition("/")[0]] = None
+            else:
+                self._due[Topic(topic)] = None
+
+    # Ticks.
+
+    def deadline(self) -> Instant | None:
+        """Return when the next check is due."""
+        if self._due or self._scans.is_due:
+            return self._context.now.instant
+        expiry = self._expiries.deadline()
+        if not (self._token_ids or self._namespaces):
+            return expiry
+        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
+
+    def run_due(self) -> None:
+        """Check the users that are due."""
+        now = self._context.now
+        self._revocations.drop_ended(now)
+        self._due.update(dict.fromkeys(self._expiries.take_expired(now.instant)))
+        if (self._token_ids or self._namespaces) and now.instant >= self._next_scan_at:
+            self._scan()
+        if self._scans.is_due:
+            self._scans.run(now)
+        for user in list(islice(self._due, _USERS_AT_ONCE)):
+            del self._due[user]
+            self._check_user(user)
+
+    def release_held(self) -> None:
+        """Start the subscriptions of the next connections that stop being held."""
+        for connection_id in self._watchers.take_released():
+            # The revocations that released the connection may be waiting for a scan.
+            self._check_connection(connection_id, self._connections.by_id[connection_id])
+            self._subscription_requests.release(connection_id)
+
+    def _scan(self) -> None:
+        """Make the users due that a revocation without a user may concern."""
+        self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
+        token_ids, namespaces = self._token_ids, self._namespaces
+        self._token_ids, self._namespaces = {}, {}
+
+        def visit(user: Topic, _now: Now) -> int:
+            shown = self._credentials_of(user)
+            if any(
+                one.identity.namespace in namespaces or one.names_any(token_ids) for one in shown
+            ):
+                self._due[user] = None
+            return 2
+
+        # By user, since credentials pass between a connection and its session during the scan.
+        self._scans.add(visit, chain(self._watchers.users, self._registry.users), visit)
+
+    def _credentials_of(self, user: Topic) -> Iterator[Credentials]:
+        yield from (connection.credentials for _, connection in self._watchers.of_user(user))
+        yield from filter(None, (session.credentials for session in self._registry.of_user(user)))
+
+    def _check_by(self, user: Topic, expiry: WallMs | None) -> None:
+        if expiry is not None:
+            due = self._context.after(max(0, expiry - self._context.now.wall))
+            self._expiries.renew(user, min(due, self._expiries.expiry_of(user) or due))
+
+    def _check_user(self, user: Topic) -> None:
+        for connection_id, connection in self._watchers.of_user(user):
+            self._check_connection(connection_id, connection)
+        for session in self._registry.of_user(user):
+            credentials = session.credentials
+            if credentials is None:
+                continue
+            if self._revocations.is_revoked(credentials.identity, credentials.issued):
+                self._registry.end(session, LeaveReason.LEFT, self._context.now, Cause.REVOKED)
+            else:
+                self._check_by(user, credentials.drop_expired(self._context.now.wall))
+                self._leave_forbidden(session, credentials)
+
+    def _check_connection(self, connection_id: ConnectionId, connection: Connection) -> None:
+        now, credentials = self._context.now, connection.credentials
+        if self._revocations.is_revoked(credentials.identity, credentials.issued):
+            self._context.send(connection_id, TOKEN_REVOKED)
+            self._connections.close(
+                connection_id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True
+            )
+            return
+        self._check_by(credentials.topic, credentials.drop_expired(now.wall))
+        if self._revocations.opens_all(credentials):
+            return
+        session = self._connections.session_of(connection)
+        for topic in [] if session is None else self._leave_forbidden(session, credentials):
+            self._report(connection_id, Action.JOIN, topic)
+        watched = dict.fromkeys([*connection.topics(), *connection.listening])
+        for topic in self._forbidden(credentials, Action.WATCH, watched):
+            self._subscription_requests.drop(connection_id, connection, topic)
+            self._broadcaster.on_frame(connection_id, connection, Unlisten(topic=_name(topic)), now)
+            self._report(connection_id, Action.WATCH, topic)
+
+    def _leave_forbidden(self, session: Session, credentials: Credentials) -> list[Topic]:
+        rooms = self._forbidden(credentials, Action.JOIN, session.rooms())
+        for topic in rooms:
+            self._registry.end_entry(session, topic, LeaveReason.LEFT)
+        return rooms
+
+    def _forbidden(
+        self, shown: Credentials, action: Action, topics: Iterable[Topic]
+    ) -> list[Topic]:
+        allows, wall = self._revocations.allows, self._context.now.wall
+        return [topic for topic in topics if not allows(shown, action, _name(topic), wall)]
+
+    def _report(self, connection: ConnectionId, action: Action, topic: Topic) -> None:
+        name = _name(topic)
+        message = f"the permission to {action} {name} has ended"
+        self._context.send(
+            connection, Err(code=ErrorCode.FORBIDDEN, message=message, topic=name, action=action)
+        )
+
+
+def _name(topic: Topic) -> str:
+    """Return a topic without its namespace."""
+    return topic.partition("/")[2]
+
+
+# Removes forgotten users from a gateway: their sessions, entries and records (`core.shared.rules`).
+#
+# Replicas send every marker to every attached gateway. From then on, the user's tokens are refused
+# and erased rows are ignored. A sweep finds what the gateway already has, since a marker does not
+# tell its user. It removes blocks last. Otherwise a watcher would see the user's remaining entries.
+
+#: The topics and rows that one step of a sweep visits, and the time between two steps.
+_STEP_ROWS: Final = 1_000
+_STEP_MS: Final = 10
+#: The pause after each pass. After the first, the tombstones of the ended sessions arrive in it.
+_PAUSE_MS: Final = 150
+
+
+class ForgottenUsers:
+    """Applies markers to the rows that arrive, and to the topics that the gateway has."""
+
+    def __init__(  # each is a part of the gateway
+        self,
+        context: EventContext,
+        *,
+        subscriptions: Subscriptions,
+        registry: SessionRegistry,
+        connections: Connections,
+        watchers: Watchers,
+        revocations: Revocations,
+    ) -> None:
+        self._context = context
+        self._subscriptions = subscriptions
+        self._markers = subscriptions.markers
+        self._registry = registry
+        self._connections = connections
+        self._watchers = watchers
+        self._revocations = revocations
+        #: Set by a new marker. Cleared when a sweep begins.
+        self._wants_sweep = False
+        #: The unfinished passes of the sweep, and the topics that the first has yet to visit.
+        self._passes: deque[Callable[[View], None]] = deque()
+        self._views: list[View] = []
+        self._next_step = Instant(0)
+
+    def screen(self, changed: Changed) -> Changed:
+        """Take the markers among a replica's changes, and return them without the erased rows."""
+        markers = self._markers
+        for row in filter(is_marker, changed.durable):
+            if markers.add(row):
+                self._wants_sweep = True
+                self._registry.history.ring.note_marker()
+        if not markers:
+            return changed
+        markers.drop_ended(self._context.now.wall)
+        return msgspec.structs.replace(
+            changed,
+            rows=[row for row in changed.rows if not (row.live and markers.ends(row))],
+            durable=[*filterfalse(markers.erases, changed.durable)],
+        )
+
+    def deadline(self) -> Instant | None:
+        """Return when the next step of a sweep is due."""
+        return self._next_step if self._passes or self._wants_sweep else None
+
+    def run_due(self) -> None:
+        """Take the step that is due."""
+        now = self._context.now
+        self._markers.drop_ended(now.wall)
+        if now.instant < self._next_step or not (self._passes or self._wants_sweep):
+            return
+        if not self._passes:
+            self._wants_sweep = False
+            self._passes.extend((self._end_sessions, self._drop_entries, self._drop_records))
+        self._views = self._views or self._subscriptions.views()
+        room = _STEP_ROWS
+        while self._views and room > 0:
+            view = self._views.pop()
+            if self._subscriptions.get(view.topic) is view:
+                room -= 1 + len(view.rows[PRESENCE]) + len(view.rows[DURABLE])
+                self._passes[0](view)
+        self._next_step = self._context.after(_STEP_MS if self._views else _PAUSE_MS)
+        if not self._views:
+            self._passes.popleft()
+        if not self._passes:
+            self._subscriptions.drop_erased_intents(now)
+            self._revocations.drop_erased()
+
+    def _end_sessions(self, view: View) -> None:
+        """End what a user began without this marker. A client with a new token may reconnect."""
+        if (
+            not isinstance(view, UserView)
+            or self._markers.forgotten_at(view.topic, view.user) is None
+        ):
+            return
+        ended = self._registry.end_forgotten(view.topic, self._context.now)
+        for connection_id, connection in self._watchers.of_user(view.topic):
+            credentials = connection.credentials
+            if self._revocations.is_revoked(credentials.identity, credentials.issued):
+                self._context.send(connection_id, TOKEN_REVOKED)
+                self._connections.close(
+                    connection_id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True
+                )
+        for session in ended:
+            if session.connection is not None and session.connection in self._connections.by_id:
+                self._connections.close(session.connection, CloseCode.BUSY, "session erased")
+
+    def _drop_entries(self, view: View) -> None:
+        entries = view.rows[PRESENCE].values()
+        erased = [row for row in entries if row.live and self._markers.ends(row)]
+        self._subscriptions.drop_rows(view, PRESENCE, erased, self._context.now)
+
+    def _drop_records(self, view: View) -> None:
+        now = self._context.now
+        erased = [*filter(self._markers.erases, view.rows[DURABLE].values())]
+        if erased and isinstance(view, UserView):
+            self._subscriptions.drop_rows(view, DURABLE, erased, now)
+            self._watchers.note_records(view, now)
+            self._registry.note_intent(view, now)

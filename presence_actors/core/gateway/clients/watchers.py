@@ -1,0 +1,131 @@
+"""Loads the blocks of each connected user, and passes their changes to the subscriptions.
+
+A watcher's blocks are in the watcher's own topic. A connection is *held* until that topic and the
+revocations have loaded from synced replicas. A held connection is shown no users and no broadcasts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+
+from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserView, blocks_in
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
+from presence_actors.core.instants import Now
+from presence_actors.core.limits import DUE_AT_ONCE
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.vocabulary import Identity
+
+__all__ = ["Watchers"]
+
+_Connections = dict[ConnectionId, Connection]
+
+
+class Watchers:
+    """The connections of each user, with the user's own topic pinned."""
+
+    def __init__(
+        self, upstreams: Upstreams, subscriptions: Subscriptions, revocations: Revocations
+    ) -> None:
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._revocations = revocations
+        self._by_user: dict[Topic, _Connections] = {}
+        #: All and only the held connections, by the shard of their user's topic.
+        self._held: dict[ShardId, _Connections] = {}
+        #: The same connections, with that shard.
+        self.held: dict[ConnectionId, ShardId] = {}
+        #: Whether `take_released` stopped at its limit.
+        self.may_release_more = False
+
+    @property
+    def users(self) -> Collection[Topic]:
+        """The topics of the connected users."""
+        return self._by_user.keys()
+
+    def of_user(self, topic: Topic) -> list[tuple[ConnectionId, Connection]]:
+        """Return the connections with a token of the user with this topic."""
+        return list(self._by_user.get(topic, {}).items())
+
+    def add(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
+        """Add a connection, held unless its user's blocks are loaded."""
+        if not connection.identity.user:
+            return  # An anonymous reader at an open gateway has no blocks.
+        view = self._subscriptions.want_user(connection.credentials.topic)
+        view.pins += 1
+        self._by_user.setdefault(view.topic, {})[connection_id] = connection
+        self._subscriptions.set_blocks(connection_id, connection, view.blocks, now)
+        if self.blocks_of(connection.identity) is None:
+            self._held.setdefault(view.shard, {})[connection_id] = connection
+            self.held[connection_id] = view.shard
+
+    def remove(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
+        """Remove a connection."""
+        if not connection.identity.user:
+            return
+        view = self._subscriptions.want_user(connection.credentials.topic)
+        del self._by_user[view.topic][connection_id]
+        if not self._by_user[view.topic]:
+            del self._by_user[view.topic]
+        self._release(connection_id)
+        self._subscriptions.blocks.pop(connection_id, None)
+        view.pins -= 1
+        self._subscriptions.settle(view, now)
+
+    def is_held(self, connection: ConnectionId) -> bool:
+        """Return whether a connection waits for its user's blocks."""
+        return connection in self.held
+
+    def may_hear(self, connection: ConnectionId, sender: str | None) -> bool:
+        """Return whether a connection may receive a broadcast of this user."""
+        hidden = self._subscriptions.blocks.get(connection, NO_BLOCKS).hidden
+        return connection not in self.held and sender not in hidden
+
+    def is_held_for_long(self, connection: ConnectionId) -> bool:
+        """Return whether a held connection waits for more than a round trip."""
+        upstream = self._upstreams.by_shard[self.held[connection]]
+        return upstream.cut_off or not upstream.was_synced
+
+    def blocks_of(self, identity: Identity) -> Blocks | None:
+        """Return the blocks of a user with a pinned topic, or None while the user must be held."""
+        if not identity.user:
+            return NO_BLOCKS
+        view = self._subscriptions.want_user(user_topic(identity.namespace, identity.user))
+        if view.loaded and self._upstreams.by_shard[view.shard].is_current:
+            view.has_blocks = True
+        return view.blocks if view.has_blocks and self._revocations.are_loaded(identity) else None
+
+    def note_records(self, view: UserView, now: Now) -> None:
+        """Apply a user's blocks after the durable records have loaded or changed."""
+        blocks = blocks_in(view.rows[DURABLE].values())
+        if blocks != view.blocks:
+            view.blocks = blocks
+            for connection_id, connection in self.of_user(view.topic):
+                self._subscriptions.set_blocks(connection_id, connection, blocks, now)
+
+    def take_released(self) -> Iterator[ConnectionId]:
+        """Yield the connections that stop being held, among the next few of each shard."""
+        self.may_release_more = False
+        limit = 1 + 4 * DUE_AT_ONCE // (len(self._held) or 1)
+        for shard, connections in list(self._held.items()):
+            if not self._upstreams.by_shard[shard].is_current:
+                continue
+            has_more = len(connections) > limit
+            for connection_id, connection in [*islice(connections.items(), limit)]:
+                if self.blocks_of(connection.identity) is None:
+                    connections[connection_id] = connections.pop(connection_id)  # To the back.
+                else:
+                    self.may_release_more |= has_more
+                    self._release(connection_id)
+                    yield connection_id
+
+    def _release(self, connection: ConnectionId) -> None:
+        shard = self.held.pop(connection, None)
+        if shard is not None:
+            del self._held[shard][connection]
+            if not self._held[shard]:
+                del self._held[shard]

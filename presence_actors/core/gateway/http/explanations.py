@@ -1,0 +1,158 @@
+"""Reads a gateway's part of the explanation of a user's status (`core.explanation`)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from crdt import Row
+from presence_actors.core.commands import Explain
+from presence_actors.core.epochs import made_at
+from presence_actors.core.explanation import (
+    EntryState,
+    ExplainedIntent,
+    HeldSession,
+    Restrictions,
+    SeatReport,
+    Standing,
+    StatusRule,
+    StoredEntry,
+)
+from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.sessions.session import Session, State
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.views import NO_BLOCKS, UserView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.ids import Namespace, NodeId, Topic, UserId, name_of, user_topic
+from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.shared.rules import HIDDEN_FROM, LAST_SEEN_PRIVATE, is_on
+from presence_actors.core.shared.user_status import intent_of
+from presence_actors.core.values import INTENT_KEY, decode_entry, decode_intent, entry_status
+from presence_actors.core.vocabulary import Identity, StatusFrame, UserStatus
+
+__all__ = ["Explanations"]
+
+_STATES: Final = {
+    State.CONNECTED: EntryState.CONNECTED,
+    State.POSTING: EntryState.HTTP,
+    State.GRACE: EntryState.GRACE,
+}
+
+
+class Explanations:
+    """Describes a user as this gateway shows and holds the user."""
+
+    def __init__(  # each is a part of the gateway
+        self,
+        node: NodeId,
+        *,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
+        registry: SessionRegistry,
+        connections: Connections,
+        watchers: Watchers,
+        revocations: Revocations,
+    ) -> None:
+        self._node = node
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._registry = registry
+        self._connections = connections
+        self._watchers = watchers
+        self._revocations = revocations
+
+    def standing(self, namespace: Namespace, command: Explain, now: Now) -> Standing:
+        """Return the status that a subscriber gets, and why. Both users' topics are pinned."""
+        user, watcher = command.user, command.watcher
+        view = self._subscriptions.want_user(user_topic(namespace, user))
+        blocks = self._watchers.blocks_of(Identity(namespace, watcher)) if watcher else NO_BLOCKS
+        decisions: list[tuple[StatusRule, Collection[Row]]] = []
+        if blocks is None:
+            # A watcher is shown no user until the blocks have loaded.
+            shown = StatusFrame(user=user, status=UserStatus.UNKNOWN)
+            decisions.append((StatusRule.NOT_SYNCED, ()))
+        else:
+            shown = self._subscriptions.reporter.status(
+                view, now, blocks.hidden, on_rule=lambda rule, rows: decisions.append((rule, rows))
+            )
+        ((rule, deciding),) = decisions
+        live = [row for row in view.rows[PRESENCE].values() if row.live]
+        return Standing(
+            namespace=namespace,
+            watcher=watcher,
+            gateway=name_of(self._node),
+            at=now.wall,
+            shown=self._subscriptions.reporter.marked(shown),
+            rule=rule,
+            entries=[self._stored(view, row, decides=row in deciding) for row in live],
+            intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
+            restrictions=self._restrictions(namespace, user, view),
+            silent=self._upstreams.silence.names,
+            awaits_clients_until=self._upstreams.awaits_clients_until(now, view.topic),
+        )
+
+    def report(self, topic: Topic, now: Now) -> SeatReport:
+        """Return the sessions and the transitions of the user with this topic."""
+        ring = self._registry.history.ring
+        return SeatReport(
+            node=self._node,
+            since=ring.since,
+            is_full=ring.is_full,
+            transitions=ring.latest(topic),
+            sessions=[self._held(session, now) for session in self._registry.of_user(topic)],
+        )
+
+    def _stored(self, view: UserView, row: Row, *, decides: bool) -> StoredEntry:
+        value = decode_entry(row.value)
+        return StoredEntry(
+            session=row.key[2],
+            holder=NodeId(row.holder),
+            device=value.device,
+            status=entry_status(row.status).word,
+            since=value.since,
+            unreachable_since=self._subscriptions.reporter.unreachable_since(view, row),
+            decides=decides,
+        )
+
+    def _restrictions(self, namespace: str, user: UserId, view: UserView) -> Restrictions:
+        kinds = [key[2] for key, row in view.rows[DURABLE].items() if is_on(row)]
+        return Restrictions(
+            hidden_from=sum(kind.startswith(HIDDEN_FROM) for kind in kinds),
+            shares_last_seen=LAST_SEEN_PRIVATE not in kinds,
+            revoked_up_to=self._revocations.revoked_up_to(namespace, user),
+            forgotten_at=self._subscriptions.markers.forgotten_at(view.topic, user),
+        )
+
+    def _held(self, session: Session, now: Now) -> HeldSession:
+        wall_ahead_ms = now.wall - now.instant
+        ends = self._registry.ends_at(session)
+        last_frame = WallMs(self._connections.last_frame_at(session) + wall_ahead_ms)
+        return HeldSession(
+            session=session.session,
+            device=session.device,
+            status=session.effective_status.word,
+            since=session.since,
+            state=_STATES.get(session.state, EntryState.ENDING),
+            last_heard=session.posted or last_frame,
+            ends=None if ends is None else WallMs(ends + wall_ahead_ms),
+            is_idle=session.effective_status != session.status,
+            rooms=sorted(room.partition("/")[2] for room in session.rooms()),
+        )
+
+
+def _intent(record: Row | None, wall: WallMs) -> ExplainedIntent | None:
+    if record is None:
+        return None
+    value = decode_intent(record.value)
+    return ExplainedIntent(
+        status=value.status,
+        text=value.text,
+        emoji=value.emoji,
+        made=made_at(record),
+        until=value.until,
+        is_expired=intent_of([record], wall) != value,
+    )

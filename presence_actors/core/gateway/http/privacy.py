@@ -1,0 +1,298 @@
+"""Executes the commands that hide, revoke and forget."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from crdt import Key, Row
+from presence_actors.core.commands import (
+    AccessCommand,
+    CheckAccess,
+    Forget,
+    Hide,
+    Privacy,
+    ReadPrivacy,
+    Revoke,
+    RevokeToken,
+    ShareLastSeen,
+)
+from presence_actors.core.contract import Rng
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.views import UserView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.ids import RequestId, ShardId, Topic, UserId, user_topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import (
+    BLOCKS_PER_COMMAND_MAX,
+    BLOCKS_PER_USER_MAX,
+    ISSUER_AHEAD_MS_MAX,
+    PERMISSION_MS_MAX,
+)
+from presence_actors.core.messages import DURABLE, PRESENCE, ErasureReport
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.rules import (
+    ALL,
+    HIDDEN_FROM,
+    HIDES,
+    LAST_SEEN_PRIVATE,
+    REVOKED,
+    REVOKED_ID,
+    REVOKED_ROOM,
+    REVOKED_WATCH,
+    Marker,
+    is_on,
+    is_revocation,
+    made_by,
+    marker_row,
+    revocation,
+    rule_key,
+    rule_over,
+    switched_off,
+    switched_on,
+)
+from presence_actors.core.shared.user_status import as_shared, goodbye_of
+from presence_actors.core.values import Goodbye, decode_entry
+from presence_actors.core.vocabulary import Err, ErrorCode
+
+__all__ = ["ForgetCommands", "Outcome", "RuleCommands"]
+
+# Turns the commands for blocks, privacy and revocations into rules (`core.shared.rules`).
+#
+# A command that restricts is written even if its topics have not loaded. One that lifts a
+# restriction needs the current rule, and is refused without it.
+
+#: How long a revocation outlives its tokens, for gateways with a slow clock.
+_MARGIN_MS: Final = 60_000
+_NOT_LOADED: Final = Err(
+    code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's rules; try again"
+)
+
+
+class Outcome(NamedTuple):
+    """What a command has queued for replicas, and its answer once they have acknowledged that."""
+
+    topics: list[Topic]
+    at: WallMs | None = None
+    privacy: Privacy | None = None
+
+
+class RuleCommands:
+    """Executes an `AccessCommand`."""
+
+    def __init__(self, upstreams: Upstreams, subscriptions: Subscriptions) -> None:
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+
+    def required_topics(self, namespace: str, command: AccessCommand) -> list[Topic]:
+        """Return the topics that a command waits for."""
+        if not isinstance(command, Hide | ShareLastSeen | ReadPrivacy):
+            return []
+        watchers = command.watchers if isinstance(command, Hide) and not command.hidden else []
+        users = [command.user, *watchers[:BLOCKS_PER_COMMAND_MAX]]
+        return [user_topic(namespace, user) for user in users]
+
+    def execute(
+        self, namespace: str, command: AccessCommand, wall: WallMs, *, is_loaded: bool
+    ) -> Outcome | Err:
+        """Queue the rules of a command. `is_loaded` says whether its topics have loaded."""
+        match command:
+            case Hide():
+                return self._hide(namespace, command, wall, is_loaded=is_loaded)
+            case ShareLastSeen(user=user, shared=shared):
+                if shared and not is_loaded:
+                    return _NOT_LOADED
+                key = rule_key(namespace, user, LAST_SEEN_PRIVATE)
+                return self._write(self._off(key) if shared else [switched_on(key, wall)])
+            case ReadPrivacy(user=user):
+                privacy = self._privacy(namespace, user)
+                return Outcome([], privacy=privacy) if is_loaded else _NOT_LOADED
+            case Revoke():
+                return self._revoke(namespace, command, wall)
+            case RevokeToken(token_id=token_id, expires=expires):
+                if not token_id:
+                    return Err(code=ErrorCode.BAD_FRAME, message="the token's id is empty")
+                key, end = rule_key(namespace, ALL, REVOKED_ID + token_id), expires + _MARGIN_MS
+                return self._write([revocation(key, expires, ends=WallMs(end))], at=expires)
+            case CheckAccess():
+                return Outcome([])
+
+    def _hide(self, namespace: str, hide: Hide, wall: WallMs, *, is_loaded: bool) -> Outcome | Err:
+        if len(hide.watchers) > BLOCKS_PER_COMMAND_MAX:
+            error = f"one request may name {BLOCKS_PER_COMMAND_MAX} watchers"
+            return Err(code=ErrorCode.TOO_MANY, message=error)
+        listed = [rule_key(namespace, hide.user, HIDDEN_FROM + one) for one in hide.watchers]
+        applied = [rule_key(namespace, one, HIDES + hide.user) for one in hide.watchers]
+        if not hide.hidden:
+            lifted = [row for key in (*applied, *listed) for row in self._off(key)]
+            return self._write(lifted) if is_loaded else _NOT_LOADED
+        watchers = {*self._privacy(namespace, hide.user).hidden_from, *hide.watchers}
+        if len(watchers) > BLOCKS_PER_USER_MAX:
+            error = f"a user may be hidden from {BLOCKS_PER_USER_MAX} watchers"
+            return Err(code=ErrorCode.TOO_MANY, message=error)
+        rows = self._subscriptions.want(user_topic(namespace, hide.user)).rows
+        entries, records = rows[PRESENCE].values(), rows[DURABLE].values()
+        goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
+        blocks = [switched_on(key, wall, goodbye) for key in applied]
+        return self._write([*blocks, *(switched_on(key, wall) for key in listed)])
+
+    def _revoke(self, namespace: str, command: Revoke, wall: WallMs) -> Outcome | Err:
+        before = wall if command.before is None else command.before
+        if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
+            error = "the time is in the future; a revocation cannot be undone, so give a past one"
+            return Err(code=ErrorCode.BAD_FRAME, message=error)
+        for marker in (self._subscriptions.markers.find(namespace, one) for one in command.watched):
+            if marker is not None:  # It would erase a revocation up to its own second.
+                before = WallMs(max(before, marker.at + 1_000))
+        up_to, user = WallMs(before // 1_000 * 1_000 + 999), command.user or ALL
+        kinds = [REVOKED_WATCH + one for one in command.watched]
+        if command.room is not None:
+            kinds.append(REVOKED_ROOM + command.room)
+        ends = WallMs(up_to + PERMISSION_MS_MAX + _MARGIN_MS) if kinds else None
+        keys = (rule_key(namespace, user, kind) for kind in kinds or [REVOKED])
+        return self._write([revocation(key, up_to, ends=ends) for key in keys], at=up_to)
+
+    def _privacy(self, namespace: str, user: UserId) -> Privacy:
+        records = self._subscriptions.want(user_topic(namespace, user)).rows[DURABLE]
+        kinds = [key[2] for key, row in records.items() if is_on(row)]
+        return Privacy(
+            hidden_from=sorted(
+                UserId(kind[len(HIDDEN_FROM) :]) for kind in kinds if kind.startswith(HIDDEN_FROM)
+            ),
+            shares_last_seen=LAST_SEEN_PRIVATE not in kinds,
+        )
+
+    def _off(self, key: Key) -> list[Row]:
+        current = self._current(key)
+        return [] if current is None else [switched_off(current)]
+
+    def _current(self, key: Key) -> Row | None:
+        """Return the greater of the stored rule and the one in flight to a replica."""
+        view = self._subscriptions.get(Topic(key[0]))
+        stored = None if view is None else view.rows[DURABLE].get(key)
+        pending = self._upstreams.of(Topic(key[0])).unacknowledged(key)
+        return max(filter(None, (stored, pending)), key=lambda row: row.epoch, default=None)
+
+    def _after_markers(self, rule: Row) -> Row:
+        """Return a rule, as a later one if it switches on and a marker's clock was ahead."""
+        forgotten_at = self._subscriptions.markers.latest_of(rule.key)
+        if forgotten_at is None or is_revocation(rule) or not is_on(rule):
+            return rule
+        return rule._replace(epoch=max(rule.epoch, 2 * (forgotten_at + 1)))
+
+    def _write(self, rules: list[Row], *, at: WallMs | None = None) -> Outcome:
+        for rule in map(self._after_markers, rules):
+            row = rule_over(rule, self._current(rule.key))
+            if row is not None:
+                self._upstreams.of(Topic(row.key[0])).write_durable(row)
+        return Outcome([Topic(rule.key[0]) for rule in rules], at)
+
+
+# Executes `Forget`: sends a marker to every shard, and collects the replicas' reports on it.
+
+_SECRET_BYTES: Final = 16
+#: How long a command waits for the reports. A shard without one is awaited.
+_REPORTS_MS: Final = 500
+_RECORDS_NOT_LOADED: Final = Err(
+    code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's records; try again"
+)
+
+#: The key of a marker, and its time as text.
+_Version = tuple[str, ...]
+
+
+class _Round:
+    """The commands that wait for the reports on one marker."""
+
+    __slots__ = ("at", "reports", "requests")
+
+    def __init__(self, at: WallMs) -> None:
+        self.at = at
+        self.requests: list[RequestId] = []
+        #: {shard that has reported: the nodes that it awaits}.
+        self.reports: dict[ShardId, Iterable[str]] = {}
+
+
+class ForgetCommands:
+    """Tracks the `Forget` commands that wait for reports."""
+
+    def __init__(
+        self, upstreams: Upstreams, subscriptions: Subscriptions, rng: Rng, *, kept_ms: int
+    ) -> None:
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._markers = subscriptions.markers
+        self._rng = rng
+        self._kept_ms = kept_ms
+        #: The secret for namespaces without markers, once one was needed.
+        self._secret = b""
+        self._rounds: dict[_Version, _Round] = {}
+        self._deadlines: LeaseTable[_Version] = LeaseTable()
+
+    def execute(
+        self, request: RequestId, namespace: str, command: Forget, now: Now, *, is_loaded: bool
+    ) -> list[CommandResult]:
+        """Send the user's marker, which is written where it is missing. Return an early answer."""
+        if not is_loaded:
+            return [CommandResult(request, refusal=_RECORDS_NOT_LOADED)]
+        marker = self._markers.find(namespace, command.user)
+        if not command.only_reports:
+            view = self._subscriptions.want_user(user_topic(namespace, command.user))
+            marker = self._next_marker(namespace, view, marker, now)
+        if marker is None:
+            return [CommandResult(request)]
+        row = marker_row(namespace, command.user, marker, kept_ms=self._kept_ms)
+        version = (*row.key, str(marker.at))
+        if version not in self._rounds:
+            self._rounds[version] = _Round(marker.at)
+            self._deadlines.renew(version, Instant(now.instant + _REPORTS_MS))
+            for upstream in self._upstreams.by_shard:
+                upstream.write_durable(row)
+        self._rounds[version].requests.append(request)
+        return []
+
+    def _next_marker(
+        self, namespace: str, view: UserView, current: Marker | None, now: Now
+    ) -> Marker:
+        """Return the current marker if it erases all of the user's topic, or else a later one."""
+        markers = self._markers
+        records, entries = view.rows[DURABLE].values(), view.rows[PRESENCE].values()
+        times = [made_by(row) for row in records if not markers.erases(row)]
+        times += [decode_entry(r.value).since for r in entries if r.live and not markers.ends(r)]
+        if current is not None and not times:
+            return current
+        # Other gateways have dated these rows, by clocks that may be ahead.
+        at = max([now.wall, self._upstreams.clock.wall(now), *times])
+        if current is not None:
+            return Marker(WallMs(max(at, current.at + 1)), current.secret)
+        return Marker(WallMs(at), markers.secret_of(namespace) or self._own_secret())
+
+    def _own_secret(self) -> bytes:
+        if not self._secret:
+            self._secret = self._rng.getrandbits(8 * _SECRET_BYTES).to_bytes(_SECRET_BYTES)
+        return self._secret
+
+    def note_reports(self, shard: ShardId, reports: Iterable[ErasureReport], now: Now) -> None:
+        """Record the reports of a shard's replica."""
+        for report in reports:
+            version = (*report.marker, str(report.at))
+            if (waiting := self._rounds.get(version)) is not None:
+                waiting.reports[shard] = report.awaited
+                if len(waiting.reports) == len(self._upstreams.by_shard):
+                    self._deadlines.renew(version, now.instant)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next answer is due."""
+        return self._deadlines.deadline()
+
+    def take_results(self, now: Now) -> list[CommandResult]:
+        """Return the answers that are due."""
+        results: list[CommandResult] = []
+        for version in self._deadlines.take_expired(now.instant):
+            ended, awaited = self._rounds.pop(version), list[str]()
+            for upstream in self._upstreams.by_shard:
+                awaited += ended.reports.get(upstream.shard, [f"shard {upstream.shard}"])
+            awaited = sorted(dict.fromkeys(awaited))
+            results += [CommandResult(one, ended.at, awaited=awaited) for one in ended.requests]
+        return results

@@ -1,0 +1,340 @@
+"""Answers HTTP queries, after waiting up to `snapshot_wait_ms` for their topics to load.
+
+A query with a cursor may also wait for changes (long polling). It is evaluated again on each tick
+of one of its topics, and costs nothing in between.
+"""
+
+from __future__ import annotations
+
+import heapq
+from typing import TypeVar
+
+import msgspec
+
+from crdt import VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core import limits
+from presence_actors.core.effects import Answer, TopicAnswer
+from presence_actors.core.entries import checksum_of
+from presence_actors.core.events import QueryReceived
+from presence_actors.core.gateway.access.credentials import Credentials, Revocations
+from presence_actors.core.gateway.access.quotas import UserQuotas, account_of
+from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.topics.rooms import RoomView
+from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import RequestId, Topic, user_topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.vocabulary import (
+    Doubt,
+    Err,
+    ErrorCode,
+    Quality,
+    StatusFrame,
+    UserStatus,
+    ViewFrame,
+)
+
+__all__ = ["Queries"]
+
+Part = TypeVar("Part", TopicAnswer, StatusFrame)
+
+
+class _BlocksMark(msgspec.Struct):
+    version: int
+
+
+class _Query:
+    __slots__ = (
+        "account",
+        "credentials",
+        "event",
+        "load_by",
+        "over_limit",
+        "pinned",
+        "rooms",
+        "until",
+        "users",
+    )
+
+    def __init__(
+        self, event: QueryReceived, wall: WallMs, *, load_by: Instant, until: Instant
+    ) -> None:
+        self.event = event
+        self.rooms = [Topic(f"{event.namespace}/{name}") for name in event.topics]
+        self.users = [user_topic(event.namespace, user) for user in event.users]
+        identity = event.identity
+        self.credentials = None if identity is None else Credentials(identity, wall, event.permits)
+        self.account = account_of(identity)
+        #: The error, if the query exceeded a limit of its user when it arrived.
+        self.over_limit: Err | None = None
+        #: The topics to load: those asked for, and the one with the client's blocks.
+        own = [user_topic(identity.namespace, identity.user)] if identity and identity.user else []
+        self.pinned = list(dict.fromkeys([*self.rooms, *self.users, *own]))
+        #: The deadlines for loading the topics, and for waiting for changes.
+        self.load_by = load_by
+        self.until = until
+
+
+class Queries:
+    """Tracks waiting queries. The connections of the HTTP server bound their number."""
+
+    def __init__(
+        self,
+        subscriptions: Subscriptions,
+        upstreams: Upstreams,
+        revocations: Revocations,
+        watchers: Watchers,
+        quotas: UserQuotas,
+        knobs: Knobs,
+    ) -> None:
+        self._revocations = revocations
+        self._watchers = watchers
+        self._quotas = quotas
+        self._subscriptions = subscriptions
+        self._upstreams = upstreams
+        self._knobs = knobs
+        #: How long a worker or a zone can be silent before answers report it.
+        self._detection_ms = knobs.unreachable_after_ms + knobs.gossip_idle_ms + knobs.flush_ms
+        self._waiting: dict[RequestId, _Query] = {}
+        #: The waiting queries of each topic.
+        self._by_topic: dict[Topic, dict[RequestId, None]] = {}
+        self._deadlines: LeaseTable[RequestId] = LeaseTable()
+        #: The queries to evaluate, in turn.
+        self._due: dict[RequestId, None] = {}
+        self._ran_at = Instant(0)
+
+    def note_query(self, event: QueryReceived, now: Now) -> None:
+        """Queue a query, and request the topics that are not loaded."""
+        query = _Query(
+            event,
+            now.wall,
+            load_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
+            until=Instant(now.instant + event.wait_ms),
+        )
+        quotas, account = self._quotas, query.account
+        query.over_limit = quotas.read(account, now.instant)
+        is_refused = query.over_limit is not None or self._refusal(query, now) is not None
+        if not is_refused:
+            query.over_limit = quotas.watch(account, event.users, now.instant)
+        if is_refused or query.over_limit is not None:
+            query.pinned = []
+        quotas.opened(account)
+        for topic in query.pinned:
+            self._by_topic.setdefault(topic, {})[event.request] = None
+            self._subscriptions.want(topic).pins += 1
+        self._waiting[event.request] = query
+        self._due[event.request] = None
+
+    def drop_query(self, request: RequestId, now: Now) -> None:
+        """Forget a query that needs no answer any more, if it still waits."""
+        query = self._waiting.get(request)
+        if query is not None:
+            self._drop(query, now)
+
+    def review_statuses(self) -> None:
+        """Evaluate the waiting queries again, after the mark of doubt has come or gone."""
+        self._due.update(dict.fromkeys(self._waiting))
+
+    def deadline(self) -> Instant | None:
+        """Return when the next query must be evaluated."""
+        return self._ran_at if self._due else self._deadlines.deadline()
+
+    def run_due(self, now: Now) -> list[Answer]:
+        """Answer the queries that have loaded topics with changes, or have waited long enough."""
+        ticked, due = self._subscriptions.take_ticked(), self._due
+        if not self._waiting:
+            return []
+        for topic in ticked:
+            due.update(self._by_topic.get(topic, {}))
+        due.update(dict.fromkeys(self._deadlines.take_expired(now.instant)))
+        answers: list[Answer] = []
+        self._ran_at, left = now.instant, limits.WORK_PER_TICK
+        while due and left > 0:
+            query = self._waiting[next(iter(due))]
+            del due[query.event.request]
+            left -= TOPIC_WORK * (2 + len(query.pinned))
+            answer = self._answer(query, now)
+            if answer is None:
+                continue
+            answers.append(answer)
+            self._drop(query, now)
+        return answers
+
+    def _answer(self, query: _Query, now: Now) -> Answer | None:
+        """Return the answer, or set a deadline and return None if the query must wait."""
+        event = query.event
+        refusal = query.over_limit or self._refusal(query, now)
+        if refusal is not None:
+            return Answer(event.request, [], [], refusal=refusal)
+        blocks = NO_BLOCKS if event.identity is None else self._watchers.blocks_of(event.identity)
+        rooms = [self._subscriptions.want_room(topic) for topic in query.rooms]
+        users = self._subscriptions.want_users(query.users)
+        settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
+        if not (settled and blocks is not None) and now.instant < query.load_by:
+            self._deadlines.renew(event.request, query.load_by)
+            return None
+        if blocks is None:
+            topics = [_starting(view) for view in rooms]
+            statuses = [StatusFrame(user=user, status=UserStatus.UNKNOWN) for user in event.users]
+        else:
+            topics = [self._answer_topic(view, event, blocks, now) for view in rooms]
+            statuses = [
+                self._subscriptions.reporter.status(view, now, blocks.hidden) for view in users
+            ]
+        marked = [*map(self._subscriptions.reporter.marked, statuses)]
+        # Gateways differ in the time of a mark, so the cursor has only its presence.
+        doubt = [Doubt()] if marked != statuses else []
+        cursor = f"~{mark_of(*statuses, *doubt)}" if statuses else None
+        oldest = None if event.max_staleness_ms is None else now.wall - event.max_staleness_ms
+        statuses = marked
+        if oldest is not None:
+            aged = [
+                self._with_last_contact(answer, view)
+                for answer, view in zip(topics, rooms, strict=True)
+            ]
+            dated = [
+                self._with_last_contact(status, view)
+                for status, view in zip(statuses, users, strict=True)
+            ]
+            if _is_stale(aged, dated, WallMs(oldest)):
+                return Answer(event.request, aged, dated, cursor, stale=True)
+        if now.instant < query.until and not _has_changes(event, topics, cursor):
+            self._deadlines.renew(event.request, query.until)
+            return None
+        return Answer(event.request, topics, statuses, cursor)
+
+    def _refusal(self, query: _Query, now: Now) -> Err | None:
+        """Return why a query is refused. A permission may end while the query waits."""
+        event, credentials = query.event, query.credentials
+        if event.max_staleness_ms is not None and event.max_staleness_ms < self._detection_ms:
+            return self._staleness_error(event.max_staleness_ms)
+        if credentials is None:
+            return None
+        expires = credentials.identity.expires
+        if expires is not None and expires <= now.wall:
+            return Err(code=ErrorCode.TOKEN_EXPIRED, message="the token has expired; get a new one")
+        topics = [*event.topics, *(f"user:{user}" for user in event.users)]
+        return self._revocations.refusal(credentials, Action.WATCH, topics, now.wall)
+
+    def _staleness_error(self, requested_ms: int) -> Err:
+        return Err(
+            code=ErrorCode.BAD_FRAME,
+            message=f"max_staleness is {requested_ms} ms, but a silent server is only detected "
+            f"after {self._detection_ms} ms; give at least that",
+        )
+
+    def _with_last_contact(self, part: Part, view: TopicView) -> Part:
+        """Limit `as_of` to the last contact with a replica, while the shard has none."""
+        upstream = self._upstreams.of(view.topic)
+        if upstream.lost_at is None:
+            return part
+        return msgspec.structs.replace(
+            part, as_of=min(upstream.last_contact_wall, part.as_of or upstream.last_contact_wall)
+        )
+
+    def _answer_topic(
+        self, view: RoomView, event: QueryReceived, blocks: Blocks, now: Now
+    ) -> TopicAnswer:
+        """Return a room's changes since the cursor, or else one page of the room."""
+        upstream = self._upstreams.of(view.topic)
+        hidden, ours = blocks.hidden, self._subscriptions.published_vector(view)
+        frame = self._subscriptions.reporter.view_frame(view, hidden)
+        invisible = [leave for leave in view.invisible_leaves() if leave.key not in hidden]
+        mark = mark_of(frame, *invisible, *([_BlocksMark(blocks.version)] if hidden else ()))
+        # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
+        is_synced = self._subscriptions.is_authoritative(view)
+        theirs = read_cursor(event.cursor).get(upstream.shard)
+        resumed = self._subscriptions.resumption(view, theirs, now, hidden, checked=False)
+
+        def cursor_at(vector: VersionVector) -> str:
+            own = view.masked(vector, hidden, self._subscriptions.cursor_floor(now))
+            return write_cursor({upstream.shard: own} if is_synced else {}, mark=mark)
+
+        answer = TopicAnswer(
+            topic=view.name,
+            quality=frame.quality,
+            silent=frame.silent,
+            as_of=frame.as_of,
+            entries=[],
+            unreachable=frame.unreachable,
+            cursor=cursor_at(ours),
+        )
+        diff, advanced = resumed or (None, ours)
+        if diff is not None and read_mark(event.cursor) != mark:
+            diff = msgspec.structs.replace(diff, leaves=[*diff.leaves, *invisible])
+            if blocks.changed_at:
+                diff = None  # The blocks may have changed; see `Blocks.may_resume`.
+        if diff is not None and len(diff.updates) + len(diff.leaves) <= event.limit:
+            return msgspec.structs.replace(
+                answer,
+                entries=diff.updates,
+                leaves=diff.leaves,
+                resumed=True,
+                check=checksum_of(entry.ref for entry in view.visible_entries(hidden)),
+                cursor=cursor_at(ours.merge(advanced)),
+            )
+        # Sort by ref, because any gateway may serve the next page.
+        remaining = (entry for entry in view.visible_entries(hidden) if entry.ref > event.after)
+        entries = heapq.nsmallest(event.limit + 1, remaining, key=lambda entry: entry.ref)
+        refs = {entry.ref for entry in entries[: event.limit]}
+        return msgspec.structs.replace(
+            answer,
+            entries=entries[: event.limit],
+            unreachable=[ref for ref in frame.unreachable if ref in refs],
+            next=entries[event.limit - 1].ref if len(entries) > event.limit else None,
+        )
+
+    def _drop(self, query: _Query, now: Now) -> None:
+        request = query.event.request
+        del self._waiting[request]
+        self._due.pop(request, None)
+        self._quotas.closed(query.account)
+        self._deadlines.release(request)
+        for topic in query.pinned:
+            others = self._by_topic[topic]
+            del others[request]
+            if not others:
+                del self._by_topic[topic]
+            view = self._subscriptions.want(topic)
+            view.pins -= 1
+            self._subscriptions.settle(view, now)
+
+
+def _starting(view: RoomView) -> TopicAnswer:
+    """Return the answer for a client with blocks that have not loaded."""
+    frame = ViewFrame(scope=view.name, quality=Quality.STARTING)
+    cursor = write_cursor({}, mark=mark_of(frame))
+    return TopicAnswer(view.name, frame.quality, [], None, [], [], cursor)
+
+
+def _has_changes(event: QueryReceived, topics: list[TopicAnswer], cursor: str | None) -> bool:
+    """Return whether the answer has anything new for the query's cursor.
+
+    A view that is still starting cannot be resumed, which does not count as a change.
+    """
+    mark = read_mark(event.cursor)
+    if cursor is not None and read_mark(cursor) != mark:
+        return True
+    return any(
+        answer.leaves
+        or (answer.entries and answer.resumed)
+        or not (answer.resumed or answer.quality == Quality.STARTING)
+        or read_mark(answer.cursor) != mark
+        for answer in topics
+    )
+
+
+def _is_stale(topics: list[TopicAnswer], statuses: list[StatusFrame], oldest: WallMs) -> bool:
+    """Return whether any part of the answer is unknown or older than `oldest`."""
+    if any(answer.quality == Quality.STARTING for answer in topics):
+        return True
+    if any(status.status == UserStatus.UNKNOWN for status in statuses):
+        return True
+    times = [answer.as_of for answer in topics] + [status.as_of for status in statuses]
+    return any(at is not None and at < oldest for at in times)

@@ -1,0 +1,106 @@
+"""Turns intents, the statuses that users choose for all their devices, into durable records.
+
+The client gets `ok` once a replica has stored the record, so the intent survives this gateway.
+"""
+
+from __future__ import annotations
+
+from crdt import Key, Origin, Row, Stamp
+from presence_actors.config import Knobs
+from presence_actors.core.epochs import intent_epoch, made_at, ordered_after
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.ids import Topic, UserId
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.shared.rules import generation_of
+from presence_actors.core.shared.user_status import intent_of
+from presence_actors.core.values import INTENT_KEY, IntentStatus, IntentValue, encode_value
+from presence_actors.core.vocabulary import Intent
+
+__all__ = ["Intents", "intent_error", "intent_row"]
+
+_NO_INTENT_ALIAS = "online"
+
+
+def intent_error(message: Intent) -> str | None:
+    """Return an error message if the intent is invalid, else None."""
+    allowed = [_NO_INTENT_ALIAS, *(status.value for status in IntentStatus if status.value)]
+    if not message.status or message.status in allowed:
+        return None
+    listed = ", ".join(allowed)
+    return f"intent {message.status!r} must be one of {listed}, or empty for none"
+
+
+def intent_row(key: Key, message: Intent, made: int, *, restated: bool = False) -> Row:
+    """Return an intent as an unstamped row, as if it were the user's first."""
+    value = IntentValue(
+        status="" if message.status == _NO_INTENT_ALIAS else message.status,
+        text=message.text,
+        emoji=message.emoji,
+        until=None if message.until is None else WallMs(message.until),
+        restated=restated,
+    )
+    epoch = intent_epoch(int(message.status == IntentStatus.INVISIBLE), made)
+    return Row(key, Stamp(0), Origin(""), epoch, 1, "", encode_value(value))
+
+
+class Intents:
+    """Reads and writes the intents of users, in the order of `core.epochs`."""
+
+    def __init__(self, upstreams: Upstreams, subscriptions: Subscriptions, knobs: Knobs) -> None:
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._knobs = knobs
+
+    def status(self, topic: Topic, user: UserId, now: Now) -> IntentStatus:
+        """Return the status that the user has chosen, as far as this gateway knows."""
+        current = self._current(topic, user)
+        return IntentStatus(intent_of(() if current is None else (current,), now.wall).status)
+
+    def write(
+        self,
+        topic: Topic,
+        user: UserId,
+        intent: Intent,
+        made: Instant,
+        now: Now,
+        *,
+        restated: bool = False,
+    ) -> None:
+        """Date an intent in server time and send it to a replica, unless it is superseded.
+
+        A `restated` intent only fills a gap, except for an `invisible` that says when it was made.
+        """
+        current = self._current(topic, user)
+        wall = self._upstreams.clock.wall(now) - max(0, now.instant - made)
+        if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:
+            restated, wall = False, min(wall, intent.made)
+            is_hidden = self.status(topic, user, now) == IntentStatus.INVISIBLE
+            if is_hidden and current and made_at(current) + self._knobs.drift_ms_max >= wall:
+                return  # A repetition would take another turn, and so undo a later intent.
+        elif current is not None and made >= now.instant:
+            # A new intent follows all that arrived before it, regardless of clock skew.
+            wall = max(wall, made_at(current) + 1)
+        age_ms = now.wall - (min(wall, intent.made or wall) if restated else wall)
+        if age_ms >= self._knobs.ended_intent_ms and intent.status != IntentStatus.INVISIBLE:
+            return  # It may have lost to an intent that has been dropped since.
+        forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
+        if forgotten_at is not None and made >= now.instant:
+            wall = max(wall, forgotten_at + 1)
+        new = intent_row((topic, user, INTENT_KEY), intent, wall, restated=restated)
+        new = new._replace(epoch=new.epoch + intent_epoch(generation_of(forgotten_at), 0))
+        if self._subscriptions.markers.erases(new):
+            return
+        row = ordered_after(new, current, drift_ms_max=self._knobs.drift_ms_max)
+        if row is not None:
+            self._upstreams.of(topic).write_durable(row)
+
+    def _current(self, topic: Topic, user: UserId) -> Row | None:
+        """Return the current intent: the stored one, or one in flight to a replica."""
+        key, view = (topic, user, INTENT_KEY), self._subscriptions.get(topic)
+        stored = None if view is None else view.rows[DURABLE].get(key)
+        pending = self._upstreams.of(topic).unacknowledged(key)
+        if pending is None:
+            return stored
+        return ordered_after(pending, stored, drift_ms_max=self._knobs.drift_ms_max) or stored

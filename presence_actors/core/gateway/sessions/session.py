@@ -1,0 +1,597 @@
+"""The session of one device: its states, entries and deadlines."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Collection, Iterator, Mapping
+from types import MappingProxyType
+from typing import Final, Never, TypeVar
+from zlib import crc32
+
+from crdt import Origin, Row, Stamp, epoch_resume
+from presence_actors.config import Knobs
+from presence_actors.core.commands import http_session_name
+from presence_actors.core.contract import Rng
+from presence_actors.core.epochs import entry_epoch, refuting_epoch
+from presence_actors.core.gateway.access.credentials import Credentials
+from presence_actors.core.ids import (
+    ConnectionId,
+    Namespace,
+    NodeId,
+    SessionId,
+    Topic,
+    UserId,
+    user_topic,
+)
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import DUE_AT_ONCE, ROOMS_PER_SESSION_MAX
+from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.values import (
+    Device,
+    EndValue,
+    EntryStatus,
+    EntryValue,
+    IntentStatus,
+    LeaveReason,
+    Meta,
+    as_overdue,
+    encode_value,
+    pack_status,
+)
+from presence_actors.core.views import HttpSessionsView
+from presence_actors.core.vocabulary import Identity, Intent, Welcome
+from presence_actors.errors import InvariantBroken
+
+__all__ = [
+    "EXPIRES_BY",
+    "NO_TOPICS",
+    "TRANSITIONS",
+    "VACANT",
+    "Announcement",
+    "Deadline",
+    "Session",
+    "SessionEntry",
+    "SessionKey",
+    "SessionTable",
+    "State",
+    "is_foreign",
+    "mint_session",
+    "session_start",
+    "welcome_of",
+    "without",
+]
+
+# The states of a session at a gateway, their transitions, and their deadlines.
+
+
+class State(enum.Enum):
+    """What keeps a session alive."""
+
+    #: Being admitted or resumed. The same event moves the session on to another state.
+    OPENING = enum.auto()
+    #: A connection carries the session.
+    CONNECTED = enum.auto()
+    #: HTTP requests renew the session's lease.
+    POSTING = enum.auto()
+    #: The connection is lost, and the client may still resume.
+    GRACE = enum.auto()
+    #: Another gateway took the session over. Each entry stays until that gateway announces it, or
+    #: the grace period ends. Otherwise subscribers would see a leave followed by a join.
+    REPLACED = enum.auto()
+    ENDED = enum.auto()
+
+
+TRANSITIONS: Final[Mapping[State, tuple[State, ...]]] = {
+    State.OPENING: (State.CONNECTED, State.POSTING),
+    State.CONNECTED: (State.GRACE, State.REPLACED, State.ENDED),
+    State.POSTING: (State.OPENING, State.POSTING, State.REPLACED, State.ENDED),
+    State.GRACE: (State.OPENING, State.POSTING, State.REPLACED, State.ENDED),
+    State.REPLACED: (State.OPENING, State.ENDED),
+    State.ENDED: (),
+}
+
+
+class Announcement(enum.Enum):
+    """How a session's entries go to replicas. Only moves forward, and in any `State`."""
+
+    #: Never sent: the session stands in until its guest has a slot. See `guest_arrivals`.
+    PARKED = enum.auto()
+    #: Withheld until the user's intent has loaded, because the user may be invisible.
+    PENDING = enum.auto()
+    #: The intent did not load in time. Replicas take the entries only in place of live ones.
+    UNSURE = enum.auto()
+    #: Sent with the user's intent.
+    SURE = enum.auto()
+
+
+class Deadline(enum.IntEnum):
+    """What a session can wait for. Deadlines that are due together run in this order."""
+
+    #: Ends a session in `GRACE` or `REPLACED`.
+    GRACE = enum.auto()
+    #: Ends a session in `POSTING`.
+    HTTP_LEASE = enum.auto()
+    #: Ends the entries in rooms that the client has not restated after a resume.
+    CONFIRM_ROOMS = enum.auto()
+    #: Stops waiting for the user's intent.
+    ANNOUNCE = enum.auto()
+    #: Marks the device as idle.
+    IDLE = enum.auto()
+
+
+#: The deadline that ends each state. `CONNECTED` ends with the lease of its connection.
+EXPIRES_BY: Final[Mapping[State, Deadline]] = {
+    State.POSTING: Deadline.HTTP_LEASE,
+    State.GRACE: Deadline.GRACE,
+    State.REPLACED: Deadline.GRACE,
+}
+
+
+# The session of one device at a gateway, and the rows of its entries.
+
+SessionKey = tuple[str, str, str]
+_NO_STAMP = Stamp(0)
+_NO_ORIGIN = Origin("")
+_START_DIGITS = 12
+#: An id from `mint_session`. Clients and earlier releases choose other forms, which name no user.
+_BOUND_ID = re.compile(r"[0-9a-f]{12}-[0-9a-f]{15}-[0-9a-f]{8}")
+V = TypeVar("V")
+#: A shared, immutable empty mapping for the fields that are empty in most sessions.
+NO_TOPICS: Final[Mapping[Topic, Never]] = MappingProxyType({})
+#: The meta in the user's own topic while a guest has no connection. Clients never see it.
+VACANT: Final[Meta] = {"vacant": True}
+
+
+def session_start(session: str) -> WallMs | None:
+    """Return the start time encoded in a session id, or None if the id has none.
+
+    >>> session_start("000000000064-00ff")
+    100
+    """
+    head = session.partition("-")[0]
+    if len(head) != _START_DIGITS:
+        return None
+    try:
+        return WallMs(int(head, 16))
+    except ValueError:
+        return None
+
+
+def mint_session(owner: Identity, wall: WallMs, rng: Rng) -> SessionId:
+    """Return a new session id, from which any gateway can read the start and check the user."""
+    return _bound(f"{wall:012x}-{rng.getrandbits(96):024x}", owner)
+
+
+def is_foreign(session: SessionId, identity: Identity) -> bool:
+    """Return whether a session id was minted for another user or namespace.
+
+    This catches a client whose login has changed. It need not resist forgery: sessions are keyed by
+    the token's user, so no id opens another user's session.
+    """
+    return _BOUND_ID.fullmatch(session) is not None and session != _bound(session, identity)
+
+
+def _bound(session: str, owner: Identity) -> SessionId:
+    """Replace the end of an id with a checksum of its beginning and its user."""
+    head = session[:-9]
+    checksum = crc32(f"{head}/{owner.namespace}/{owner.user}".encode())
+    return SessionId(f"{head}-{checksum:08x}")
+
+
+def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
+    """Return the mapping without `topic`. Usually it is empty, and no copy is made."""
+    if topic not in mapping:
+        return mapping
+    return {one: value for one, value in mapping.items() if one != topic} or NO_TOPICS
+
+
+class SessionEntry:
+    """One entry of a session: in a room, or in the user's own topic."""
+
+    __slots__ = ("epoch", "meta", "since")
+
+    def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
+        self.epoch = epoch
+        self.since = since
+        self.meta = meta
+
+
+class Session:
+    """One device of one user.
+
+    `entries` holds what this gateway has announced, or is about to, by topic; the user's own topic
+    is the first. `SessionTable` changes `state`, and lists the legal combinations of the fields.
+    """
+
+    __slots__ = (
+        "announcement",
+        "connection",
+        "credentials",
+        "device",
+        "ended",
+        "entries",
+        "ephemeral",
+        "family",
+        "forgotten_at",
+        "idle",
+        "intent",
+        "key",
+        "last_frame_at",
+        "leaving",
+        "linger_ms",
+        "namespace",
+        "overdue",
+        "posted",
+        "restated",
+        "resume",
+        "session",
+        "since",
+        "state",
+        "status",
+        "topic",
+        "unconfirmed",
+        "user",
+    )
+
+    def __init__(
+        self,
+        identity: Identity,
+        session: SessionId,
+        *,
+        resume: int,
+        status: EntryStatus,
+        device: Device,
+        since: WallMs,
+        family: str | None = None,
+        posted: WallMs | None = None,
+    ) -> None:
+        self.namespace: Namespace = identity.namespace
+        self.user: UserId = identity.user
+        self.ephemeral = identity.ephemeral
+        self.session = session
+        #: The unique key and the user's topic. Built once, since many tables refer to them.
+        self.key: SessionKey = (identity.namespace, identity.user, session)
+        self.topic = user_topic(identity.namespace, identity.user)
+        self.resume = resume
+        self.status = status
+        self.device = device
+        self.since = since
+        #: The time of the user's marker when the session began, or 0 without one.
+        self.forgotten_at = 0
+        self.state = State.OPENING
+        self.connection: ConnectionId | None = None
+        #: When the last frame of the previous connection arrived.
+        self.last_frame_at = Instant(0)
+        #: When the connection was lost, if the session is kept past its grace period.
+        self.overdue: Now | None = None
+        #: Replaces the grace period from a lingering `bye` until a resume; otherwise 0.
+        self.linger_ms = 0
+        #: What the client last showed, while it has no connection. An app server shows nothing.
+        self.credentials: Credentials | None = None
+        self.entries: dict[Topic, SessionEntry] = {}
+        #: The epochs of the most recently ended entries, in case the session rejoins their topics.
+        self.ended: Mapping[Topic, int] = NO_TOPICS
+        #: Whether the device has been unused for `auto_away_ms`.
+        self.idle = False
+        #: The status that the user chose for all devices.
+        self.intent = IntentStatus.NONE
+        #: The intent in the client's hello and when it was made, until the user's topic has loaded.
+        self.restated: tuple[Intent, Instant] | None = None
+        self.announcement = Announcement.PENDING
+        #: Entries that ended before the announcement. A previous gateway may still hold them.
+        self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NO_TOPICS
+        #: For a guest, the digest in its session id; see `core.gateway.sessions.guest_slots`.
+        self.family = family
+        #: The time of the last HTTP request, or None unless this is an HTTP session.
+        self.posted = posted
+        #: Rooms that the client may have left at another gateway. Their entries keep the old resume
+        #: number until the client restates them.
+        self.unconfirmed: Mapping[Topic, None] = NO_TOPICS
+
+    @property
+    def is_http(self) -> bool:
+        """Whether this is an HTTP session, or was one until it was replaced."""
+        return self.posted is not None
+
+    @property
+    def is_native(self) -> bool:
+        """Whether the client counts its resumes and reports activity, unlike guests and HTTP."""
+        return self.family is None and self.posted is None
+
+    @property
+    def is_announced(self) -> bool:
+        """Whether the session's entries go to replicas."""
+        return self.announcement is Announcement.SURE or self.announcement is Announcement.UNSURE
+
+    @property
+    def is_parked(self) -> bool:
+        """Whether the session only stands in until its guest has a slot."""
+        return self.announcement is Announcement.PARKED
+
+    def set_entry(
+        self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
+    ) -> SessionEntry:
+        """Create or update the entry in a topic."""
+        self.unconfirmed = without(self.unconfirmed, topic)
+        entry = self.entries.get(topic)
+        epoch = entry_epoch(resume=self.resume, attachment=attachment)
+        if entry is None:
+            # Exceed the ended entry's epoch. Otherwise its tombstone, if still in flight, wins.
+            ended, self.ended = self.ended.get(topic), without(self.ended, topic)
+            if ended is not None and ended >= epoch:
+                epoch = refuting_epoch(epoch, superseded_by=ended)
+            entry = SessionEntry(epoch=epoch, since=since, meta=meta)
+            self.entries[topic] = entry
+        else:
+            entry.epoch = max(entry.epoch, epoch)
+            entry.meta = meta
+        return entry
+
+    def raise_epoch(self, topic: Topic, *, attachment: int) -> None:
+        """Raise an entry's epoch to this attachment and, if confirmed, to the current resume."""
+        entry = self.entries[topic]
+        old = self.state is State.REPLACED or topic in self.unconfirmed
+        resume = epoch_resume(entry.epoch) if old else self.resume
+        entry.epoch = max(entry.epoch, entry_epoch(resume=resume, attachment=attachment))
+
+    def outlives(self, reason: str, until: WallMs) -> bool:
+        """Return whether the session has posted since a withdrawal at `until`, which voids it."""
+        return self.posted is not None and reason == LeaveReason.LEFT and until < self.posted
+
+    def unconfirm_rooms(self) -> None:
+        """Require the client to restate its rooms, since it may have left them elsewhere."""
+        self.unconfirmed = dict.fromkeys(self.rooms())
+
+    def drop(self, topic: Topic) -> None:
+        """Remove the entry in a topic, and remember its epoch."""
+        self.ended = {**self.ended, topic: self.entries.pop(topic).epoch}
+        if len(self.ended) > ROOMS_PER_SESSION_MAX:
+            self.ended = without(self.ended, next(iter(self.ended)))
+        self.unconfirmed = without(self.unconfirmed, topic)
+
+    def is_written(self, topic: Topic) -> bool:
+        """Return whether the entry in this topic goes to replicas."""
+        is_invisible = self.intent == IntentStatus.INVISIBLE
+        return self.is_announced and (topic == self.topic or not is_invisible)
+
+    @property
+    def effective_status(self) -> EntryStatus:
+        """The device's status, with `away` in place of `online` while it is idle."""
+        idle = self.idle and self.status == EntryStatus.ONLINE
+        return EntryStatus.AWAY if idle else self.status
+
+    def row(self, topic: Topic, holder: NodeId) -> Row:
+        """Return the entry as an unstamped row."""
+        entry = self.entries[topic]
+        since = WallMs(max(entry.since, self.forgotten_at + 1))
+        is_vacant = self.family is not None and self.state is State.GRACE and topic == self.topic
+        value = EntryValue(since, self.device, VACANT if is_vacant else entry.meta, self.ephemeral)
+        if self.overdue is not None:
+            value = as_overdue(value, self.overdue.wall)
+        return Row(
+            key=(topic, self.user, self.session),
+            stamp=_NO_STAMP,
+            origin=_NO_ORIGIN,
+            epoch=entry.epoch,
+            status=pack_status(
+                self.effective_status,
+                choice=self.intent,
+                unsure=self.announcement is not Announcement.SURE,
+                has_returned=self.forgotten_at > 0,
+            ),
+            holder=holder,
+            value=encode_value(value),
+        )
+
+    def end_row(self, topic: Topic, holder: NodeId, reason: LeaveReason) -> Row:
+        """Return the entry's tombstone as an unstamped row."""
+        entry, unsure = self.entries[topic], self.announcement is not Announcement.SURE
+        return Row(
+            key=(topic, self.user, self.session),
+            stamp=_NO_STAMP,
+            origin=_NO_ORIGIN,
+            epoch=entry.epoch,
+            status=0,
+            holder=holder,
+            value=encode_value(EndValue(reason, unsure, entry.since, self.ephemeral)),
+        )
+
+    def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
+        """Return a tombstone for an entry that is kept until its user is visible again."""
+        row, entry = self.end_row(topic, holder, LeaveReason.LEFT), self.entries[topic]
+        entry.epoch = refuting_epoch(entry.epoch, superseded_by=entry.epoch)
+        return row
+
+    def rooms(self) -> Iterator[Topic]:
+        """Return the rooms that the session is in."""
+        own = self.topic
+        return (topic for topic in self.entries if topic != own)
+
+
+def welcome_of(
+    session: Session,
+    knobs: Knobs,
+    *,
+    gateway: str,
+    gateways: list[str],
+    wall: WallMs,
+    token_ms: int | None,
+) -> Welcome:
+    """Return the `welcome` frame for a session."""
+    return Welcome(
+        session=session.session,
+        user=session.user,
+        resume=session.resume,
+        since=session.since,
+        heartbeat_ms=knobs.heartbeat_ms,
+        lease_ms=knobs.client_lease_ms,
+        grace_ms=knobs.grace_connection_ms,
+        grace_gateway_ms=knobs.grace_gateway_ms,
+        server_ms=wall,
+        gateway=gateway,
+        gateways=gateways,
+        token_ms=token_ms,
+    )
+
+
+# Stores a gateway's sessions with their deadlines, and enforces the legal states.
+
+
+class SessionTable:
+    """All and only the sessions of one gateway that have not ended."""
+
+    def __init__(self, node: NodeId, agenda: Agenda | None = None) -> None:
+        self._node = node
+        self._sessions: dict[SessionKey, Session] = {}
+        #: The same sessions, by the topic of their user.
+        self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
+        #: The table of deadlines: a column for each kind, a row for each session.
+        self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {
+            kind: LeaseTable(agenda) for kind in Deadline
+        }
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def __iter__(self) -> Iterator[Session]:
+        return iter(self._sessions.values())
+
+    @property
+    def in_grace(self) -> int:
+        """The number of sessions in `GRACE` or `REPLACED`."""
+        return len(self._deadlines[Deadline.GRACE])
+
+    @property
+    def users(self) -> Collection[Topic]:
+        """The topics of the users with a session."""
+        return self._by_user.keys()
+
+    def get(self, key: SessionKey) -> Session | None:
+        """Return the session, if this gateway holds it."""
+        return self._sessions.get(key)
+
+    def of_user(self, topic: Topic) -> list[Session]:
+        """Return the sessions of the user with this topic, oldest first."""
+        sessions = self._by_user.get(topic)
+        return [] if sessions is None else list(sessions.values())
+
+    def http_sessions(self, now: Now) -> HttpSessionsView | None:
+        """Summarise the sessions in `POSTING`, if there are any."""
+        leases = self._deadlines[Deadline.HTTP_LEASE]
+        if not leases:
+            return None
+        (namespace, user, session), end = leases.latest()
+        until = WallMs(now.wall + end - now.instant)
+        return HttpSessionsView(len(leases), namespace, user, http_session_name(session), until)
+
+    def add(self, session: Session) -> None:
+        """Add a session in the state `OPENING`."""
+        self._sessions[session.key] = session
+        self._by_user.setdefault(session.topic, {})[session.key] = session
+
+    def enter(self, session: Session, state: State, until: Instant | None = None) -> None:
+        """Move a session to `state`. The states in `EXPIRES_BY` need `until`."""
+        if state not in TRANSITIONS[session.state]:
+            raise self._broken(session, f"cannot become {state.name}")
+        old, new = EXPIRES_BY.get(session.state), EXPIRES_BY.get(state)
+        session.state = state
+        if old is not None and old is not new:
+            self.cancel(session, old)
+        if until is not None:
+            self.schedule(session, EXPIRES_BY[state], until)
+        if state is State.ENDED:
+            self._remove(session)
+
+    def _remove(self, session: Session) -> None:
+        for deadline in self._deadlines:
+            self.cancel(session, deadline)
+        del self._sessions[session.key]
+        del self._by_user[session.topic][session.key]
+        if not self._by_user[session.topic]:
+            del self._by_user[session.topic]
+
+    def schedule(self, session: Session, deadline: Deadline, at: Instant) -> None:
+        """Set or move a deadline."""
+        self._deadlines[deadline].renew(session.key, at)
+
+    def cancel(self, session: Session, deadline: Deadline) -> None:
+        """Remove a deadline, if it is set."""
+        self._deadlines[deadline].release(session.key)
+
+    def due_at(self, session: Session, deadline: Deadline) -> Instant | None:
+        """Return when a deadline is due, or None if it is not set."""
+        return self._deadlines[deadline].expiry_of(session.key)
+
+    def deadline(self) -> Instant | None:
+        """Return an instant at or before the next deadline of any session."""
+        return earliest_deadline(*self._deadlines.values())
+
+    def take_due(self, now: Instant) -> Iterator[tuple[Session, Deadline]]:
+        """Yield the due deadlines, up to `DUE_AT_ONCE` of each kind."""
+        for deadline, column in self._deadlines.items():
+            for key in column.take_expired(now, at_most=DUE_AT_ONCE):
+                yield self._sessions[key], deadline
+
+    def check(self) -> None:
+        """Raise `InvariantBroken` unless every session is legal between two events."""
+        deadlines: dict[SessionKey, list[Deadline]] = {}
+        for deadline, column in self._deadlines.items():
+            for key in column.keys():  # noqa: SIM118  # not a dict
+                deadlines.setdefault(key, []).append(deadline)
+        for key, session in self._sessions.items():
+            for holds, rule in _rules(session, deadlines.pop(key, [])):
+                if not holds:
+                    raise self._broken(session, f"breaks the rule: {rule}")
+        if deadlines:
+            raise InvariantBroken(f"{self._node}: ended sessions have deadlines: {deadlines}")
+        if sum(map(len, self._by_user.values())) != len(self):
+            raise InvariantBroken(f"{self._node}: the index by user is out of date")
+
+    def _broken(self, session: Session, problem: str) -> InvariantBroken:
+        return InvariantBroken(
+            f"{self._node}: {session.state.name} session {session.key} {problem}"
+        )
+
+
+def _rules(session: Session, deadlines: list[Deadline]) -> list[tuple[bool, str]]:
+    """Return every rule for a session, each with whether it holds."""
+    state = session.state
+    is_pending = session.announcement is Announcement.PENDING
+    return [
+        (state not in (State.OPENING, State.ENDED), "OPENING and ENDED do not outlast an event"),
+        (
+            (session.connection is not None) == (state is State.CONNECTED),
+            "all and only CONNECTED sessions have a connection",
+        ),
+        (
+            (Deadline.GRACE in deadlines) == (state in (State.GRACE, State.REPLACED)),
+            "all and only sessions in GRACE or REPLACED have a grace period",
+        ),
+        (
+            (Deadline.HTTP_LEASE in deadlines) == (state is State.POSTING),
+            "all and only POSTING sessions have an HTTP lease",
+        ),
+        (
+            state is State.REPLACED or session.is_http == (state is State.POSTING),
+            "unless REPLACED, all and only POSTING sessions have a last post",
+        ),
+        (
+            (Deadline.ANNOUNCE in deadlines) == is_pending,
+            "all and only unannounced sessions wait for the user's intent",
+        ),
+        (
+            session.overdue is None or Deadline.GRACE in deadlines,
+            "only sessions with a grace period are overdue",
+        ),
+        (state is State.CONNECTED or not session.is_parked, "a parked session has a connection"),
+        (is_pending or not session.leaving, "only unannounced sessions withhold leaves"),
+        (
+            Deadline.CONFIRM_ROOMS in deadlines or not session.unconfirmed,
+            "unconfirmed rooms have a deadline",
+        ),
+        (
+            all(topic in session.entries for topic in session.unconfirmed),
+            "each unconfirmed room has an entry",
+        ),
+    ]

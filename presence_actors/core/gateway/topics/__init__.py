@@ -1,0 +1,1 @@
+"""The gateway's copies of rooms and users, and the frames that publish them."""

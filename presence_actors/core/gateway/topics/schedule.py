@@ -1,0 +1,170 @@
+"""Schedules when the changes of topics are published."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from itertools import islice
+from typing import Final, TypeVar
+
+from crdt import Row
+from crdt.hlc import stamp_wall
+from presence_actors.core import limits
+from presence_actors.core.gateway.topics.rooms import RoomView
+from presence_actors.core.gateway.topics.views import TopicView, UserView
+from presence_actors.core.ids import Topic, ZoneId, zone_of
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
+from presence_actors.core.shared.histogram import Histogram
+from presence_actors.core.vocabulary import Diff
+
+__all__ = ["TOPIC_WORK", "ChangeDelays", "PublishSchedule", "Sweeps"]
+
+# Schedules when the changes of topics are published.
+#
+# Joins and updates are published on the next tick of the process. Other changes, such as leaves,
+# wait for `gateway_tick_ms`, because a change that undoes them may be in flight: the user's next
+# device, or a message from a gateway that was presumed dead.
+#
+# After a diff, a room rests for `gateway_tick_ms`, so a busy room costs each subscriber a bounded
+# number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_MS`.
+
+#: The work of the tick of one topic, without its deliveries.
+TOPIC_WORK: Final = 5
+
+
+class PublishSchedule:
+    """Tracks the topics with unpublished changes, and when each is due."""
+
+    def __init__(self, *, delay_ms: int) -> None:
+        self._delay_ms = delay_ms
+        #: {topic: (when it is due, whether it has been delayed)}, in the order of the first change.
+        self._due: dict[Topic, tuple[Instant, bool]] = {}
+        #: The earliest time at which a topic may be due, or None if no topic waits.
+        self.at: Instant | None = None
+        #: Whether the last `take` left due topics.
+        self.is_behind = False
+
+    def __contains__(self, topic: Topic) -> bool:
+        return topic in self._due
+
+    def add(self, view: TopicView, now: Instant, *, soon: bool = False) -> None:
+        """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone.
+
+        A topic is delayed only once. Otherwise a room with constant leaves would never be due.
+        """
+        scheduled = self._due.get(view.topic)
+        if scheduled is None or not (soon or scheduled[1]):
+            rest = view.published.rests_until if isinstance(view, RoomView) else now
+            due = Instant(max(now if soon else now + self._delay_ms, rest))
+            self._due[view.topic] = due, not soon
+            self.at = min(self.at or due, due)
+
+    def hurry(self, topic: Topic, now: Instant) -> None:
+        """Make a topic due at once, regardless of any delay."""
+        self._due[topic] = now, True
+        self.at = now
+
+    def drop(self, topic: Topic) -> None:
+        """Remove a topic from the schedule."""
+        self._due.pop(topic, None)
+
+    def note_published(self, view: RoomView, diff: Diff, now: Instant) -> None:
+        """Let a room rest after a diff was sent to its subscribers."""
+        is_burst = len(diff.joins) + len(diff.leaves) >= BURST_ENTRIES
+        view.published.rests_until = now + (BURST_DELAY_MS if is_burst else self._delay_ms)
+
+    def take(self, now: Instant) -> Iterator[Topic]:
+        """Yield due topics in the order in which they changed. Those not taken stay due."""
+        if self.at is None or now < self.at:
+            return
+        limit = limits.WORK_PER_TICK // TOPIC_WORK
+        taken = [*islice((topic for topic, (due, _) in self._due.items() if due <= now), limit)]
+        self.is_behind = True
+        for topic in taken:
+            del self._due[topic]
+            yield topic
+        if len(taken) < limit:
+            self.is_behind = False
+            self.at = min(self._due.values())[0] if self._due else None
+
+
+# Visits large collections a slice at a time, so that no tick is long.
+
+Item = TypeVar("Item")
+
+
+class Sweeps:
+    """Runs sweeps one after the other. Each visits the items that exist when it begins.
+
+    A sweep that is added again while it runs is finished first, so constant changes starve no item.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Hashable, Iterator[int]] = {}
+        self._running: Iterator[int] | None = None
+        self._now = Now(Instant(0), WallMs(0))
+        #: Whether a sweep is unfinished.
+        self.is_due = False
+
+    def add(self, key: Hashable, items: Iterable[Item], visit: Callable[[Item, Now], int]) -> None:
+        """Queue a sweep, unless one with this key waits. `visit` returns the work that it did."""
+        if key not in self._waiting:
+            self._waiting[key] = self._steps(items, visit)
+            self.is_due = True
+
+    def _steps(self, items: Iterable[Item], visit: Callable[[Item, Now], int]) -> Iterator[int]:
+        for item in list(items):
+            yield visit(item, self._now)
+
+    def run(self, now: Now) -> None:
+        """Do the work of one tick."""
+        self._now, left = now, limits.WORK_PER_TICK
+        while self._running is not None or self._waiting:
+            if self._running is None:
+                self._running = self._waiting.pop(next(iter(self._waiting)))
+            for work in self._running:
+                left -= work
+                if left <= 0:
+                    return
+            self._running = None
+        self.is_due = False
+
+
+# Measures the time from a change's stamp at its replica to its frame for subscribers.
+#
+# Each tick of a topic measures at most one row: the first that arrived for it. The row counts only
+# if the tick changes what subscribers see of it. A row that was merely announced again does not.
+
+
+class ChangeDelays:
+    """The delays of the changes that a gateway has published."""
+
+    def __init__(self, zone: ZoneId) -> None:
+        #: By the zone in which the change was made.
+        self.by_zone = {zone: Histogram()}
+        #: For topics that wait for a tick: the row to measure, and what was published in its place.
+        self._waiting: dict[Topic, tuple[Row, object]] = {}
+
+    def note_merged(self, view: RoomView | UserView, row: Row) -> None:
+        """Record a new row of a topic. Leave out the rows that load the topic, which are old."""
+        audience = view.watchers if isinstance(view, UserView) else view.subscribers.live
+        if view.loaded and audience and view.topic not in self._waiting:
+            self._waiting[view.topic] = row, _published(view, row)
+
+    def note_ticked(self, view: RoomView | UserView, wall: WallMs) -> None:
+        """Count the topic's row, if the tick has published it."""
+        row, before = self._waiting.pop(view.topic, (None, None))
+        if row is None or _published(view, row) == before:
+            return
+        zone = zone_of(row.origin)
+        if zone not in self.by_zone:
+            self.by_zone[zone] = Histogram()
+        self.by_zone[zone].add(wall - stamp_wall(row.stamp))
+
+    def drop(self, topic: Topic) -> None:
+        """Forget a topic that gets no further tick."""
+        self._waiting.pop(topic, None)
+
+
+def _published(view: RoomView | UserView, row: Row) -> object:
+    return view.status if isinstance(view, UserView) else view.published.entries.get(row.key)

@@ -1,0 +1,291 @@
+"""Computes each user's status, and sends its changes to the watchers."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from crdt import Row, VersionVector
+from presence_actors.config import FOREVER_MS
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.topics.rooms import RoomView
+from presence_actors.core.gateway.topics.views import (
+    NO_BLOCKS,
+    NO_ROWS,
+    Blocks,
+    Hidden,
+    Status,
+    TopicView,
+    UserView,
+)
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.ids import ConnectionId, Namespace, NodeId, Topic, UserId, user_topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import DUE_AT_ONCE
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.shared.cursors import mark_of_range, write_cursor
+from presence_actors.core.shared.lease import Agenda, LeaseTable
+from presence_actors.core.shared.user_status import OnRule, fold_user, intent_expiry
+from presence_actors.core.values import Goodbye, overdue_since
+from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
+
+__all__ = [
+    "Audiences",
+    "IntentExpiry",
+    "TopicReporter",
+    "frame_of",
+    "marked",
+    "remove_watcher",
+    "set_apart",
+]
+
+# Schedules the moments at which intents with an `until`, and last-seen times, expire.
+
+
+class IntentExpiry:
+    """Schedules a tick for each watched user's topic when the user's intent expires."""
+
+    __slots__ = ("_expiries", "_last_seen_ms")
+
+    def __init__(self, agenda: Agenda, last_seen_ms: int) -> None:
+        self._last_seen_ms = last_seen_ms
+        self._expiries: LeaseTable[Topic] = LeaseTable(agenda)
+
+    def note(self, view: TopicView, now: Now, instead: Goodbye | None = None) -> None:
+        """Schedule the topic for the expiry of its current intent, if there is one.
+
+        Call this as soon as the intent arrives. Otherwise it may expire before the next tick, and
+        the user would stay invisible. Call it again when due, because the wall clock may have been
+        set back. The goodbye that a block shows `instead` may have a text that expires, too.
+        """
+        records = view.rows[DURABLE]
+        own = intent_expiry(records.values(), now.wall) if records else None
+        for until in (own, None if instead is None else instead.until):
+            if until is not None and until > now.wall:
+                self._schedule(view.topic, until, now)
+
+    def aged(self, topic: Topic, status: StatusFrame, now: Now) -> StatusFrame:
+        """Return a status without an expired last seen, or schedule the topic for that expiry.
+
+        Only the frame counts, so the time that is shown for a hidden user expires like any other.
+        """
+        if status.last_seen is None or self._last_seen_ms >= FOREVER_MS:
+            return status
+        if now.wall - status.last_seen >= self._last_seen_ms:
+            return msgspec.structs.replace(status, last_seen=None, reason=None)
+        self._schedule(topic, status.last_seen + self._last_seen_ms, now)
+        return status
+
+    def _schedule(self, topic: Topic, wall: int, now: Now) -> None:
+        """Keep the earliest moment. Its tick schedules the next."""
+        due = Instant(now.instant + wall - now.wall)
+        self._expiries.renew(topic, min(due, self._expiries.expiry_of(topic) or due))
+
+    def release(self, topic: Topic) -> None:
+        """Stop tracking a topic."""
+        self._expiries.release(topic)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next topic is due."""
+        return self._expiries.deadline()
+
+    def take(self, now: Now) -> list[Topic]:
+        """Return the next topics where an intent may have expired."""
+        return self._expiries.take_expired(now.instant, at_most=DUE_AT_ONCE)
+
+
+# Computes a user's status, the completeness of a room, and cursors, from a topic and its shard.
+
+
+def marked(status: StatusFrame, since: WallMs | None) -> StatusFrame:
+    """Return a status with this mark, if it is `offline`."""
+    if since is None or status.status != UserStatus.OFFLINE:
+        return status
+    return msgspec.structs.replace(status, as_of=since)
+
+
+class TopicReporter:
+    """Describes topics to subscribers and queries. `hidden` is from the watcher's blocks."""
+
+    def __init__(self, node: NodeId, upstreams: Upstreams, intent_expiry: IntentExpiry) -> None:
+        self._node = node
+        self._upstreams = upstreams
+        self._intent_expiry = intent_expiry
+
+    def status(
+        self,
+        view: UserView,
+        now: Now,
+        hidden: Hidden = NO_BLOCKS.hidden,
+        *,
+        on_rule: OnRule | None = None,
+    ) -> StatusFrame:
+        """Return the user's status without the mark of doubt, and schedule the intent's expiry."""
+        user = view.user
+        self._intent_expiry.note(view, now, hidden.get(user))
+        entries, durable = view.rows
+        upstream = self._upstream(view)
+        status = fold_user(
+            user,
+            entries.values(),
+            durable.values(),
+            doubt=lambda row: self._unreachable_since(upstream, row),
+            is_synced=view.loaded and upstream.knows_absence,
+            wall=now.wall,
+            instead=hidden.get(user),
+            on_rule=on_rule,
+        )
+        return self._intent_expiry.aged(view.topic, status, now)
+
+    def brief_status(self, view: UserView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> Status:
+        """Return `status`, or only its word if it has no details, whatever the reason for that."""
+        if view.rows is NO_ROWS and view.user not in hidden:
+            is_known = view.loaded and self._upstreams.by_shard[view.shard].knows_absence
+            return UserStatus.OFFLINE if is_known else UserStatus.UNKNOWN
+        frame = self.status(view, now, hidden)
+        return frame.status if frame == StatusFrame(user=frame.user, status=frame.status) else frame
+
+    @property
+    def mark(self) -> WallMs | None:
+        """The `as_of` that every `offline` has at present, if any."""
+        return self._upstreams.silence.since
+
+    def marked(self, status: StatusFrame) -> StatusFrame:
+        """Set `as_of` on an `offline` while a server is silent, since the user may be behind it."""
+        return marked(status, self.mark)
+
+    def view_frame(self, view: RoomView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
+        """Return the frame that reports how complete this gateway's view of a room is."""
+        upstream = self._upstream(view)
+        return view.view_frame(
+            (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
+            if upstream.has_unreachable or view.has_overdue
+            else None,
+            self._upstreams.silence.names,
+            is_synced=upstream.is_synced,
+            silent_since=self._upstreams.silence.since,
+        )
+
+    def withholds(self, upstream: Upstream, row: Row) -> bool:
+        """Return whether an entry's holder is silent, and its user's intent was never loaded."""
+        if self._unreachable_since(upstream, row) is None:
+            return False
+        topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
+        return not self._upstreams.of(topic).was_synced
+
+    def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
+        """Return the last contact with the origin or holder of an entry, if it is unreachable."""
+        return self._unreachable_since(self._upstream(view), row)
+
+    def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
+        if row.status and (lost_at := overdue_since(row.value)):
+            return lost_at
+        if row.holder == self._node:
+            return upstream.outdated_since(row)
+        return upstream.unreachable_since(row)
+
+    def _upstream(self, view: TopicView) -> Upstream:
+        return self._upstreams.by_shard[view.shard]
+
+    def cursor_for(self, view: RoomView, connection: ConnectionId) -> str:
+        """Return the cursor for a subscriber that has had the frames of this tick."""
+        ((_, theirs),) = view.resumed.by_cursor([connection])
+        return self.cursor(view, theirs, view.subscribers.ranges.get(connection))
+
+    def cursor(self, view: RoomView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
+        """Return a cursor for a range of users that covers both our vector and `theirs`."""
+        upstream = self._upstream(view)
+        both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())
+        return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))
+
+
+# Keeps the watchers of each user, and sends them the changes of the user's status.
+#
+# Watchers share one status and one frame. A watcher stands *apart* while it may see another status:
+# because the user is hidden from it, or because it arrived between a change and its tick.
+
+
+def frame_of(view: UserView, status: Status) -> StatusFrame:
+    """Return the frame for a status of a user."""
+    return status if isinstance(status, StatusFrame) else StatusFrame(user=view.user, status=status)
+
+
+def _is_absent(status: Status) -> bool:
+    word = status.status if isinstance(status, StatusFrame) else status
+    return word in (UserStatus.OFFLINE, UserStatus.UNKNOWN)
+
+
+def remove_watcher(view: UserView, connection: ConnectionId) -> Status | None:
+    """Remove a connection. If it was a watcher, return the status that it was last sent."""
+    watchers = view.watchers
+    place = bisect_left(watchers, connection)
+    if place < len(watchers) and watchers[place] == connection:
+        del watchers[place]
+        return view.status
+    return view.apart.pop(connection, None) if view.apart else None
+
+
+def set_apart(view: UserView, connection: ConnectionId, status: Status) -> None:
+    """Add a watcher that gets its own status on the user's next tick."""
+    view.apart = view.apart or {}
+    view.apart[connection] = status
+
+
+class Audiences:
+    """Computes statuses for watchers. `blocks` has the current blocks of the connections."""
+
+    def __init__(self, reporter: TopicReporter, blocks: Mapping[ConnectionId, Blocks]) -> None:
+        self._reporter = reporter
+        self._blocks = blocks
+
+    def add(
+        self, connection: ConnectionId, views: Iterable[UserView], now: Now, *, is_sweeping: bool
+    ) -> list[Status]:
+        """Make a connection a watcher of these users, and return their present statuses.
+
+        While the gateway `is_sweeping`, any published status may be about to change.
+        """
+        hidden = self._blocks.get(connection, NO_BLOCKS).hidden
+        statuses: list[Status] = []
+        for view in views:
+            status, is_apart = view.status, bool(hidden) and view.user in hidden
+            if is_apart or is_sweeping or view.is_outdated or not view.watchers:
+                status = self._reporter.brief_status(view, now, hidden)
+                is_apart = is_apart or (bool(view.watchers) and status != view.status)
+            if is_apart:
+                set_apart(view, connection, status)
+            else:
+                view.status = status
+                insort(view.watchers, connection)
+            statuses.append(status)
+        return statuses
+
+    def publish(self, view: UserView, now: Now, *, is_early: bool) -> list[Deliver]:
+        """Return the frames for the watchers that see a change of the user's status.
+
+        A tick `is_early` if the user gets it ahead of others for having entries. It does not turn
+        `offline` into `unknown` or back, which would tell a hidden user from an absent one.
+        """
+        view.is_outdated = False
+        frames: list[Deliver] = []
+        if not (view.watchers or view.apart):
+            return frames
+        before, status = view.status, self._reporter.brief_status(view, now)
+        if is_early and view.watchers and _is_absent(before) and _is_absent(status):
+            status = before
+        if view.watchers and status != before:
+            frames.append(Deliver([*view.watchers], frame_of(view, status)))
+        apart, view.apart, view.status = view.apart, None, status
+        for connection, sent in apart.items() if apart else ():
+            own, hidden = status, self._blocks.get(connection, NO_BLOCKS).hidden
+            if view.user in hidden:
+                own = sent if is_early else self._reporter.brief_status(view, now, hidden)
+                set_apart(view, connection, own)
+            else:
+                insort(view.watchers, connection)
+            if own != sent:
+                frames.append(Deliver([connection], frame_of(view, own)))
+        return frames

@@ -1,0 +1,707 @@
+"""Merges the changes from replicas into views, and publishes them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from functools import partial, reduce
+
+import msgspec
+
+from crdt import Row, VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core import limits
+from presence_actors.core.effects import Deliver, Mark
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.topics.room_frames import (
+    COUNT_INTERVAL_MS,
+    MaskedTick,
+    ResumedTopics,
+    diffs_by_cursor,
+    filter_diff,
+    first_counts,
+    frames_for_resumed,
+    is_warned,
+    leaves_for_waiting,
+    mask_subscriber,
+    new_mask,
+    view_frames,
+    view_frames_for_counts,
+)
+from presence_actors.core.gateway.topics.rooms import RoomView
+from presence_actors.core.gateway.topics.schedule import (
+    TOPIC_WORK,
+    ChangeDelays,
+    PublishSchedule,
+    Sweeps,
+)
+from presence_actors.core.gateway.topics.statuses import Audiences, remove_watcher, set_apart
+from presence_actors.core.gateway.topics.subscribers import (
+    PendingSubscriber,
+    keep_pending,
+    take_pending,
+)
+from presence_actors.core.gateway.topics.table import ROWS_PER_WORK, TopicTable, View
+from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicView, UserView
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.ids import (
+    ConnectionId,
+    Namespace,
+    NodeId,
+    ShardId,
+    Topic,
+    UserId,
+    started_wall,
+    user_topic,
+    zone_of,
+)
+from presence_actors.core.instants import Instant, Now, WallClock, WallMs
+from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
+from presence_actors.core.shared.cursors import write_cursor, write_shard_cursor
+from presence_actors.core.shared.end_requests import is_end_request
+from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.shared.rules import Markers
+from presence_actors.core.values import FOR_ALL, LAST_SEEN_KEY
+from presence_actors.core.vocabulary import Diff, KeyRange, Quality, ViewFrame
+
+__all__ = ["StreamCursors", "Subscriptions", "cursor_of", "mark_for"]
+
+# Merges the changes from replicas into topic views, and publishes them to subscribers.
+#
+# Changes accumulate until a tick on which their topic is due (`publish_schedule`). That tick
+# produces at most one frame of each kind, encoded once for all subscribers. A change that concerns
+# many topics, such as a silence, reaches them in slices (`sweeps`).
+
+#: Changes are the most urgent work, so they get this many shares of a tick.
+_PUBLISH_SHARES = 4
+
+
+class Subscriptions(TopicTable):
+    """Keeps the views of the table up to date, and their subscribers."""
+
+    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
+        super().__init__(node, upstreams, knobs, agenda)
+        #: Sweeps over the topics with entries, and after those, over all users.
+        self._sweeps, self._later_sweeps = Sweeps(), Sweeps()
+        #: The users that wait for a tick only because the first kind of sweep has visited them.
+        self._early: set[Topic] = set()
+        self._clock = WallClock()
+        #: The users with sessions here whose records may apply differently since the last tick.
+        self._reviewed: list[UserView] = []
+        self.schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
+        #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
+        self._withheld: dict[ShardId, dict[Topic, bool]] = {}
+        #: Topics that have ticked since the last `take_ticked`.
+        self._ticked: dict[Topic, None] = {}
+        #: The forgotten users. `ForgottenUsers` keeps their rows out of the views.
+        self.markers = Markers()
+        self._resumed = ResumedTopics(upstreams, knobs, agenda)
+        #: Topics that published a count less than a second ago.
+        self._counting: LeaseTable[Topic] = LeaseTable(agenda)
+        #: Topics with a count that waits for one masked subscriber.
+        self._masked_counts: LeaseTable[Topic] = LeaseTable(agenda)
+        #: Topics with subscribers that wait for them to load.
+        self._loading: LeaseTable[Topic] = LeaseTable(agenda)
+        #: The blocks of all and only the connections of users that ever had one.
+        self.blocks: dict[ConnectionId, Blocks] = {}
+        self.audiences = Audiences(self.reporter, self.blocks)
+        self.deliveries = 0
+        self.frames = 0
+        self.delays = ChangeDelays(zone_of(node))
+
+    @property
+    def is_sweeping(self) -> bool:
+        """Whether a change has yet to reach some of the topics that it concerns."""
+        return self._sweeps.is_due or self._later_sweeps.is_due
+
+    def is_settled(self, view: TopicView) -> bool:
+        """Return whether the view is loaded and has no unpublished changes."""
+        return view.loaded and not self._awaits_tick(view)
+
+    def published_vector(self, view: RoomView) -> VersionVector:
+        """Return the shard's vector without the view's unpublished changes."""
+        return (
+            view.published.vector
+            if self._awaits_tick(view)
+            else self._upstream(view).progress.vectors[PRESENCE]
+        )
+
+    def _awaits_tick(self, view: TopicView) -> bool:
+        return view.topic in self.schedule or view.topic in self._withheld.get(view.shard, ())
+
+    # Subscribers.
+
+    def subscribe(
+        self,
+        topic: Topic,
+        connection: ConnectionId,
+        cursor: VersionVector | None,
+        now: Now,
+        *,
+        counts: bool = False,
+        once: bool = False,
+        keys: KeyRange | None = None,
+        is_new: bool = False,
+    ) -> None:
+        """Send a client a room's state when it is next published, and then its changes.
+
+        `counts` limits a room to its counts, and `keys` to a range of users. With `once`, the
+        subscriber is paused after it has been sent the state.
+        """
+        view = self.want_room(topic)
+        until = Instant(now.instant + self._knobs.snapshot_wait_ms)
+        if cursor:
+            upstream, grace = self._upstream(view), self._upstreams.restart_grace
+            grace.note_start(WallMs(min(map(started_wall, cursor.origins()))))
+            if (
+                upstream.cut_off
+                or not upstream.reach.ready
+                or grace.are_expected(upstream.began, now)
+            ):
+                until = now.instant  # The client takes its room as complete until it is warned.
+        pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
+        pending.warned = is_warned(view, connection)
+        view.drop(connection)
+        view.subscribers.pending[connection] = pending
+        if keys is not None:
+            view.subscribers.ranges[connection] = keys
+        hidden = self.blocks.get(connection, NO_BLOCKS).hidden
+        if hidden:
+            view.subscribers.masks[connection] = new_mask(view, hidden, is_warned=pending.warned)
+        if until < (self._loading.expiry_of(topic) or until + 1):
+            self._loading.renew(topic, until)
+        view.reach_changed |= self.is_sweeping
+        if view.loaded:
+            self._touch(view, now)
+
+    def set_blocks(
+        self, connection_id: ConnectionId, connection: Connection, blocks: Blocks, now: Now
+    ) -> None:
+        """Hide users from a client in the topics that it has subscribed to, from the next tick."""
+        self.blocks.pop(connection_id, None)
+        if blocks is not NO_BLOCKS:
+            self.blocks[connection_id] = blocks
+        for user in connection.friends.views.values():
+            is_affected = user.user in blocks.hidden or connection_id in (user.apart or ())
+            if is_affected and (sent := remove_watcher(user, connection_id)) is not None:
+                set_apart(user, connection_id, sent)
+                self._touch(user, now)
+        for room in map(self.want_room, connection.rooms):
+            if mask_subscriber(room, connection_id, blocks.hidden):
+                self._touch(room, now)
+
+    def pause(self, topic: Topic, connection: ConnectionId) -> None:
+        """Stop sending a topic to a client until it subscribes again."""
+        view = self.want_room(topic)
+        warned = is_warned(view, connection)
+        view.drop(connection)
+        view.subscribers.paused[connection] = None
+        if warned:
+            view.subscribers.warned[connection] = None
+
+    def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+        """Send a paused subscriber a snapshot, if the topic has changed since its last one.
+
+        One with blocks always gets it. Otherwise it would learn that a hidden user has changed.
+        """
+        view = self.want_room(topic)
+        if connection in view.subscribers.paused and (
+            view.subscribers.paused[connection] != view.published.version
+            or self.blocks.get(connection, NO_BLOCKS).hidden
+        ):
+            self.subscribe(topic, connection, None, now, once=True)
+
+    def unsubscribe(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+        """Remove a subscriber from a room."""
+        view = self.room(topic)
+        if view is not None:
+            view.drop(connection)
+            self.settle(view, now)
+
+    # Changes from replicas.
+
+    def merge(self, upstream: Upstream, changed: Changed, now: Now) -> list[UserView]:
+        """Merge rows. Return the users that got records or end requests, or loaded while pinned.
+
+        A batch is published only after its last part, because no cursor covers it until then.
+        Otherwise a client that resumes would receive the rows twice.
+        """
+        user_views: dict[Topic, UserView] = {}
+        if changed.gone or changed.full_resync or upstream.progress.has_lapsed:
+            self._take_gone(upstream, changed, now)
+        for row in changed.durable:
+            self._invisible.merge(row, now)
+        if any(row.holder == FOR_ALL for row in changed.durable):
+            self._update_visibility(now)
+        #: {changed topic: whether it had only joins and updates}.
+        dirty = self._withheld.pop(upstream.shard, None) or {}
+        for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
+            for row in rows:
+                view = self._views.get(Topic(row.key[0]))
+                if view is None or not view.merge(which, row):
+                    continue
+                self._hold_back(upstream, view, dirty, is_live=row.status > 0)
+                if upstream.reach.ready:  # A replica that is syncing sends old rows.
+                    self.delays.note_merged(view, row)
+                if isinstance(view, UserView) and self._note_user_row(view, which, row, now):
+                    user_views[view.topic] = view
+        for view in self._take_loaded(upstream, changed) if changed.loaded else ():
+            self._hold_back(upstream, view, dirty, is_live=False)
+            if isinstance(view, UserView) and view.pins:
+                user_views[view.topic] = view
+        self._schedule_all(upstream.shard, dirty, now, is_complete=not changed.more)
+        if changed.reach is not None:
+            self._take_reach(upstream, changed.reach)
+        return list(user_views.values())
+
+    def _note_user_row(self, view: UserView, which: int, row: Row, now: Now) -> bool:
+        """Record a new row of a user, and return whether it may concern the user's sessions."""
+        if which == PRESENCE:
+            self._shards[view.shard].with_entries[view.topic] = view
+            return is_end_request(row)
+        if row.key[2] == LAST_SEEN_KEY:
+            return False
+        self._intent_expiry.note(view, now)
+        return True
+
+    def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[View]:
+        """Mark topics as loaded, and yield those for which that may change anything."""
+        resynced = set(changed.full_resync)
+        for view in self._existing(changed.loaded):
+            incremental = view.loaded and view.topic not in resynced
+            upstream.progress.note_loaded(view.topic, incremental=incremental)
+            view.loaded = True
+            if isinstance(view, RoomView):
+                view.reach_changed = True
+                yield view
+            elif view.pins or (not incremental and (view.watchers or view.apart)):
+                yield view
+
+    def _schedule_all(
+        self, shard: ShardId, dirty: dict[Topic, bool], now: Now, *, is_complete: bool
+    ) -> None:
+        if not is_complete:
+            self._withheld[shard] = dirty
+        for topic, all_live in dirty.items() if is_complete else ():
+            if topic in self._views:
+                self.schedule.add(self._views[topic], now.instant, soon=all_live)
+        self._resumed.note_vectors(shard, now)
+
+    def _take_reach(self, upstream: Upstream, reach: Reach) -> None:
+        before = upstream.reach
+        if reach.ready and not upstream.was_synced:
+            self.review_rooms()  # Their entries of this shard's users may have been withheld.
+        upstream.note_reach(reach)
+        # Subscribers see nothing of the members, and a move changes them in all shards at once.
+        if reach != msgspec.structs.replace(before, members=reach.members):
+            self.review_shard(upstream.shard, absent_too=before.ready != reach.ready)
+
+    def _update_visibility(self, now: Now) -> None:
+        """Schedule the topics of users that became visible or invisible.
+
+        All these topics wait as long for their tick as they would after a real leave.
+        """
+        for namespace, users in self._invisible.take_changed(now).items():
+            own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
+            self.review(own, now)
+            visit = partial(self._mark_users, f"{namespace}/", users)
+            for shard, views in enumerate(self._shards):
+                self._sweeps.add((visit, shard), views.rooms.values(), visit)
+
+    def _mark_users(self, prefix: str, users: Collection[str], view: RoomView, now: Now) -> int:
+        if view.topic.startswith(prefix) and view.mark_users(users):
+            self._touch(view, now)
+        return 1 + len(view.rows[PRESENCE]) // ROWS_PER_WORK
+
+    def _hold_back(
+        self, upstream: Upstream, view: View, dirty: dict[Topic, bool], *, is_live: bool
+    ) -> None:
+        """Add a topic to `dirty`, and keep its published vector as it was until its tick."""
+        if isinstance(view, UserView):
+            if not (view.watchers or view.apart or view.pins):
+                return
+            self._note_outdated(view)
+        elif view.topic not in dirty and view.topic not in self.schedule:
+            view.published.vector = upstream.progress.before
+        dirty[view.topic] = is_live and dirty.get(view.topic, True)
+
+    def _take_gone(self, upstream: Upstream, changed: Changed, now: Now) -> None:
+        """Remove the rows that are gone without a tombstone."""
+        forgotten = upstream.progress.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
+        candidates = self._shards[upstream.shard].with_entries.values() if forgotten else ()
+        affected = [view for view in candidates if view.forget_origins(forgotten)]
+        for row in changed.gone:
+            view = self._views.get(Topic(row.key[0]))
+            if view is not None and view.forget(row):
+                affected.append(view)
+        for topic in changed.full_resync:
+            if topic in self._views:
+                self._views[topic].full_resync(
+                    upstream.progress.received_keys, changed.vectors[PRESENCE]
+                )
+                affected.append(self._views[topic])
+        for view in affected:
+            self._touch(view, now, upstream.progress.before)
+
+    def merge_late(self, row: Row, now: Now) -> None:
+        """Merge a row of the presence map that was held back, and publish the result."""
+        view = self._views.get(Topic(row.key[0]))
+        if view is not None and view.merge(PRESENCE, row):
+            self._touch(view, now)
+
+    def drop_rows(self, view: View, which: int, rows: list[Row], now: Now) -> None:
+        """Remove stored rows of a topic without tombstones, and publish the result."""
+        for row in rows:
+            view.forget(row, which)
+        if rows:
+            self._touch(view, now)
+
+    def drop_erased_intents(self, now: Now) -> None:
+        """Stop treating forgotten users as invisible."""
+        for row in [*filter(self.markers.erases, self._invisible.intents)]:
+            self._invisible.drop(row, now)
+
+    # Changes of reach.
+
+    def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
+        """Publish the topics of a shard again: those with entries, or all."""
+        views = self._shards[shard]
+        self._sweeps.add(("entries", shard), views.with_entries.values(), self._review_early)
+        if absent_too:
+            self._later_sweeps.add(shard, views.users.values(), self._review_user)
+
+    def review_rooms(self) -> None:
+        """Publish all rooms again."""
+        for shard, views in enumerate(self._shards):
+            self._sweeps.add(("rooms", shard), views.rooms.values(), self._review)
+
+    def review(self, topics: Iterable[Topic], now: Now) -> None:
+        """Publish those of these topics again that are in use."""
+        for view in self._existing(topics):
+            self._review(view, now)
+
+    def _review(self, view: View, now: Now) -> int:
+        self._touch(view, now)
+        if isinstance(view, RoomView):
+            view.reach_changed = True
+        return TOPIC_WORK + len(view.rows[PRESENCE]) // ROWS_PER_WORK
+
+    def _review_early(self, view: View, now: Now) -> int:
+        if view.topic in self._early:
+            return 1
+        is_early = isinstance(view, UserView) and not view.is_outdated
+        work = self._review(view, now)
+        if is_early and self._views.get(view.topic) is view:
+            self._early.add(view.topic)
+        return work
+
+    def _note_outdated(self, view: UserView) -> None:
+        view.is_outdated = True
+        if view.topic in self._early:
+            self._early.remove(view.topic)
+            self.schedule.drop(view.topic)  # It takes its turn like any other user.
+
+    def _review_user(self, view: UserView, now: Now) -> int:
+        self._touch(view, now)
+        if not view.pins:
+            return TOPIC_WORK
+        self._intent_expiry.note(view, now)
+        self._reviewed.append(view)
+        return 2 * TOPIC_WORK
+
+    def _touch(self, view: View, now: Now, vector: VersionVector | None = None) -> None:
+        if self._views.get(view.topic) is not view:
+            return  # It was closed after a sweep began.
+        if isinstance(view, UserView):
+            self._note_outdated(view)
+        elif not self._awaits_tick(view):
+            view.published.vector = self.published_vector(view) if vector is None else vector
+        self.schedule.add(view, now.instant)
+
+    # Ticks.
+
+    def deadline(self, now: Instant) -> Instant | None:
+        """Return the time of the next sweep or timer. `schedule` has that of the next changes."""
+        if self.is_sweeping or self._chores.is_due:
+            return now
+        tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
+        return earliest_deadline(*tables, self._masked_counts, self._resumed, self._invisible)
+
+    def run_due(self, now: Now) -> None:
+        """Handle the deadlines that are due."""
+        self._update_visibility(now)
+        for upstream in self._upstreams if self._clock.was_set(now) else ():
+            self.review_shard(
+                upstream.shard, absent_too=True
+            )  # Intents may expire, or apply again.
+        for topic in self._intent_expiry.take(now):
+            self._review_user(self.want_user(topic), now)
+        for topic in self._tidy(now):
+            self.delays.drop(topic)
+            self._early.discard(topic)
+            self.schedule.drop(topic)
+            self._loading.release(topic)
+        for shard, rooms in self._resumed.take_due(now):
+            self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
+        for counts in (self._counting, self._masked_counts):
+            for view in self._existing(counts.take_expired(now.instant)):
+                self._touch(view, now)
+        for topic in self._loading.take_expired(now.instant):
+            self.schedule.hurry(topic, now.instant)
+
+    def _look_at_resumed(self, view: RoomView, now: Now) -> int:
+        if self._resumed.is_still_ahead(view):
+            self._touch(view, now)
+        return 4 * TOPIC_WORK
+
+    def sweep(self, now: Now) -> list[UserView]:
+        """Advance the sweeps. Return the pinned users whose records may now apply differently."""
+        if self._sweeps.is_due:
+            self._sweeps.run(now)
+        if self._later_sweeps.is_due and not self._sweeps.is_due:
+            self._later_sweeps.run(now)
+        if self._chores.is_due:
+            self._chores.run(now)
+        reviewed, self._reviewed = self._reviewed, []
+        return reviewed
+
+    def publish(self, now: Now) -> list[Deliver]:
+        """Run the ticks of the topics that are due, and return the frames for subscribers.
+
+        Statuses go first. Otherwise the order would tell a user who hides from one who leaves.
+        """
+        statuses: list[Deliver] = []
+        others: list[Deliver] = []
+        left = _PUBLISH_SHARES * limits.WORK_PER_TICK
+        for topic in self.schedule.take(now.instant):
+            view, self._ticked[topic] = self._views[topic], None
+            for frame in self._tick(view, now):
+                (statuses if isinstance(view, UserView) else others).append(frame)
+                self.deliveries += len(frame.connections)
+                left -= TOPIC_WORK + len(frame.connections)
+            self.delays.note_ticked(view, now.wall)
+            if left <= 0:
+                break
+        self.frames += len(statuses) + len(others)
+        return statuses + others
+
+    def take_ticked(self) -> list[Topic]:
+        """Return the topics that have ticked since the last call."""
+        ticked, self._ticked = self._ticked, {}
+        return list(ticked)
+
+    def _tick(self, view: View, now: Now) -> Iterable[Deliver]:
+        if isinstance(view, UserView):
+            is_early = view.topic in self._early
+            self._early.discard(view.topic)
+            return self.audiences.publish(view, now, is_early=is_early)
+        if not view.subscribers.masks:
+            return self._tick_room(view, now)
+        may_count, floor = view.topic not in self._counting, self.cursor_floor(now)
+        tick = MaskedTick(view, self.reporter, now.instant, floor, may_count=may_count)
+        frames = tick.apply(self._tick_room(view, now))
+        if tick.waiting_counts:
+            self._masked_counts.renew(view.topic, min(tick.waiting_counts.values()))
+        return frames
+
+    def _tick_room(self, view: RoomView, now: Now) -> Iterator[Deliver]:
+        live, upstream = list(view.subscribers.live), self._upstream(view)
+        diff = view.take_diff()
+        if live and diff is not None:
+            self.schedule.note_published(view, diff, now.instant)
+        # Every diff carries a cursor. With an older cursor, a client that resumes would receive
+        # entries again, and from a lagging replica in an older state.
+        ours = upstream.progress.vectors[PRESENCE]
+        if diff is not None and view.has_only_diffs and not upstream.has_unreachable:
+            if live:
+                cursor = write_shard_cursor(view.shard, ours)
+                yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
+            return
+        for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
+            cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
+            yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
+        caught_up = self._resumed.caught_up(view, ours)
+        yield from frames_for_resumed(view, upstream, caught_up, now, *self._resumed.waits_ms())
+        if view.reach_changed or diff is not None or view.published.view is None:
+            frame = self.reporter.view_frame(view)
+            if frame != view.published.view:
+                yield from view_frames(view, live, frame, before=view.published.view)
+                yield from view_frames_for_counts(view, frame, before=view.published.view)
+            view.published.view = frame
+            view.reach_changed = False
+        yield from self._counts(view, now)
+        yield from self._first_frames(view, view.published.view, now)
+        if view.subscribers.pending and self.is_authoritative(view):
+            yield from leaves_for_waiting(view, diff)
+
+    def _counts(self, view: RoomView, now: Now) -> Iterator[Deliver]:
+        """Yield a changed count for counts-only subscribers, at most once per second."""
+        if not view.subscribers.counts_only or view.topic in self._counting:
+            return
+        count = view.count()
+        if count != view.published.count:
+            view.published.count = count
+            self._counting.renew(view.topic, Instant(now.instant + COUNT_INTERVAL_MS))
+            yield Deliver(list(view.subscribers.counts_only), count)
+
+    def _first_frames(self, view: RoomView, frame: ViewFrame, now: Now) -> Iterator[Deliver]:
+        """Yield the first frames for pending subscribers.
+
+        A client that resumes treats an entry that a snapshot lacks as gone. Until the upstream is
+        synced, it therefore gets only a `starting` view frame. A new subscriber has no entries to
+        lose, and gets those that are present so far.
+        """
+        is_starting = frame.quality == Quality.STARTING
+        fresh = self._take_pending(view, all_of_them=not is_starting, now=now)
+        if is_starting:
+            if fresh:
+                yield Deliver(list(fresh), frame)
+            fresh = keep_pending(
+                view.subscribers.pending, fresh, is_synced=self.is_authoritative(view)
+            )
+        if view.defer_excess_ranges(fresh):
+            self._touch(view, now)
+        if not fresh:
+            return
+        is_partial = frame.quality != Quality.COMPLETE
+        recipients = [one for one, pending in fresh.items() if is_partial or pending.warned]
+        yield from view_frames(view, recipients, frame)
+        newest = WallMs(now.wall + self._knobs.drift_ms_max)
+        yield from first_counts(view, fresh)
+        need_snapshot: list[ConnectionId] = []
+        for connection, pending in fresh.items():
+            theirs, keys = pending.cursor, view.subscribers.ranges.get(connection)
+            blocks = self.blocks.get(connection, NO_BLOCKS)
+            resumed = self.resumption(view, theirs, now, blocks.hidden, checked=True)
+            if resumed is None or not blocks.may_resume(theirs or VersionVector()):
+                need_snapshot.append(connection)
+            else:
+                diff, advanced = resumed
+                diff = msgspec.structs.replace(
+                    diff, leaves=[*diff.leaves, *view.invisible_leaves()]
+                )
+                view.resumed.add(
+                    connection, advanced, newest, diff.leaves, covered=theirs or advanced
+                )
+                self._resumed.note(view, now)
+                after = self.reporter.cursor(view, advanced, keys)
+                diff = msgspec.structs.replace(filter_diff(diff, keys), cursor=after)
+                yield Deliver([connection], diff)
+        for group, keys in view.subscribers.by_range(need_snapshot):
+            for part in view.snapshot(self.reporter.cursor(view, None, keys), keys):
+                yield Deliver(group, part)
+        view.enter(fresh)
+
+    def resumption(
+        self,
+        view: RoomView,
+        theirs: VersionVector | None,
+        now: Now,
+        hidden: Collection[str],
+        *,
+        checked: bool,
+    ) -> tuple[Diff, VersionVector] | None:
+        """Return the diff for a client that resumes from `theirs`, and its vector afterwards.
+
+        Return None if the client has no cursor, or the cursor is too old.
+        """
+        ours = self.published_vector(view)
+        theirs = self._resumed.usable(theirs, ours, now, checked=checked)
+        return None if theirs is None else view.resumption(theirs, ours=ours, hidden=hidden)
+
+    def _take_pending(
+        self, view: RoomView, *, all_of_them: bool, now: Now
+    ) -> dict[ConnectionId, PendingSubscriber]:
+        """Remove and return pending subscribers: all, or those that have waited long enough."""
+        taken = take_pending(view.subscribers.pending, None if all_of_them else now.instant)
+        ends = [one.until for one in view.subscribers.pending.values() if one.until is not None]
+        if ends:
+            self._loading.renew(view.topic, min(ends))
+        else:
+            self._loading.release(view.topic)
+        return taken
+
+
+# Computes marks: the cursors from which event streams resume.
+#
+# A stream carries many topics, but its client remembers only one event id. A mark therefore covers
+# all of the stream's topics, and is sent after the frames of a tick, never between them.
+
+#: The minimum time between two marks on a stream. Resuming from an older mark repeats more changes.
+MARK_INTERVAL_MS = 1_000
+
+
+def cursor_of(
+    topics: Iterable[Topic],
+    connection: ConnectionId,
+    now: Now,
+    *,
+    subscriptions: Subscriptions,
+    upstreams: Upstreams,
+) -> str:
+    """Return a cursor for all that a subscriber has been sent, including this tick's frames.
+
+    A shard with a topic that is still pending keeps the vector that the subscriber arrived with.
+    """
+    sent: dict[ShardId, VersionVector] = {}
+    beyond: dict[ShardId, VersionVector] = {}
+    initial: dict[ShardId, VersionVector] = {}
+    rooms: dict[ShardId, list[RoomView]] = {}
+    for topic in topics:
+        upstream, view = upstreams.of(topic), subscriptions.room(topic)
+        if view is None or connection not in view.subscribers.live:
+            pending = None if view is None else view.subscribers.pending.get(connection)
+            cursor = None if pending is None else pending.cursor
+            if cursor is None or upstream.shard not in initial:
+                initial[upstream.shard] = cursor or VersionVector()
+            continue
+        rooms.setdefault(upstream.shard, []).append(view)
+        ((_, elsewhere),) = view.resumed.by_cursor([connection])
+        vector, before = subscriptions.published_vector(view), sent.get(upstream.shard)
+        sent[upstream.shard] = vector if before is None or before is vector else before.meet(vector)
+        if elsewhere is not None:
+            beyond[upstream.shard] = beyond.get(upstream.shard, elsewhere).merge(elsewhere)
+    sent.update({shard: sent[shard].merge(vector) for shard, vector in beyond.items()})
+    if hidden := subscriptions.blocks.get(connection, NO_BLOCKS).hidden:
+        floor = subscriptions.cursor_floor(now)
+        for shard, views in rooms.items():
+            masked = [view.masked(sent[shard], hidden, floor) for view in views]
+            sent[shard] = reduce(VersionVector.merge, masked)
+    vectors = {shard: vector for shard, vector in (sent | initial).items() if vector}
+    return write_cursor(vectors)
+
+
+def mark_for(connection: ConnectionId, cursor: str) -> Mark | None:
+    """Return the mark, or None if the cursor is too long for an event id."""
+    return Mark(connection, cursor) if len(cursor) <= EVENT_ID_CHARACTERS_MAX else None
+
+
+class StreamCursors:
+    """Tracks when each event stream was last sent a mark."""
+
+    def __init__(self) -> None:
+        self._sent_at: dict[ConnectionId, Instant | None] = {}
+
+    def add_stream(self, connection: ConnectionId) -> None:
+        """Add an event stream."""
+        self._sent_at[connection] = None
+
+    def forget(self, connection: ConnectionId) -> None:
+        """Remove a connection, if it is an event stream."""
+        self._sent_at.pop(connection, None)
+
+    def take_due(self, frames: Iterable[Deliver], now: Now) -> list[ConnectionId]:
+        """Return the streams that need a mark after these frames, and record it as sent."""
+        if not self._sent_at:
+            return []
+        due: dict[ConnectionId, None] = {}
+        for frame in frames:
+            for connection in frame.connections:
+                if connection not in self._sent_at:
+                    continue
+                at = self._sent_at[connection]
+                if at is None or now.instant - at >= MARK_INTERVAL_MS:
+                    due[connection] = None
+        self._sent_at.update(dict.fromkeys(due, now.instant))
+        return list(due)

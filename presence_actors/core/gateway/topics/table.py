@@ -1,0 +1,313 @@
+"""Opens a view for each topic that a gateway needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from typing import Final, cast
+
+from crdt import REMOVED, Row, Stamp, VersionVector
+from crdt.hlc import stamp_wall
+from presence_actors.config import Knobs
+from presence_actors.core import limits
+from presence_actors.core.gateway.topics.rooms import RoomView, floor_at, refresh_ms
+from presence_actors.core.gateway.topics.schedule import TOPIC_WORK, Sweeps
+from presence_actors.core.gateway.topics.statuses import IntentExpiry, TopicReporter
+from presence_actors.core.gateway.topics.views import TopicView, UserView, is_of_user
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.ids import (
+    NodeId,
+    ShardId,
+    Topic,
+)
+from presence_actors.core.instants import Instant, Now, WallClock
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.shared.lease import Agenda, LeaseTable
+from presence_actors.core.shared.user_status import intent_of
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye, IntentStatus
+
+__all__ = ["ROWS_PER_WORK", "InvisibleUsers", "TopicTable", "View"]
+
+# Tracks which users are invisible.
+#
+# Replicas send the intents of invisible users to every attached gateway, whatever it watches. Only
+# the holder ends an entry, and a dead or partitioned holder never receives the intent. Each gateway
+# therefore filters invisible users out of its rooms, whichever gateway holds their entries.
+
+#: The minimum time between two scans for the entries of users. Each scan visits all entries.
+_SCAN_INTERVAL_MS: Final = 250
+
+
+class InvisibleUsers:
+    """Tracks the invisible users of each namespace."""
+
+    __slots__ = ("_changed", "_clock", "_expiries", "_intents", "_next_scan_at", "_users")
+
+    def __init__(self) -> None:
+        #: The newest intent of each user that is or was invisible, by the user's topic.
+        self._intents: dict[str, Row] = {}
+        self._users: dict[str, dict[str, int]] = {}
+        #: When each intent expires, if it does.
+        self._expiries: LeaseTable[str] = LeaseTable()
+        self._clock = WallClock()
+        #: Per namespace, the users that changed visibility since the last scan.
+        self._changed: dict[str, dict[str, None]] = {}
+        self._next_scan_at = Instant(0)
+
+    def of(self, namespace: str) -> Mapping[str, int]:
+        """Return the invisible users of a namespace with their last seen. It stays up to date."""
+        return self._users.setdefault(namespace, {})
+
+    def merge(self, row: Row, now: Now) -> None:
+        """Store a durable record, if it affects visibility and is newer than the stored one."""
+        stored = self._intents.get(row.key[0])
+        is_intent = row.holder == FOR_ALL and row.key[2] == INTENT_KEY
+        if is_intent and (stored is None or stored.order < row.order):
+            self._intents[row.key[0]] = row
+            self._update_visibility(row, now)
+
+    def drop(self, intent: Row, now: Now) -> None:
+        """Remove a stored intent, as if the user had never had one."""
+        del self._intents[intent.key[0]]
+        self._update_visibility(intent._replace(status=REMOVED), now)
+
+    @property
+    def intents(self) -> Iterable[Row]:
+        """The newest intent of each user that is or was invisible."""
+        return self._intents.values()
+
+    def deadline(self) -> Instant | None:
+        """Return when the next intent expires or the next scan is due."""
+        expiry = self._expiries.deadline()
+        if not self._changed:
+            return expiry
+        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
+
+    def take_changed(self, now: Now) -> dict[str, dict[str, None]]:
+        """Return the users of each namespace that changed visibility, if a scan is due."""
+        expired = self._expiries.take_expired(now.instant)
+        for topic in self._intents if self._clock.was_set(now) else expired:
+            self._update_visibility(self._intents[topic], now)
+        if not self._changed or now.instant < self._next_scan_at:
+            return {}
+        self._next_scan_at = Instant(now.instant + _SCAN_INTERVAL_MS)
+        changed, self._changed = self._changed, {}
+        return changed
+
+    def _update_visibility(self, row: Row, now: Now) -> None:
+        topic, user, _ = row.key
+        namespace = topic.partition("/")[0]
+        users = self._users.setdefault(namespace, {})
+        intent = intent_of([row], now.wall)
+        if intent.until is None:
+            self._expiries.release(topic)
+        else:
+            self._expiries.renew(topic, Instant(now.instant + max(1, intent.until - now.wall)))
+        is_invisible = intent.status == IntentStatus.INVISIBLE
+        was_invisible = users.pop(user, None) is not None
+        if is_invisible:
+            users[user] = (intent.instead or Goodbye()).last_seen or 0
+        if is_invisible != was_invisible:
+            self._changed.setdefault(namespace, {})[user] = None
+
+
+# Opens a view for each topic that a gateway needs, and gives its memory back.
+#
+# An unused topic is kept for `interest_linger_ms`, and a tombstone for as long as replicas keep it.
+
+#: Old tombstones are dropped this often in each horizon.
+_CLEANUPS_PER_HORIZON = 16
+#: Looking at this many rows is one unit of work.
+ROWS_PER_WORK = 8
+
+View = RoomView | UserView
+
+
+class _ShardViews:
+    """The views of one shard, grouped by the changes that concern them."""
+
+    __slots__ = ("rooms", "users", "with_entries")
+
+    def __init__(self) -> None:
+        self.rooms: dict[Topic, RoomView] = {}
+        self.users: dict[Topic, UserView] = {}
+        #: The rooms, and the users that have had an entry or a tombstone since the last cleanup.
+        self.with_entries: dict[Topic, View] = {}
+
+    def all(self) -> list[View]:
+        return [*self.rooms.values(), *self.users.values()]
+
+
+class TopicTable:
+    """The views of all topics that this gateway follows."""
+
+    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
+        self._node = node
+        self._upstreams = upstreams
+        self._knobs = knobs
+        self._views: dict[Topic, View] = {}
+        self._shards = [_ShardViews() for _ in upstreams]
+        self.agenda = agenda
+        #: When each topic is dropped, unless it is in use again by then.
+        self._unwanted: LeaseTable[Topic] = LeaseTable(agenda)
+        self._intent_expiry = IntentExpiry(agenda, knobs.last_seen_ms)
+        self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
+        self._invisible = InvisibleUsers()
+        self._next_cleanup = self._next_refresh = Instant(0)
+        #: The sweeps for housekeeping.
+        self._chores = Sweeps()
+
+    def __len__(self) -> int:
+        return len(self._views)
+
+    def get(self, topic: Topic) -> View | None:
+        """Return the view of a topic, if it is in use or was recently."""
+        return self._views.get(topic)
+
+    def room(self, topic: Topic) -> RoomView | None:
+        """Return `get`, if the topic is a room."""
+        view = self._views.get(topic)
+        return view if isinstance(view, RoomView) else None
+
+    def views(self) -> list[View]:
+        """Return the views of all topics."""
+        return list(self._views.values())
+
+    def _existing(self, topics: Iterable[Topic]) -> list[View]:
+        return [view for topic in topics if (view := self._views.get(topic)) is not None]
+
+    def topics_of(self, shard: ShardId) -> tuple[list[Topic], list[Topic]]:
+        """Prepare a shard's views for a new attachment. Return the loaded and unloaded topics."""
+        upstream = self._upstreams.by_shard[shard]
+        topics: tuple[list[Topic], list[Topic]] = ([], [])
+        for view in self._shards[shard].all():
+            # A replica that was unsynced or behind may not have sent all rows.
+            if not upstream.reach.ready or upstream.progress.is_partial(view.topic):
+                view.loaded = False
+            topics[not view.loaded].append(view.topic)
+        for room in self._shards[shard].rooms.values():
+            room.reach_changed = True
+        return topics
+
+    def load_soon(self, views: Iterable[TopicView]) -> bool:
+        """Return whether each of these topics has a synced replica to load from."""
+        return all(self._upstreams.by_shard[one].is_current for one in {v.shard for v in views})
+
+    def is_authoritative(self, view: TopicView) -> bool:
+        """Return whether the view is loaded and its replica synced.
+
+        Unlike `Upstream.is_synced`, this ignores the restart grace period.
+        """
+        return view.loaded and self._upstream(view).reach.ready
+
+    def cursor_floor(self, now: Now) -> Stamp:
+        """Return the floor for the cursors of watchers with blocks."""
+        return floor_at(now.wall, self._knobs)
+
+    def rows_beyond(
+        self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
+    ) -> Iterator[Row]:
+        """Yield the stored rows of a shard that the vector `theirs` does not cover.
+
+        Skips this gateway's own live entries, which are announced anyway.
+        """
+        mine, views = self._node, self._shards[shard]
+        for view in views.with_entries.values() if which == PRESENCE else views.all():
+            for row in view.rows[which].values():
+                if not theirs.covers(row.origin, row.stamp) and not (
+                    row.live and row.holder == mine
+                ):
+                    yield row
+        # These go last, because a view that was opened later may have an older intent, or none.
+        for row in (*self._invisible.intents, *revocations) if which == DURABLE else ():
+            is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
+            if is_here and not theirs.covers(row.origin, row.stamp):
+                yield row
+
+    # Interest.
+
+    def want(self, topic: Topic) -> View:
+        """Return the view of a topic, and request it if it is new. Call `settle` when done."""
+        return self._views.get(topic) or self._open(topic)
+
+    def want_room(self, topic: Topic) -> RoomView:
+        """Return `want` for a room."""
+        return cast("RoomView", self.want(topic))
+
+    def want_user(self, topic: Topic) -> UserView:
+        """Return `want` for a user."""
+        return cast("UserView", self.want(topic))
+
+    def want_users(self, topics: Iterable[Topic]) -> list[UserView]:
+        """Return `want` for each user of a list."""
+        get = self._views.get
+        return cast("list[UserView]", [get(topic) or self._open(topic) for topic in topics])
+
+    def _open(self, topic: Topic) -> View:
+        upstream = self._upstreams.of(topic)
+        upstream.watch(topic)
+        views = self._shards[upstream.shard]
+        if is_of_user(topic):
+            user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
+            return user
+        room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
+            topic,
+            upstream.shard,
+            outlasts_ms=self._knobs.outlasts_ms,
+            invisible=self._invisible.of(topic.partition("/")[0]),
+        )
+        room.withholds = partial(self.reporter.withholds, upstream)
+        return room
+
+    def _close(self, view: View) -> None:
+        topic, views = view.topic, self._shards[view.shard]
+        for table in (self._views, views.rooms, views.users, views.with_entries):
+            table.pop(topic, None)
+        self._intent_expiry.release(topic)
+        self._upstream(view).unwatch(topic)
+
+    def settle(self, view: TopicView, now: Now) -> None:
+        """Schedule the topic to be dropped, if it is unused."""
+        if not view.is_wanted:
+            self._unwanted.renew(view.topic, Instant(now.instant + self._knobs.interest_linger_ms))
+
+    def _tidy(self, now: Now) -> list[Topic]:
+        """Begin a cleanup if one is due. Close the next unused topics, and return them."""
+        if now.instant >= self._next_cleanup:
+            self._begin_cleanup(now)
+        if now.instant >= self._next_refresh:
+            self._refresh_vectors(now)
+        due = self._unwanted.take_expired(now.instant, at_most=limits.WORK_PER_TICK // TOPIC_WORK)
+        closed = [topic for topic in due if not self._views[topic].is_wanted]
+        for topic in closed:
+            self._close(self._views[topic])
+        return closed
+
+    def _refresh_vectors(self, now: Now) -> None:
+        """Keep the vectors of quiet shards above `cursor_floor`."""
+        interval_ms = refresh_ms(self._knobs)
+        self._next_refresh = Instant(now.instant + interval_ms)
+        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+            newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
+            if views.rooms and upstream.is_current and now.wall - stamp_wall(newest) > interval_ms:
+                upstream.request_vectors()
+
+    def _begin_cleanup(self, now: Now) -> None:
+        """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""
+        self._next_cleanup = Instant(now.instant + self._knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
+        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+            newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
+            before = self._knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
+            visit = partial(self._clean, before)
+            self._chores.add(("cleanup", upstream.shard), views.with_entries.values(), visit)
+
+    def _clean(self, before: Stamp, view: View, _now: Now) -> int:
+        work, table = 2 + len(view.rows[PRESENCE]) // ROWS_PER_WORK, self._shards[view.shard]
+        view.drop_tombstones(before)
+        if table.users.get(view.topic) is view and not view.rows[PRESENCE]:
+            table.with_entries.pop(view.topic, None)
+        return work
+
+    def _upstream(self, view: TopicView) -> Upstream:
+        return self._upstreams.by_shard[view.shard]

@@ -1,0 +1,201 @@
+"""Stores a gateway's copy of the rows of one topic."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from crdt import Key, Origin, Row, Stamp, VersionVector
+from crdt.hlc import stamp_wall
+from crdt.rows import order_of
+from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
+from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.shared.cursors import complete_until
+from presence_actors.core.shared.rules import HIDES, goodbye_in, is_on
+from presence_actors.core.values import Goodbye
+from presence_actors.core.vocabulary import StatusFrame, UserStatus
+
+__all__ = [
+    "NO_BLOCKS",
+    "NO_ROWS",
+    "Blocks",
+    "Hidden",
+    "Status",
+    "TopicView",
+    "UserView",
+    "blocks_in",
+    "is_of_user",
+]
+
+# Reads the blocks of one watcher from the durable records of the watcher's own topic.
+
+#: {hidden user: what the watcher sees instead}.
+Hidden = Mapping[str, Goodbye]
+
+#: The time in which a block reaches the connected gateways.
+_SPREAD_MS: Final = 5_000
+
+
+class Blocks(NamedTuple):
+    """The users that are hidden from one watcher."""
+
+    hidden: Hidden
+    #: When a block was last set or lifted; 0 if the watcher never had one.
+    changed_at: int
+    #: Differs after each change, and is equal at all gateways.
+    version: int
+
+    def may_resume(self, cursor: VersionVector) -> bool:
+        """Return whether a client with this cursor has seen the effect of all changes.
+
+        A resumed diff cannot carry that effect. Its leaves would show where the hidden user has
+        been since. If a partition delayed the change, the checksum repairs the client's state.
+        """
+        return not self.changed_at or complete_until(cursor) > self.changed_at + _SPREAD_MS
+
+
+NO_BLOCKS: Final = Blocks({}, 0, 0)
+
+
+def blocks_in(records: Iterable[Row]) -> Blocks:
+    """Return the blocks among the durable records of a watcher."""
+    rows = [row for row in records if row.key[2].startswith(HIDES)]
+    if not rows:
+        return NO_BLOCKS
+    return Blocks(
+        hidden={row.key[2][len(HIDES) :]: goodbye_in(row) for row in rows if is_on(row)},
+        changed_at=max(stamp_wall(row.stamp) for row in rows),
+        version=sum(row.epoch for row in rows if is_on(row)),
+    )
+
+
+# Stores a gateway's copy of the rows of one topic. `room_view` adds what only rooms need.
+#
+# Rows merge in the same order as in the map, so it does not matter which replica sent them or how
+# often.
+
+_USER: Final = "user:"
+#: Shared by all views that have no row, and never written.
+NO_ROWS: Final[tuple[dict[Key, Row], dict[Key, Row]]] = ({}, {})
+#: A status without any detail, as most are, needs no frame.
+Status = StatusFrame | UserStatus
+
+
+def is_of_user(topic: str) -> bool:
+    """Return whether a topic with its namespace is a user's."""
+    return topic.startswith(_USER, topic.find("/") + 1)
+
+
+class TopicView:
+    """The rows of one topic, such as `namespace/room:lobby`."""
+
+    __slots__ = ("loaded", "pins", "rows", "shard", "topic")
+
+    def __init__(self, topic: Topic, shard: ShardId) -> None:
+        self.topic = topic
+        self.shard = shard
+        #: Per map, the newest row of each key, including tombstones.
+        self.rows = NO_ROWS
+        #: Set when a replica has sent the whole topic; cleared if it must be requested again.
+        self.loaded = False
+        #: The number of connections, sessions, queries and commands that need the topic.
+        self.pins = 0
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this gateway needs the topic."""
+        return self.pins > 0
+
+    def merge(self, which: int, row: Row) -> bool:
+        """Merge a row, and return whether it was newer than the stored one."""
+        if self.rows is NO_ROWS:
+            self.rows = ({}, {})
+        rows = self.rows[which]
+        stored = rows.get(row.key)
+        if stored is not None and order_of(stored) >= order_of(row):
+            return False
+        rows[row.key] = row
+        self._note_merged(which, row)
+        return True
+
+    def _note_merged(self, which: int, row: Row) -> None:
+        raise NotImplementedError
+
+    def forget(self, row: Row, which: int = PRESENCE) -> bool:
+        """Remove a row, or an older version, without a tombstone. Return whether one was stored."""
+        stored = self.rows[which].get(row.key)
+        if stored is None or stored.order > row.order:
+            return False
+        self._forget(row.key, which)
+        return True
+
+    def forget_origins(self, origins: Collection[Origin]) -> bool:
+        """Remove all rows of these origins without tombstones. Return whether there were any."""
+        keys = [key for key, row in self.rows[PRESENCE].items() if row.origin in origins]
+        for key in keys:
+            self._forget(key)
+        return bool(keys)
+
+    def full_resync(self, received: set[Key], theirs: VersionVector) -> None:
+        """Remove the rows that the replica's vector covers but its full resync did not contain."""
+        for key, row in list(self.rows[PRESENCE].items()):
+            if key not in received and theirs.covers(row.origin, row.stamp):
+                self._forget(key)
+
+    def drop_tombstones(self, before: Stamp) -> None:
+        """Remove the tombstones that are older than a stamp."""
+        for key, row in list(self.rows[PRESENCE].items()):
+            if not row.status and row.stamp < before:
+                self._forget(key)
+
+    def _forget(self, key: Key, which: int = PRESENCE) -> None:
+        del self.rows[which][key]
+        if not self.rows[which]:
+            self.rows[which].clear()  # Frees the table.
+        if not any(self.rows):
+            self.rows = NO_ROWS
+
+
+class UserView(TopicView):
+    """One user: a status and an array of watchers. A gateway has ten or more for each client."""
+
+    __slots__ = (
+        "apart",
+        "blocks",
+        "has_blocks",
+        "is_outdated",
+        "lists",
+        "status",
+        "user",
+        "watchers",
+    )
+
+    def __init__(self, topic: Topic, shard: ShardId) -> None:
+        TopicView.__init__(self, topic, shard)
+        self.user = UserId(topic.partition("/")[2][len(_USER) :])
+        #: The number of friend lists that name the user.
+        self.lists = 0
+        #: The connections that were last sent `status`, ascending. Without any, it may be stale.
+        self.watchers: list[ConnectionId] = []
+        self.status: Status = UserStatus.UNKNOWN
+        #: The connections that may see another status, each with the one that it was last sent.
+        self.apart: dict[ConnectionId, Status] | None = None
+        #: Set when the status may have changed; cleared by the next tick.
+        self.is_outdated = False
+        #: The users that are hidden from this one. `has_blocks` is set once they have come from a
+        #: synced replica, and never cleared.
+        self.blocks = NO_BLOCKS
+        self.has_blocks = False
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this gateway needs the topic."""
+        return bool(self.pins or self.lists)
+
+    def _note_merged(self, which: int, row: Row) -> None:
+        rows = self.rows[which]
+        if which == PRESENCE and not row.status and len(rows) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
+            ended = (key for key, one in rows.items() if not one.status and one is not row)
+            if (oldest := next(ended, None)) is not None:
+                del rows[oldest]

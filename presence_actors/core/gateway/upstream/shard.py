@@ -1,0 +1,545 @@
+"""A gateway's attachment to one shard, at one replica at a time."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
+from crdt.hlc import stamp_wall
+from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.upstream.queue import DelayedWrites
+from presence_actors.core.ids import (
+    NodeId,
+    NodeName,
+    RequestId,
+    ShardId,
+    Topic,
+    name_of,
+    started_wall,
+    zone_of,
+)
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
+from presence_actors.core.messages import (
+    DURABLE,
+    PRESENCE,
+    Attach,
+    Body,
+    Changed,
+    Operations,
+    Reach,
+)
+from presence_actors.core.shared.cursors import replaced_origins, without_dead
+from presence_actors.core.shared.reliable_stream import Outbox, Stream
+
+__all__ = ["ShardProgress", "Upstream"]
+
+# Tracks how much of a shard a gateway has received, over all replicas that it has attached to.
+#
+# The vectors are the join of those replicas' vectors. A topic loaded from a replica that is behind
+# may lack rows that the join covers, so such topics are marked as partial.
+
+
+class ShardProgress:
+    """The version vectors of both maps, and the topics for which they cover too much."""
+
+    __slots__ = (
+        "_behind",
+        "_lapsed",
+        "_more",
+        "_number",
+        "_partial",
+        "before",
+        "members",
+        "received_keys",
+        "records_of_replica",
+        "vectors",
+    )
+
+    def __init__(self) -> None:
+        self.vectors: tuple[VersionVector, VersionVector] = (VersionVector(), VersionVector())
+        #: The presence vector before the latest message.
+        self.before = self.vectors[PRESENCE]
+        #: The durable vector of the current replica alone.
+        self.records_of_replica = self.before
+        #: The number of the current attachment.
+        self._number = 0
+        #: Whether the current replica was behind `vectors` in its latest message.
+        self._behind = False
+        #: Topics loaded from a replica that was behind, each with the attachment number.
+        self._partial: dict[Topic, int] = {}
+        #: The keys in all parts of the latest batch, and whether more parts follow.
+        self.received_keys: set[Key] = set()
+        self._more = False
+        #: Dead incarnations that the current replica's vector lacks, each with its last stamp.
+        self._lapsed: dict[Origin, Stamp] = {}
+        #: The workers with a replica of the shard, according to the latest `Reach`.
+        self.members: tuple[NodeName, ...] = ()
+
+    def begin(self, number: int) -> None:
+        """Start a new attachment."""
+        self._number = number
+        self._more = False
+
+    def take(self, changed: Changed) -> None:
+        """Record a message from the replica. Its vectors count once the last part has arrived."""
+        self.before = self.vectors[PRESENCE]
+        if not self._more and self.received_keys:
+            self.received_keys = set()
+        self._more = changed.more
+        if changed.more or changed.full_resync:
+            self.received_keys.update(row.key for row in changed.rows)
+        if changed.reach is not None:
+            self.members = changed.reach.members
+        presence, durable = changed.vectors
+        self.records_of_replica = durable
+        plain = not (changed.more or self._partial or self._lapsed)
+        if plain and presence.dominates(self.before) and durable.dominates(self.vectors[DURABLE]):
+            self._behind, self.vectors = False, changed.vectors
+            return
+        ours = (
+            without_dead(self.vectors[0], presence, self.members),
+            without_dead(self.vectors[1], durable, self.members),
+        )
+        self._behind = not (presence.dominates(ours[0]) and durable.dominates(ours[1]))
+        if changed.more:
+            return
+        if not self._behind and self._partial:
+            # The replica has caught up, so the topics loaded from it are complete.
+            self._partial = {t: at for t, at in self._partial.items() if at != self._number}
+        if self._lapsed or len(ours[0]) < len(self.vectors[0]):
+            self._note_lapsed(ours[0], presence)
+        self.vectors = (ours[0].merge(presence), ours[1].merge(durable))
+
+    def _note_lapsed(self, kept: VersionVector, theirs: VersionVector) -> None:
+        lapsed = [*self._lapsed.items(), *self.vectors[PRESENCE].without(kept.origins()).pairs()]
+        self._lapsed = {origin: stamp for origin, stamp in lapsed if origin not in theirs}
+
+    def note_uncovered(self, entries: Iterable[Row], theirs: VersionVector) -> None:
+        """Count the dead origins of stored entries as lapsed, if no vector has ever had them.
+
+        Such entries came from a replica that had them by forwarding. Otherwise they would stay for
+        ever if they are too old to be forwarded again.
+        """
+        newest: dict[Origin, Stamp] = {}
+        for row in entries:
+            if row.origin not in self.vectors[PRESENCE]:
+                newest[row.origin] = max(row.stamp, newest.get(row.origin, row.stamp))
+        alive = without_dead(VersionVector(newest), theirs, self.members)
+        self._lapsed = {o: stamp for o, stamp in newest.items() if o not in alive} | self._lapsed
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether the replica lacks a dead incarnation that this gateway has seen."""
+        return bool(self._lapsed)
+
+    def take_forgotten(self, before: WallMs) -> list[Origin]:
+        """Return dead incarnations that the replica lacks and that wrote nothing after `before`.
+
+        The replica has dropped them with all their rows, or will once it learns of them. It will
+        therefore never report the removal of their entries.
+        """
+        found = [origin for origin, stamp in self._lapsed.items() if stamp_wall(stamp) <= before]
+        for origin in found:
+            del self._lapsed[origin]
+        return found
+
+    def note_loaded(self, topic: Topic, *, incremental: bool) -> None:
+        """Record that a topic has loaded. An `incremental` load keeps a complete topic complete."""
+        if incremental and topic not in self._partial:
+            return
+        if self._behind:
+            self._partial[topic] = self._number
+        else:
+            self._partial.pop(topic, None)
+
+    def is_partial(self, topic: Topic) -> bool:
+        """Return whether a topic may lack rows that the vectors cover, and needs a full reload."""
+        return topic in self._partial
+
+
+# Manages a gateway's attachment to one shard, at one replica at a time.
+#
+# Rows, intents and topic requests are queued here, only the newest of each, and go out on the next
+# tick in the stream to the replica's worker. When that stream ends, unacknowledged writes return to
+# the queue, and the gateway announces all its entries to the next replica. Nothing is lost, and
+# nothing depends on the old replica. A large announcement is sent in parts, so both sides can do
+# other work in between.
+
+#: How many superseding rows are kept per shard. Without such a row, a replica that lacks it may end
+#: an entry that has moved to another gateway. The entry returns once the replica receives the row.
+_SUPERSEDED_MAX: Final = 4_096
+_NOT_READY = Reach(ready=False, origins={}, holders={}, zones={})
+
+
+class Upstream:
+    """The state of one attachment, and its queued operations."""
+
+    def __init__(self, shard: ShardId, now: Now, queued: dict[ShardId, Upstream]) -> None:
+        self.shard = shard
+        #: The upstreams with operations to send, shared by all upstreams of the gateway.
+        self._queued = queued
+        #: Workers with a replica of the shard, in order of preference.
+        self.candidates: list[NodeName] = []
+        #: The candidates that are leaving or resting. They come last.
+        self.retiring: list[NodeName] = []
+        self.worker: NodeName | None = None
+        self.node: NodeId | None = None
+        #: Counts the attempts to attach. Part of the epoch of each entry written under it.
+        self.number = 0
+        #: The greatest attachment number in an epoch that this gateway has had to refute.
+        self._number_refuted = 0
+        #: Set by the first changes from the current replica. Cleared by `detach`.
+        self.attached = False
+        #: When the current replica first sent its `Reach`. Until then, the previous one applies.
+        self.reach_received_at: Instant | None = None
+        self.progress = ShardProgress()
+        self.reach = _NOT_READY
+        #: Set once a synced replica has sent all records that go to every gateway.
+        self.was_synced = False
+        #: Since when no synced replica is attached, and the time of the last contact with one.
+        self.lost_at: Instant | None = now.instant
+        self.last_contact_wall: WallMs = now.wall
+        #: How far the last replica's news of the other gateways reached.
+        self.news_at = now.instant
+        #: Whether the upstream has been lost for so long that its rows count as unreachable.
+        self.cut_off = False
+        self.delayed = DelayedWrites()
+        #: Set when the replica acknowledges the last part of the announcement. Cleared by `detach`.
+        self._is_announced = False
+        #: How far back the shard's state reaches, and whether older clients may still reconnect.
+        self.began = WallMs(0)
+        self.in_restart_grace = False
+        self._rows = Outbox()
+        #: The rest of the announcement, or None once all of it is sent.
+        self._unannounced: Iterator[Row] | None = None
+        #: Whether the last `Operations` had no room for all that was due.
+        self._has_more = False
+        self._durable: dict[Key, Row] = {}
+        self._end_requests: dict[Key, Row] = {}
+        #: Rows that superseded entries that we gave up. The next replica may lack them.
+        self._superseded: dict[Key, Row] = {}
+        #: Stamped rows that the current replica lacks.
+        self._forwarded = (Outbox(), Outbox())
+        #: {another replica: the position in its log up to which its rules were relayed}.
+        self._relayed: dict[NodeId, int] = {}
+        self._wants_vectors = False
+        self._watch: dict[Topic, None] = {}
+        self._unwatch: dict[Topic, None] = {}
+        #: Requests that wait for the acknowledgement of all writes queued so far.
+        self._requests: list[RequestId] = []
+        #: The unacknowledged bodies in order, each with the requests that wait for it.
+        self._sent: deque[tuple[Attach | Operations, list[RequestId]]] = deque()
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether a missing entry proves that a user is absent."""
+        return self.reach.ready and not self.in_restart_grace
+
+    @property
+    def knows_absence(self) -> bool:
+        """Whether a user without entries is `offline`, and not `unknown`."""
+        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the replica that is attached now has reported that it is synced."""
+        return self.lost_at is None
+
+    def given_up(self, before: WallMs) -> list[Origin]:
+        """Return the origins to stop waiting for, because they have been silent since `before`.
+
+        These are replicas of our zone, and replaced incarnations of any zone, which lost their
+        unreplicated rows. Other remote replicas do not count: silence between zones ends no entry.
+        """
+        if self.worker is None:
+            return []
+        zone = zone_of(self.worker)
+        return replaced_origins(self.progress.vectors[PRESENCE], before) + [
+            Origin(origin)
+            for origin, since in self.reach.origins.items()
+            if since <= before and zone_of(origin) == zone
+        ]
+
+    @property
+    def has_unreachable(self) -> bool:
+        """Whether any origin or holder is unreachable."""
+        return (
+            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
+        )
+
+    def unreachable_since(self, row: Row) -> WallMs | None:
+        """Return the last contact with a row's origin or holder, if either is unreachable."""
+        if self.cut_off or not (reach := self.reach).ready:
+            return self.last_contact_wall  # An unsynced replica may have old rows of any gateway.
+        return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
+
+    def outdated_since(self, row: Row) -> WallMs | None:
+        """Return the last contact, if a partition has delayed a new status of our own row."""
+        return self.last_contact_wall if self.delayed.outdates(row) else None
+
+    def note_cut_off(self) -> None:
+        """Count all unacknowledged writes as delayed."""
+        self.delayed.add([*(row for body, _ in self._sent for row in body.rows), *self._rows])
+
+    def take_outdated(self) -> list[Topic]:
+        """Return the topics for which `outdated_since` may have changed since the last call."""
+        if self._is_announced and not self.cut_off:
+            self.delayed.clear()
+        return self.delayed.take_topics()
+
+    @property
+    def unacknowledged_rows(self) -> int:
+        """The number of entries that are queued, or sent and not yet acknowledged."""
+        return len(self._rows) + sum(len(body.rows) for body, _ in self._sent)
+
+    # Queueing.
+
+    def write(self, row: Row) -> None:
+        """Queue a changed entry."""
+        self._rows.put(row)
+        self._superseded.pop(row.key, None)
+        self._queued[self.shard] = self
+        if self.cut_off or (self.delayed.statuses and row.key in self.delayed.statuses):
+            self.delayed.add([row])
+
+    def write_durable(self, row: Row) -> None:
+        """Queue an intent or a rule, in place of an unsent one with the same key."""
+        self._durable[row.key] = row
+        self._queued[self.shard] = self
+
+    def request_end(self, row: Row, request: RequestId) -> None:
+        """Queue an end request, and answer `request` once it is acknowledged."""
+        self._end_requests[row.key] = row
+        self.confirm(request)
+
+    def confirm(self, request: RequestId) -> None:
+        """Answer `request` once a replica has acknowledged all writes so far."""
+        self._requests.append(request)
+        self._queued[self.shard] = self
+
+    def forward(self, which: int, rows: Iterable[Row]) -> None:
+        """Queue stamped rows from another replica that the current replica lacks."""
+        for row in rows:
+            self._forwarded[which].put(row)
+        if self._forwarded[which]:
+            self._queued[self.shard] = self
+
+    def note_superseded(self, row: Row) -> None:
+        """Keep a stamped row that superseded one of ours, for the next announcement."""
+        self._number_refuted = max(self._number_refuted, attachment_of(row.epoch))
+        self._superseded.pop(row.key, None)
+        self._superseded[row.key] = row
+        if len(self._superseded) > _SUPERSEDED_MAX:
+            del self._superseded[next(iter(self._superseded))]
+
+    def unacknowledged(self, key: Key) -> Row | None:
+        """Return the newest unacknowledged version of a durable record, if any."""
+        if key in self._durable:
+            return self._durable[key]
+        for body, _ in reversed(self._sent):
+            for row in body.durable if isinstance(body, Operations) else ():
+                if row.key == key:
+                    return row
+        return None
+
+    def watch(self, topic: Topic) -> None:
+        """Queue a request to watch a topic."""
+        self._unwatch.pop(topic, None)
+        self._watch[topic] = None
+        self._queued[self.shard] = self
+
+    def unwatch(self, topic: Topic) -> None:
+        """Queue a request to stop watching a topic."""
+        self._watch.pop(topic, None)
+        self._unwatch[topic] = None
+        self._queued[self.shard] = self
+
+    def request_vectors(self) -> None:
+        """Request the replica's vectors, even if no watched topic has changed."""
+        self._wants_vectors = True
+        self._queued[self.shard] = self
+
+    # Relaying. A rule applies here even if only a replica that ours cannot reach has it.
+
+    def relay_request(self, other: NodeId, *, is_new: bool) -> tuple[VersionVector, int] | None:
+        """Return what to ask another replica of the shard for, if ours may not reach it.
+
+        A replica that `is_new` has not had the time to notice that.
+        """
+        name = name_of(other)
+        if self.lost_at is not None or name == self.worker or name not in self.candidates:
+            return None
+        if not is_new and all(name_of(origin) != name for origin in self.reach.origins):
+            return None
+        return self.progress.records_of_replica, self._relayed.get(other, 0)
+
+    def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
+        """Forward another replica's answer to ours, unless it is repeated or out of order."""
+        if self.lost_at is None and start == self._relayed.get(other, 0):
+            self._relayed[other] = end
+            self.forward(DURABLE, records)
+
+    # Attaching.
+
+    def detach(self, now: Now) -> None:
+        """Leave the replica, and requeue what it has not acknowledged."""
+        if self.lost_at is None:
+            self.lost_at = now.instant
+        self.worker = self.node = self.reach_received_at = self._unannounced = None
+        self.attached = self._is_announced = False
+        while self._sent:
+            body, requests = self._sent.pop()
+            self._requests[:0] = requests
+            for row in body.rows:
+                self._rows.put_back(row)
+            if isinstance(body, Operations):
+                for row in body.durable:
+                    self._durable.setdefault(row.key, row)
+                for row in body.end_requests:
+                    self._end_requests.setdefault(row.key, row)
+
+    def choose(self, worker: NodeName, node: NodeId) -> None:
+        """Start an attempt to attach to this replica, under a new number.
+
+        The number exceeds those in our epochs. Otherwise the replica would conclude from our own
+        rows that we have attached elsewhere since.
+        """
+        self.worker, self.node = worker, node
+        self.number = max(self.number, self._number_refuted) + 1
+        self._forwarded, self._relayed = (Outbox(), Outbox()), {}
+        self.progress.begin(self.number)
+
+    def attach(
+        self, gateway: NodeId, entries: Iterable[Row], topics: list[Topic], unloaded: list[Topic]
+    ) -> Attach:
+        """Return the announcement: all live entries, and the unacknowledged tombstones.
+
+        Tombstones get the new attachment number, like live entries. Otherwise an entry that the
+        lost replica stamped with a fast clock would supersede them when that replica returns.
+
+        The rows that superseded our entries are included. Otherwise a replica that lacks them would
+        treat those entries as left.
+
+        For a large announcement, this is only the first part. The remaining entries are read when
+        their part is sent, and the tombstones go last.
+        """
+        remaining = iter(entries)
+        rows = {row.key: row for row in islice(remaining, ROWS_PER_SEGMENT_MAX)}
+        more = len(rows) == ROWS_PER_SEGMENT_MAX
+        queued, self._rows = self._rows, Outbox()
+        for row in queued:
+            if not row.live and row.key not in rows:
+                resume = epoch_resume(row.epoch)
+                moved = entry_epoch(resume=resume, attachment=self.number)
+                self._rows.put(row._replace(epoch=max(row.epoch, moved)))
+        self._unannounced = remaining if more else None
+        if not more:
+            rows.update((row.key, row) for row in self._rows.take(len(self._rows)))
+        self._watch = dict.fromkeys(unloaded)
+        self._unwatch = {}
+        self._has_more = more
+        self._queued[self.shard] = self
+        announcement = Attach(
+            shard=self.shard,
+            gateway=gateway,
+            number=self.number,
+            rows=Rows.of(rows.values()),
+            topics=topics,
+            cursors=self.progress.vectors,
+            beaten=Rows.of(row for key, row in self._superseded.items() if key not in rows),
+            more=more,
+        )
+        self._sent.append((announcement, []))
+        return announcement
+
+    def note_reach(self, reach: Reach) -> None:
+        """Record which nodes the replica cannot reach, and whether it is synced.
+
+        Only a synced replica ends a doubt. Another one may have restarted with no state.
+        """
+        if reach.ready:
+            self.was_synced, self.lost_at = True, None
+        else:
+            origins = self.reach.origins | reach.origins
+            holders = self.reach.holders | reach.holders
+            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
+        self.reach = reach
+        incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
+        self.began = WallMs(min(map(started_wall, incarnations)))
+
+    # The stream.
+
+    def awaits(self, body: Body) -> bool:
+        """Return whether this is the oldest unacknowledged body of the current attachment."""
+        return bool(self._sent) and self._sent[0][0] is body
+
+    def take_acknowledged(self) -> list[RequestId]:
+        """Record that the oldest unacknowledged body has arrived, and return its requests."""
+        body, requests = self._sent.popleft()
+        if not self._is_announced:
+            self._is_announced = not body.more if isinstance(body, Attach) else body.whole
+        return requests
+
+    def send(self, stream: Stream, *, holds_intents: bool) -> bool:
+        """Put the next operations into the stream if it has room. Return whether any are left.
+
+        With `holds_intents`, nothing is sent while an intent is queued.
+        """
+        if not stream.has_room(for_part=self._has_more) or (holds_intents and self._durable):
+            return True
+        body = self._take_part()
+        self._has_more = bool(
+            self._rows or self._watch or any(self._forwarded) or self._unannounced is not None
+        )
+        requests: list[RequestId] = []
+        if self._requests and not self._rows and self._unannounced is None:
+            requests, self._requests = self._requests, requests
+        self._sent.append((body, requests))
+        stream.queue(body, is_part=self._has_more, urgent=bool(requests))
+        return self._has_more
+
+    def _take_part(self) -> Operations:
+        """Return the next operations, within the limits on rows and topics."""
+        announcing = self._unannounced is not None
+        rows = self._take_rows()
+        watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
+        forwarded, forwarded_durable = self._forwarded
+        body = Operations(
+            shard=self.shard,
+            rows=rows,
+            durable=[*self._durable.values()],
+            watch=watch,
+            unwatch=[*self._unwatch],
+            forwarded=forwarded.take(ROWS_PER_SEGMENT_MAX) if forwarded else [],
+            forwarded_durable=(
+                forwarded_durable.take(ROWS_PER_SEGMENT_MAX) if forwarded_durable else []
+            ),
+            end_requests=[*self._end_requests.values()],
+            wants_vectors=self._wants_vectors,
+            whole=announcing and self._unannounced is None,
+        )
+        for topic in watch:
+            del self._watch[topic]
+        self._durable, self._unwatch, self._end_requests = {}, {}, {}
+        self._wants_vectors = False
+        return body
+
+    def _take_rows(self) -> list[Row]:
+        """Return the next rows: live changes, then unannounced entries, then tombstones."""
+        if self._unannounced is None:
+            return self._rows.take(ROWS_PER_SEGMENT_MAX)
+        rows = self._rows.take_live(ROWS_PER_SEGMENT_MAX)
+        for row in islice(self._unannounced, ROWS_PER_SEGMENT_MAX - len(rows)):
+            self._rows.discard(row.key)
+            rows.append(row)
+        if len(rows) < ROWS_PER_SEGMENT_MAX:
+            rows += self._rows.take(ROWS_PER_SEGMENT_MAX - len(rows))
+            if not self._rows:
+                self._unannounced = None
+        return rows

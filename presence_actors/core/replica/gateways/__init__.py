@@ -1,0 +1,1 @@
+"""The gateways, as a replica sees them. Start with `attachments`."""

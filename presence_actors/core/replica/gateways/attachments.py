@@ -1,0 +1,436 @@
+"""Tracks the gateways attached to a replica, and sends them the changes of their topics."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+import numpy as np
+
+from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core.effects import Send
+from presence_actors.core.ids import NodeId, ShardId, Topic, name_of
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import (
+    GOSSIP_ROWS_MAX,
+    ROWS_PER_SEGMENT_MAX,
+    TOPICS_PER_SEGMENT_MAX,
+)
+from presence_actors.core.messages import (
+    DURABLE,
+    PRESENCE,
+    Changed,
+    ErasureReport,
+    GatewayReport,
+    Reach,
+    Said,
+)
+from presence_actors.core.replica.store import Interest
+from presence_actors.core.shared.reliable_stream import Outbox, Stream
+from presence_actors.core.values import FOR_ALL
+
+__all__ = ["NO_VECTORS", "AttachedGateway", "AttachedGateways", "GatewayStreams"]
+
+# Tracks the gateways attached to a replica, and sends them the changes of their topics.
+#
+# Interest is registered per topic and gateway, never per subscriber. Each attachment buffers the
+# newest version of each changed row until the next tick, or longer while its stream is full. A slow
+# or absent gateway therefore costs at most the rows of its topics, and receives only the net
+# change.
+#
+# Large updates are sent in parts, so that both sides can do other work in between. Changes go
+# first, then newly requested topics. Small topics overtake the remainder of a large one.
+
+_Outboxes = tuple[Outbox, Outbox]
+NO_VECTORS: Final = (VersionVector(), VersionVector())
+
+
+class AttachedGateway:
+    """One gateway attached to one replica, with its lease, its entries and its unsent rows."""
+
+    __slots__ = (
+        "_erasures",
+        "_full_resync",
+        "_gone",
+        "_has_more",
+        "_loaded",
+        "_opening",
+        "_pending",
+        "_reach",
+        "_superseding",
+        "alone",
+        "beat",
+        "cursors",
+        "gateway",
+        "is_dirty",
+        "is_new",
+        "keys",
+        "last_message_at",
+        "number",
+        "resumed_topics",
+        "silent_since",
+        "stream",
+        "superseded",
+        "topics",
+        "whole",
+    )
+
+    def __init__(
+        self, gateway: NodeId, number: int, stream: Stream | None, last_message_at: Instant
+    ) -> None:
+        self.gateway = gateway
+        #: Shared by the topics that no other gateway watches.
+        self.alone = (gateway,)
+        self.number = number
+        #: Cleared when the first changes enter the stream.
+        self.is_new = True
+        #: The stream that brought the `Attach`, or None if the replica is driven alone.
+        self.stream = stream
+        self.last_message_at = last_message_at
+        #: `Beat.sent` of the last beat.
+        self.beat = 0
+        #: The wall time of the last message. None until the lease expires.
+        self.silent_since: WallMs | None = None
+        #: The keys of the gateway's live entries, and whether its announcement is complete.
+        self.keys: dict[Key, None] = {}
+        self.whole = True
+        #: Rows that superseded entries of the gateway. Such an entry has moved rather than ended.
+        self.superseded: dict[Key, Row] = {}
+        self.topics: dict[Topic, None] = {}
+        #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
+        self.resumed_topics: dict[Topic, None] = {}
+        self.cursors = NO_VECTORS
+        #: Per map, the newest version of each row to send.
+        self._pending: _Outboxes = (Outbox(), Outbox())
+        #: {topic that the gateway loads from scratch: its unsent rows, per map}.
+        self._opening: dict[Topic, _Outboxes] = {}
+        self._superseding: dict[Key, Row] = {}
+        self._loaded: dict[Topic, None] = {}
+        #: Loaded topics for which the gateway must discard the rows that it had.
+        self._full_resync: dict[Topic, None] = {}
+        #: Live rows that were dropped without a tombstone.
+        self._gone: dict[Key, Row] = {}
+        self._reach: Reach | None = None
+        self._erasures: dict[Key, ErasureReport] = {}
+        #: Set by anything to send, even only the vectors. Cleared when all of it is sent.
+        self.is_dirty = False
+        #: Whether the last `Changed` had no room for all that was due.
+        self._has_more = False
+
+    # Lease.
+
+    def renew(self, now: Now) -> None:
+        """Renew the lease after a message from the gateway."""
+        self.last_message_at = now.instant
+        self.silent_since = None
+
+    # Buffering.
+
+    def gather(self, which: int, row: Row) -> None:
+        """Buffer a row that changed in one of the gateway's topics."""
+        opening = self._opening.get(Topic(row.key[0])) if self._opening else None
+        if opening is not None:
+            # An intent for all gateways may be pending, and a segment must not repeat a key.
+            self._pending[which].discard(row.key)
+        (opening or self._pending)[which].put(row)
+        self.is_dirty = True
+
+    def gather_superseding(self, row: Row) -> None:
+        """Buffer a row that superseded one of the gateway's entries."""
+        self._superseding[row.key] = row
+        self.is_dirty = True
+
+    def gather_gone(self, row: Row) -> None:
+        """Buffer a row of a watched topic that was dropped without a tombstone."""
+        opening = self._opening.get(Topic(row.key[0]))
+        (opening or self._pending)[PRESENCE].discard(row.key)
+        self._gone[row.key] = row
+        self.is_dirty = True
+
+    def gather_topic(
+        self,
+        topic: Topic,
+        maps: tuple[LWWMap, LWWMap],
+        cursors: tuple[VersionVector, VersionVector],
+        *,
+        full_resync: bool = False,
+    ) -> None:
+        """Buffer the rows of a topic beyond `cursors`, and mark the topic as loaded after them.
+
+        With `full_resync` the gateway discards the rows that it had, because it may have missed
+        tombstones that have since been dropped.
+        """
+        if full_resync:
+            self._full_resync[topic] = None
+        entries = maps[PRESENCE].topic_rows(topic, beyond=cursors[PRESENCE])
+        records = maps[DURABLE].topic_rows(topic, beyond=cursors[DURABLE])
+        if not (entries or records) or full_resync or any(cursors):
+            self._loaded[topic] = None
+        else:
+            self._opening[topic] = (Outbox(), Outbox())
+        for row in entries:
+            self.gather(PRESENCE, row)
+        for row in records:
+            self.gather(DURABLE, row)
+        self.is_dirty = True
+
+    def take_resumed_topics(self) -> list[Topic]:
+        """Remove and return the next batch of resumed topics to look up."""
+        taken = list(islice(self.resumed_topics, TOPICS_PER_SEGMENT_MAX))
+        for topic in taken:
+            del self.resumed_topics[topic]
+        return taken
+
+    def gather_reach(self, reach: Reach) -> None:
+        """Buffer a change in which origins and holders are reachable."""
+        self._reach = reach
+        self.is_dirty = True
+
+    def gather_erasure(self, report: ErasureReport) -> None:
+        """Buffer the answer to a marker."""
+        self._erasures[report.marker] = report
+        self.is_dirty = True
+
+    # Sending.
+
+    @property
+    def may_send(self) -> bool:
+        """Whether the stream can take the next `Changed`."""
+        stream = self.stream
+        return stream is None or (stream.is_open and stream.has_room(for_part=self._has_more))
+
+    def take_changed(self, shard: ShardId, vectors: tuple[VersionVector, VersionVector]) -> Changed:
+        """Return the next part. Fields that apply to the whole update go with its last part."""
+        presence, records = self._pending
+        rows, durable = presence.take(ROWS_PER_SEGMENT_MAX), records.take(ROWS_PER_SEGMENT_MAX)
+        rest = (len(rows) == ROWS_PER_SEGMENT_MAX or bool(durable)) and bool(presence or records)
+        more = rest or bool(self.resumed_topics)
+        opened = self._take_opening(rows, durable) if self._opening else []
+        # The gateway must not trust the first parts of an unsynced replica by its previous reach.
+        is_unsynced = self._reach is not None and not self._reach.ready
+        changed = Changed(
+            shard=shard,
+            vectors=vectors,
+            rows=rows,
+            durable=durable,
+            loaded=opened if rest else [*self._loaded, *opened],
+            superseding=[*self._superseding.values()],
+            reach=None if more and not is_unsynced else self._reach,
+            gone=[] if more else [*self._gone.values()],
+            full_resync=[] if rest else [*self._full_resync],
+            more=more,
+            erasures=[*self._erasures.values()],
+        )
+        self._superseding, self._erasures = {}, {}
+        if not rest:
+            self._loaded, self._full_resync = {}, {}
+        if not more:
+            self._gone, self._reach = {}, None
+        self.is_dirty = self._has_more = more or bool(self._opening)
+        return changed
+
+    def _take_opening(self, rows: list[Row], durable: list[Row]) -> list[Topic]:
+        """Append rows of newly requested topics, and return the topics that this completes."""
+        opened: list[Topic] = []
+        for topic, (entries, records) in self._opening.items():
+            if (
+                len(rows) + len(entries) <= ROWS_PER_SEGMENT_MAX
+                and len(durable) + len(records) <= ROWS_PER_SEGMENT_MAX
+            ):
+                rows += entries
+                durable += records
+                opened.append(topic)
+        for topic in opened:
+            del self._opening[topic]
+        for entries, records in islice(self._opening.values(), 1):
+            rows += entries.take(ROWS_PER_SEGMENT_MAX - len(rows))
+            durable += records.take(ROWS_PER_SEGMENT_MAX - len(durable))
+        return opened
+
+
+class AttachedGateways:
+    """Tracks the leases and watched topics of a replica's gateways."""
+
+    def __init__(self, knobs: Knobs) -> None:
+        self._knobs = knobs
+        self._attachments: dict[NodeId, AttachedGateway] = {}
+        #: {topic: the gateways that watch it, in insertion order}. No topic is without one.
+        self._watchers: dict[str, tuple[NodeId, ...]] = {}
+        #: The removed attachments whose topics still list them in `_watchers`.
+        self._removed: deque[AttachedGateway] = deque()
+        #: The cached result of `interest`. Cleared when attachments or watched topics change.
+        self._interest: Interest | None = None
+
+    def __iter__(self) -> Iterator[AttachedGateway]:
+        return iter(self._attachments.values())
+
+    def get(self, gateway: str) -> AttachedGateway | None:
+        """Return the attachment of this incarnation of a gateway, if any."""
+        return self._attachments.get(NodeId(gateway))
+
+    @property
+    def all_announced(self) -> bool:
+        """Whether every gateway with a valid lease has completed its announcement."""
+        return all(
+            attachment.whole or attachment.silent_since is not None
+            for attachment in self._attachments.values()
+        )
+
+    @property
+    def topics_watched(self) -> int:
+        """The number of topics with at least one watcher."""
+        return len(self._watchers)
+
+    def add(self, gateway: NodeId, number: int, stream: Stream | None, now: Now) -> AttachedGateway:
+        """Create an attachment, replacing any earlier one of the same incarnation."""
+        self.remove(gateway)
+        attachment = AttachedGateway(gateway, number, stream, now.instant)
+        self._interest = None
+        self._attachments[gateway] = attachment
+        return attachment
+
+    def remove(self, gateway: NodeId) -> None:
+        """Remove a gateway's attachment and its interest in topics."""
+        attachment = self._attachments.pop(gateway, None)
+        if attachment is not None:
+            self._interest = None
+            self._removed.append(attachment)
+            self.tidy()
+
+    def tidy(self) -> None:
+        """Take a removed attachment off the next few of its topics."""
+        if not self._removed:
+            return
+        old = self._removed[0]
+        new = self._attachments.get(old.gateway)
+        for _ in range(min(len(old.topics), TOPICS_PER_SEGMENT_MAX)):
+            topic, _nothing = old.topics.popitem()
+            if new is None or topic not in new.topics:
+                self._unlist(old.gateway, topic)
+        if not old.topics:
+            self._removed.popleft()
+
+    def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
+        """Register a gateway's interest in a topic."""
+        self._interest = None
+        attachment.topics[topic] = None
+        others = self._watchers.setdefault(topic, attachment.alone)
+        if attachment.gateway not in others:
+            self._watchers[topic] = (*others, attachment.gateway)
+
+    def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
+        """Remove a gateway's interest in a topic."""
+        attachment.resumed_topics.pop(topic, None)
+        attachment.topics.pop(topic, None)
+        self._unlist(attachment.gateway, topic)
+
+    def _unlist(self, gateway: NodeId, topic: Topic) -> None:
+        self._interest = None
+        if others := [one for one in self._watchers.pop(topic, ()) if one != gateway]:
+            self._watchers[topic] = tuple(others)
+
+    def watchers_of(self, topic: str) -> Iterable[AttachedGateway]:
+        """Return the attachments that watch a topic."""
+        listed = self._watchers.get(topic, ())
+        if not self._removed:
+            return map(self._attachments.__getitem__, listed)
+        return [one for one in map(self._attachments.get, listed) if one and topic in one.topics]
+
+    def interest(self, hasher: KeyHasher) -> Interest | None:
+        """Return the topics and gateways for which rows are extracted from a batch.
+
+        Return None, for all rows, if a batch has fewer rows than there are topics to hash.
+        """
+        if len(self._watchers) > GOSSIP_ROWS_MAX:
+            return None
+        if self._interest is None:
+            topics = np.array([hasher.topic_word(topic) for topic in self._watchers], np.uint64)
+            topics.sort()
+            self._interest = Interest(topics, frozenset([FOR_ALL, *self._attachments]))
+        return self._interest
+
+    def recipients_of(self, broadcasts: list[Said], *, besides: NodeId) -> dict[NodeId, list[Said]]:
+        """Group broadcasts by the gateways that watch their rooms, skipping silent gateways."""
+        by_gateway: dict[NodeId, list[Said]] = {}
+        for broadcast in broadcasts:
+            for watcher in self.watchers_of(broadcast.topic):
+                if watcher.gateway != besides and watcher.silent_since is None:
+                    by_gateway.setdefault(watcher.gateway, []).append(broadcast)
+        return by_gateway
+
+    def reports(self) -> list[GatewayReport]:
+        """Return a liveness report on each attached gateway, sorted, for operators."""
+        return [
+            GatewayReport(gateway, attachment.silent_since)
+            for gateway, attachment in sorted(self._attachments.items())
+        ]
+
+    def expire(self, now: Now) -> None:
+        """Expire leases, and detach the gateways that stay silent. Their entries remain."""
+        for gateway, attachment in list(self._attachments.items()):
+            silent_ms = now.instant - attachment.last_message_at
+            if silent_ms >= self._knobs.gateway_lease_ms + self._knobs.grace_gateway_ms:
+                self.remove(gateway)
+            elif silent_ms >= self._knobs.gateway_lease_ms:
+                attachment.silent_since = attachment.silent_since or WallMs(now.wall - silent_ms)
+
+
+# The streams of a worker to its gateways: one for each gateway incarnation, for all shards.
+
+
+class GatewayStreams:
+    """Keeps the newest stream of each gateway, even if it has ended.
+
+    Otherwise a retransmission could open an ended stream again, with its numbers starting over.
+    """
+
+    def __init__(self, knobs: Knobs) -> None:
+        self._knobs = knobs
+        #: {gateway: (its newest stream, when its last message arrived)}.
+        self._streams: dict[NodeId, tuple[Stream, Instant]] = {}
+
+    def note_message(self, gateway: NodeId, number: int, now: Instant) -> Stream | None:
+        """Return the stream that a message names, or None if a newer stream has replaced it."""
+        stream, _ = self._streams.get(gateway, (None, now))
+        if stream is not None and number < stream.number:
+            return None
+        if stream is None:
+            self._forget_others(gateway, now)
+        elif number > stream.number:
+            stream.is_open = False
+        if stream is None or number > stream.number:
+            stream = Stream(gateway, number, resend_ms=self._knobs.resend_ms)
+        self._streams[gateway] = stream, now
+        return stream
+
+    def _forget_others(self, gateway: NodeId, now: Instant) -> None:
+        """Drop the streams of a gateway's other incarnations that have long been silent."""
+        for other, (stream, contact) in list(self._streams.items()):
+            if name_of(other) == name_of(gateway) and now - contact > self._knobs.outlasts_ms:
+                stream.is_open = False
+                del self._streams[other]
+
+    def deadline(self, now: Instant) -> Instant | None:
+        """Return when the next retransmission or acknowledgement is due."""
+        due = (
+            stream.deadline()
+            for stream, contact in self._streams.values()
+            if stream.is_open and now - contact < self._knobs.gateway_lease_ms
+        )
+        return min((at for at in due if at is not None), default=None)
+
+    def take_segments(self, now: Instant) -> list[Send]:
+        """Return the segments that are due. Nothing is retransmitted to a silent gateway."""
+        return [
+            Send(name_of(stream.peer), list(segments))
+            for stream, contact in self._streams.values()
+            if stream.is_open
+            and (
+                segments := stream.take_segments(
+                    now, repeats=now - contact < self._knobs.gateway_lease_ms
+                )
+            )
+        ]

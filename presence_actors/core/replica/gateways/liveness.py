@@ -1,0 +1,155 @@
+"""Determines from which gateways, in all zones, a replica has recent news.
+
+A gateway is *silent* unless there is recent proof that its writes reach a replica of the shard.
+The proof is a counter that grows with its beats. Replicas pass the greatest value on, and each
+notes by its own clock when that last grew, so an echo keeps no gateway alive (van Renesse, Minsky
+and Hayden, 1998). A gateway that its zone's `Roster` lists is expected even if never heard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.ids import NodeId, ZoneId, is_newer, zone_of
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
+from presence_actors.core.messages import GatewayReport, Roster
+from presence_actors.core.replica.gateways.attachments import AttachedGateway
+from presence_actors.core.shared.lease import AwaitedClients
+
+__all__ = ["GatewayLiveness"]
+
+
+@dataclass(slots=True)
+class _Contact:
+    #: When the counter last grew.
+    at: int
+    beat: int = 0
+    #: When a peer last reported it alive, even one whose rows do not reach us.
+    reported_at: int | None = None
+    #: The wall time of the last contact, once the gateway counts as silent.
+    silent_since: WallMs | None = None
+    #: Since when the gateway is known to be dead, and its clients could be seen if they returned.
+    awaited_from: Instant | None = None
+
+
+class GatewayLiveness:
+    """Tracks the last contact with each incarnation that may be running or has entries."""
+
+    def __init__(self, zone: ZoneId, knobs: Knobs, awaited: AwaitedClients | None = None) -> None:
+        self._awaited: Final = awaited or AwaitedClients()
+        self._zone: Final = zone
+        self._knobs: Final = knobs
+        self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
+        self._contacts: dict[NodeId, _Contact] = {}
+        #: The roster of each zone that is not retired; None for a zone of an earlier release.
+        self._rosters: dict[ZoneId, Roster | None] = {zone: None}
+        #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
+        self.silent: dict[NodeId, WallMs] = {}
+
+    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+        """Set the rosters. A gateway that is new on one has the usual time to be heard."""
+        self._rosters = {zone: event.rosters.get(zone) for zone in event.zones}
+        self._rosters[self._zone] = event.roster
+        self._contacts = {
+            g: one for g, one in self._contacts.items() if zone_of(g) in self._rosters
+        }
+        for roster in filter(None, self._rosters.values()):
+            for gateway in roster.running:
+                self._contacts.setdefault(gateway, _Contact(now.instant))
+
+    def note_attached(self, attachment: AttachedGateway, *, is_synced: bool) -> None:
+        """Record the last message of an attached gateway.
+
+        An unsynced replica takes no new sessions, so it vouches only for a gateway that has none.
+        """
+        at = attachment.last_message_at
+        if (contact := self._contacts.get(attachment.gateway)) is None:
+            contact = self._contacts[attachment.gateway] = _Contact(at - 1)
+        if at > contact.at and (attachment.whole or contact.silent_since is None):
+            contact.at, contact.silent_since = at, None
+            if is_synced or not attachment.topics:
+                contact.beat = max(contact.beat + 1, attachment.beat)
+
+    def note_reports(self, reports: Iterable[GatewayReport], now: Now, *, is_level: bool) -> None:
+        """Merge a peer's reports. They count as contact only if we have the peer's rows as well."""
+        for report in reports:
+            contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
+            if contact is None or (report.beat or 0) > now.wall:
+                continue  # No honest counter is that great, and none could overtake it.
+            since, beat = report.silent_since, report.beat
+            if since is None:
+                beat = contact.beat + 1 if beat is None else beat
+                contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
+                if beat > contact.beat and is_level:
+                    contact.at, contact.beat, contact.silent_since = now.instant, beat, None
+            elif beat is not None and beat >= contact.beat and contact.silent_since is None:
+                contact.beat = beat
+                self.note_silent(report.gateway, since, now)
+
+    def note_silent(self, gateway: NodeId, since: WallMs, now: Now) -> None:
+        """Record that a gateway has been silent since this time."""
+        if (contact := self._contacts.get(gateway) or self._meet(gateway, now)) is not None:
+            contact.at = now.instant - max(self._after_ms, now.wall - since)
+            contact.silent_since = since
+
+    def _meet(self, gateway: NodeId, now: Now) -> _Contact | None:
+        if zone_of(gateway) in self._rosters and len(self._contacts) < GATEWAYS_TRACKED_MAX:
+            self._contacts[gateway] = _Contact(now.instant)
+        return self._contacts.get(gateway)
+
+    def __contains__(self, gateway: NodeId) -> bool:
+        return gateway in self._contacts
+
+    def lag_ms(self, now: Now, has_entries: Callable[[NodeId], bool]) -> int:
+        """Return the age of the oldest contact that matters, and is not yet in `silent`."""
+        oldest: int = now.instant
+        for gateway, contact in self._contacts.items():
+            is_older = contact.at < oldest and gateway not in self.silent
+            if is_older and (not self.is_dead(gateway) or has_entries(gateway)):
+                oldest = contact.at
+        return now.instant - oldest
+
+    def is_dead(self, gateway: NodeId) -> bool:
+        """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""
+        if (roster := self._rosters.get(zone_of(gateway))) is not None:
+            return roster.is_dead(gateway)
+        return any(is_newer(other, gateway) for other in self._contacts)
+
+    def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
+        """Update `silent`, and return the gateways of our zone whose clients are overdue."""
+        self.silent, overdue, knobs = {}, [], self._knobs
+        due = {
+            g: one for g, one in self._contacts.items() if now.instant - one.at >= self._after_ms
+        }
+        dead = [*filter(self.is_dead, due)]
+        for gateway, contact in sorted(due.items()):
+            silent_ms = now.instant - contact.at
+            unheard_ms = min(silent_ms, now.instant - (contact.reported_at or contact.at))
+            is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max
+            # The clients of a dead gateway may have resumed at one that is only silent.
+            if gateway not in dead or (len(dead) < len(due) and not is_overdue):
+                contact.awaited_from = None
+            else:
+                contact.awaited_from = contact.awaited_from or now.instant
+                may_end = is_overdue or not self._awaited.left_ms(now.instant)
+                is_overdue = may_end and now.instant - contact.awaited_from >= knobs.lost_grace_ms
+            # No evidence will come from a zone without a roster.
+            is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
+            if is_over and not has_entries(gateway):
+                del self._contacts[gateway]
+                continue
+            contact.silent_since = contact.silent_since or WallMs(now.wall - silent_ms)
+            self.silent[gateway] = contact.silent_since
+            if is_overdue and zone_of(gateway) == self._zone:
+                overdue.append(gateway)
+        return overdue
+
+    def reports(self) -> list[GatewayReport]:
+        """Return a report on each gateway, sorted, for the other replicas."""
+        contacts = sorted(self._contacts.items())
+        return [GatewayReport(gateway, one.silent_since, one.beat) for gateway, one in contacts]

@@ -1,0 +1,1 @@
+"""The other replicas of a shard. Start with `gossip`."""

@@ -1,0 +1,409 @@
+"""Schedules the gossip rounds of a replica, and selects the peers of each round.
+
+`Transfer` decides which rows a peer lacks. A delta names the incarnation of its receiver. Otherwise
+a restarted receiver could accept a late final part without having the earlier parts.
+
+Changes go out as deltas on the next tick. Every `gossip_idle_ms`, each peer also gets a *promise*:
+an empty delta of both maps up to our newest vectors, with our acknowledgements and our reports on
+gateways. A *greeting* is a promise that names no receiver. It is sent to a peer that is silent or
+has not reported its vectors yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from crdt import Origin, Stamp, VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
+from presence_actors.core.instants import JITTER_MS, Instant, Now
+from presence_actors.core.messages import (
+    DURABLE,
+    PRESENCE,
+    GatewayReport,
+    GossipAck,
+    GossipDelta,
+    GossipPromise,
+    Position,
+)
+from presence_actors.core.replica.peers.repair import Range, Transfer
+from presence_actors.core.replica.store import ShardStore
+
+__all__ = ["Gossip", "Peer"]
+
+_NO_VECTOR: Final = VersionVector()
+_NO_POSITION: Final = Position(0)
+
+
+class Peer:
+    """Another replica of the same shard."""
+
+    __slots__ = (
+        "bridges",
+        "has_sent_records",
+        "is_eager",
+        "kept",
+        "lacks_records",
+        "last_message_at",
+        "node",
+        "ready",
+        "receives_from_us",
+        "requested_at",
+        "transfers",
+    )
+
+    def __init__(self, knobs: Knobs, numbers: Iterable[int] = (0, 0)) -> None:
+        #: The peer's current incarnation. None until its first message.
+        self.node: NodeId | None = None
+        self.last_message_at: Instant | None = None
+        #: False if the peer's last gossip was a greeting. A link may fail in one direction only.
+        self.receives_from_us = False
+        self.ready = False
+        #: The zones to which the peer is the bridge of its own zone.
+        self.bridges: tuple[ZoneId, ...] = ()
+        #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
+        self.requested_at: Instant | None = None
+        #: Set when the peer's answer lets a transfer continue. Cleared by the next round.
+        self.is_eager = False
+        #: Before our sync: whether the last delta of the durable map reached the end of its log.
+        self.has_sent_records = False
+        #: These fields of the peer's last promise to us.
+        self.kept, self.lacks_records = Stamp(0), True
+        presence, durable = (Transfer(knobs, number) for number in numbers)
+        self.transfers = (presence, durable)
+
+    def is_silent(self, now: Instant, after_ms: int) -> bool:
+        """Return whether the peer has sent nothing for `after_ms`, or nothing at all."""
+        return self.last_message_at is None or now - self.last_message_at >= after_ms
+
+
+class Gossip:
+    """Tracks the peers of one replica, and builds the messages of each round.
+
+    A round is due after a change, but at least `gossip_interval_ms` after the last one with rows.
+    Silent peers receive only greetings.
+
+    Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
+    name among those that receive from the other zone. The other replicas get the changes from it.
+
+    A leaving or resting replica comes last as a bridge and as the zone's leader. Another replica
+    so takes over while it still runs.
+    """
+
+    def __init__(
+        self, node: NodeId, shard: ShardId, store: ShardStore, knobs: Knobs, now: Now
+    ) -> None:
+        self._node = node
+        self._store = store
+        self._shard = shard
+        self._knobs = knobs
+        #: The other replicas of the shard, in all zones.
+        self._peers: dict[NodeName, Peer] = {}
+        #: Peers outlive their removal. Otherwise the numbers of our deltas would start over, and a
+        #: restored zone would acknowledge a new delta with the number of an old one.
+        self._former: dict[NodeName, Peer] = {}
+        self._zone = zone_of(node)
+        #: The peers in our zone, and those in each other zone, sorted by name.
+        self._local: list[tuple[NodeName, Peer]] = []
+        self._remote: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
+        #: The replicas of our zone that are leaving or resting, which may include this one.
+        self.retiring: Collection[NodeName] = ()
+        #: The durable vector of our file, or None without a disk.
+        self.saved: VersionVector | None = None
+        #: Set while the shard may have records that are in no file which this replica has seen.
+        self.lacks_records = False
+        self.next_round = now.instant
+        self._next_promise = self._next_rows = now.instant
+        #: The silence timeout. It tolerates one late or lost idle round.
+        self._silence_ms = max(knobs.peer_silence_ms, 2 * knobs.gossip_idle_ms)
+
+    def __len__(self) -> int:
+        return len(self._peers)
+
+    def __iter__(self) -> Iterator[tuple[NodeName, Peer]]:
+        return iter(self._peers.items())
+
+    def known(self) -> list[NodeId]:
+        """Return the incarnations of the peers that have sent a message."""
+        return [peer.node for peer in self._peers.values() if peer.node is not None]
+
+    def unmet(self) -> list[NodeId]:
+        """Return a placeholder incarnation, older than any real one, for each peer never seen."""
+        return [NodeId(f"{name}/0") for name, peer in self._peers.items() if peer.node is None]
+
+    def all_have_records(self, now: Now) -> bool:
+        """Return whether the peers that gossip with us keep up with our durable map."""
+        return all(
+            self._store.is_current(peer.transfers[DURABLE].acked or VersionVector())
+            for peer in self._peers.values()
+            if peer.last_message_at is not None
+            and now.instant - peer.last_message_at < self._knobs.unreachable_after_ms
+        )
+
+    def note_peers(self, names: Iterable[NodeName], now: Now) -> None:
+        """Set the other replicas of the shard, and schedule a round immediately."""
+        self._former |= self._peers
+        self._peers = {name: self._former.get(name) or Peer(self._knobs) for name in sorted(names)}
+        zones = {self._zone, *map(zone_of, self._peers)}
+        for name, peer in self._former.items():
+            if name not in self._peers and zone_of(name) in zones:
+                # The shard has moved away from that worker. If it returns, its replica is new.
+                self._former[name] = Peer(self._knobs, (one.number for one in peer.transfers))
+        self._local, self._remote = [], {}
+        for name, peer in self._peers.items():
+            zone = zone_of(name)
+            group = self._local if zone == self._zone else self._remote.setdefault(zone, [])
+            group.append((name, peer))
+        # An overdue round stays overdue. Otherwise the replica would not notice its own stall.
+        self.next_round = min(self.next_round, now.instant)
+
+    def want_round(self, now: Now) -> None:
+        """Schedule a round as soon as `gossip_interval_ms` allows."""
+        self.next_round = min(self.next_round, max(now.instant, self._next_rows))
+
+    def want_idle_round(self, now: Now, *, within_ms: int = 0) -> None:
+        """Bring the next idle round forward."""
+        self._next_promise = min(self._next_promise, Instant(now.instant + within_ms))
+        self.next_round = min(self.next_round, self._next_promise)
+
+    def is_idle_round(self, now: Now) -> bool:
+        """Return whether promises to all peers are due, and schedule the next idle round."""
+        idle = now.instant >= self._next_promise
+        if idle:
+            self._next_promise = now.next_multiple(self._knobs.gossip_idle_ms, after_ms=JITTER_MS)
+        self.next_round = self._next_promise
+        return idle
+
+    def note_message(
+        self, node: NodeId, message: GossipDelta | GossipPromise, now: Now
+    ) -> Peer | None:
+        """Record gossip and return its peer, or None for an unknown node or an old incarnation."""
+        peer = self._peers.get(name_of(node))
+        if peer is None:
+            return None
+        if peer.node != node:
+            late = peer.node is not None and is_newer(peer.node, node)
+            # If the stored incarnation is silent, this is not a late message from an older one. It
+            # comes from a new incarnation on a host with a clock that is behind.
+            if late and not peer.is_silent(now.instant, self._knobs.peer_silence_ms):
+                return None
+            presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
+            peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
+            peer.kept, peer.lacks_records = Stamp(0), True
+            self.want_round(now)
+        peer.last_message_at, peer.ready = now.instant, message.ready
+        peer.receives_from_us = message.receiver is not None
+        if isinstance(message, GossipPromise):
+            peer.bridges, peer.lacks_records = message.bridges, message.lacks_records
+            peer.kept = message.kept if message.receiver == self._node else Stamp(0)
+            is_requested = message.receiver is None or self._zone in message.bridges
+            peer.requested_at = now.instant if is_requested else None
+        return peer
+
+    def note_ack(self, node: NodeId, message: GossipAck, now: Now) -> None:
+        """Record a peer's answer to a delta."""
+        peer = self._peers.get(name_of(node))
+        if peer is None or node != peer.node or message.receiver != self._node:
+            return
+        peer.last_message_at = now.instant
+        transfer = peer.transfers[message.map]
+        # Rebuild a delta immediately if its base has an origin that the peer stopped trusting.
+        continues = transfer.note_seen(message.seen, Origin(node))
+        if message.lost:
+            continues |= transfer.note_loss(message.transfer)
+        elif message.accepted:
+            continues |= transfer.note_accepted(message.transfer, now.instant)
+        else:
+            transfer.note_refusal(message.transfer)
+        if continues:
+            peer.is_eager = True
+            self.want_round(now)
+
+    def is_zone_leader(self, now: Now) -> bool:
+        """Return whether we act for our zone, as the smallest name among its connected replicas."""
+        return not any(
+            self._precedes_us(name) and self._is_connected(peer, now) for name, peer in self._local
+        )
+
+    def _precedes_us(self, name: NodeName) -> bool:
+        ours = name_of(self._node)
+        return (name in self.retiring, name) < (ours in self.retiring, ours)
+
+    def synced(self, names: Collection[NodeName], now: Now) -> list[Peer]:
+        """Return the local peers among `names` that are synced and connected."""
+        return [
+            peer
+            for name, peer in self._local
+            if name in names and peer.ready and self._is_connected(peer, now)
+        ]
+
+    def _is_silent(self, peer: Peer, now: Now) -> bool:
+        return peer.is_silent(now.instant, self._silence_ms)
+
+    def _is_connected(self, peer: Peer, now: Now) -> bool:
+        """Return whether the link works both ways. Only then can the peer relay our changes."""
+        return peer.receives_from_us and not self._is_silent(peer, now)
+
+    def bridges(self, now: Now) -> tuple[ZoneId, ...]:
+        """Return the zones that we receive from and that have no bridge with a smaller name."""
+        if not self._remote:
+            return ()
+        return tuple(
+            zone
+            for zone, peers in self._remote.items()
+            if not all(self._is_silent(peer, now) for _, peer in peers)
+            and not any(map(self._precedes_us, self._bridging_peers(zone, now)))
+        )
+
+    def _bridging_peers(self, zone: ZoneId, now: Now) -> list[NodeName]:
+        """Return the connected local peers that claim to be a bridge to the zone."""
+        return [
+            name
+            for name, peer in self._local
+            if zone in peer.bridges and self._is_connected(peer, now)
+        ]
+
+    def _recipients(self, bridges: tuple[ZoneId, ...], now: Now) -> list[tuple[NodeName, Peer]]:
+        """Return all local peers, and the first connected peer of each zone that we bridge to.
+
+        Peers that sort before that one are included, so that the preferred bridges reconnect after
+        a partition. While a zone has no lasting bridge, every replica probes it. Every replica also
+        answers remote peers that probe our zone or bridge to it.
+        """
+        recipients = self._local.copy() if self._remote else self._local
+        for zone, peers in self._remote.items():
+            lasting = [one for one in self._bridging_peers(zone, now) if one not in self.retiring]
+            probes = zone in bridges or not lasting
+            for name, peer in peers:
+                is_found = self._is_connected(peer, now)
+                # Acknowledgements do not count. Otherwise two non-bridges would gossip forever.
+                is_requested = (
+                    peer.requested_at is not None
+                    and now.instant - peer.requested_at < self._silence_ms
+                )
+                if probes or is_requested:
+                    recipients.append((name, peer))
+                probes = probes and not is_found
+        return recipients
+
+    def all_restarted(self) -> bool:
+        """Return whether every local peer has reported that it is not synced, or there is none."""
+        return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
+
+    def all_sent_records(self) -> bool:
+        """Return whether every local peer has sent us all its durable records."""
+        return all(peer.has_sent_records for _, peer in self._local)
+
+    def all_lack_records(self) -> bool:
+        """Return whether no replica of our zone has found the shard in a file."""
+        return self.lacks_records and all(peer.lacks_records for _, peer in self._local)
+
+    def deltas(self, now: Now, *, ready: bool) -> list[tuple[NodeName, GossipDelta]]:
+        """Return the deltas of a round between two idle rounds.
+
+        Other zones are updated in idle rounds, but a running transfer continues immediately.
+        """
+        messages: list[tuple[NodeName, GossipDelta]] = []
+        for name, peer in self._recipients(self.bridges(now), now):
+            is_eager, peer.is_eager = peer.is_eager, False
+            if not (is_eager or zone_of(name) == self._zone) or self._is_silent(peer, now):
+                continue
+            for which, transfer in enumerate(peer.transfers):
+                if transfer.lags(self._store.maps[which]):
+                    step = self._next_range(name, transfer, which, now, idle=False)
+                    if step is not None:
+                        messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+        return messages
+
+    def promises(
+        self, reports: list[GatewayReport], now: Now, *, ready: bool
+    ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
+        """Return the messages of an idle round: for each peer its missing rows, and a promise."""
+        messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
+        bridges = self.bridges(now)
+        ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
+        seen = (self._store.trusted(PRESENCE, now), self._store.durable.vector)
+        for name, peer in self._recipients(bridges, now):
+            peer.is_eager = False
+            presence, durable = peer.transfers
+            is_silent = self._is_silent(peer, now)
+            greets = is_silent or presence.acked is None or durable.acked is None
+            positions = [_NO_POSITION, _NO_POSITION]
+            for which, transfer in enumerate(peer.transfers):
+                if is_silent:
+                    transfer.interrupt()
+                if greets:
+                    continue
+                # An unsynced peer needs a promise of both maps, to learn that it has caught up.
+                is_news = which == PRESENCE or not peer.ready
+                is_news = is_news or not transfer.is_settled(self._store.durable)
+                step = self._next_range(name, transfer, which, now, idle=True) if is_news else None
+                if step is not None and step.number:
+                    messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+                positions[which] = (
+                    Position(transfer.accepted)
+                    if step is None or step.number
+                    else Position(transfer.accepted, step.follows, step.stretch)
+                )
+            promise = GossipPromise(
+                receiver=None if greets else peer.node,
+                clock=self._store.clock.last,
+                bases=(presence.acked or _NO_VECTOR, durable.acked or _NO_VECTOR),
+                seen=seen,
+                ready=ready,
+                holders=reports if zone_of(name) == self._zone else ours,
+                relayed=[] if zone_of(name) == self._zone else relayed,
+                lacks_records=self.lacks_records,
+                bridges=bridges,
+                shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
+                kept=self._kept_of(peer) if name in self.retiring else Stamp(0),
+            )
+            messages.append((name, promise))
+        return messages
+
+    def _for_other_zones(
+        self, reports: list[GatewayReport]
+    ) -> tuple[list[GatewayReport], list[GatewayReport]]:
+        """Return the reports on our zone's gateways, and those on the others' live ones."""
+        ours = [one for one in reports if zone_of(one.gateway) == self._zone]
+        alive = (one for one in reports if one.silent_since is None)
+        return ours, [one for one in alive if zone_of(one.gateway) != self._zone]
+
+    def _kept_of(self, peer: Peer) -> Stamp:
+        """Return the peer's stamp that both our presence map and our saved records cover."""
+        origin, (presence, durable) = Origin(peer.node or ""), self._store.vectors
+        return min(presence[origin], (durable if self.saved is None else self.saved)[origin])
+
+    def _next_range(
+        self, name: NodeName, transfer: Transfer, which: int, now: Now, *, idle: bool
+    ) -> Range | None:
+        """Read the log. A peer in another zone must answer, since it may send us no promises."""
+        return transfer.next_range(
+            self._store.maps[which],
+            self._store.withheld(which, now),
+            now.instant,
+            idle=idle,
+            urgent=zone_of(name) != self._zone,
+        )
+
+    def _delta(self, peer: Peer, which: int, step: Range, now: Now, *, ready: bool) -> GossipDelta:
+        self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
+        transfer, rows = peer.transfers[which], step.rows
+        return GossipDelta(
+            shard=self._shard,
+            receiver=peer.node or NodeId(""),
+            map=which,
+            base=transfer.acked or _NO_VECTOR,
+            seen=self._store.trusted(which, now),
+            clock=self._store.clock.last,
+            stretch=step.stretch,
+            ready=ready,
+            transfer=step.number,
+            follows=step.follows,
+            accepted=transfer.accepted,
+            rows=rows if isinstance(rows, list) else [],
+            packed=None if isinstance(rows, list) else rows,
+            more=step.more,
+            urgent=step.urgent,
+        )

@@ -1,0 +1,1 @@
+"""The records of the durable map. Start with `user_records`."""

@@ -1,0 +1,333 @@
+"""The life of a client's connection: when to dial, how to greet, and when to give it up."""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from presence_actors.config import Knobs
+from presence_actors.core.contract import Rng
+from presence_actors.core.ids import SessionId, UserId
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.vocabulary import (
+    DOUBT_CAP,
+    STATUSES_CAP,
+    CloseCode,
+    Err,
+    ErrorCode,
+    Goaway,
+    Hello,
+    Intent,
+    Ping,
+    Welcome,
+)
+
+__all__ = ["Handshake", "Heartbeat", "Reaction", "ReconnectPolicy"]
+
+# Decides whether a client dials again, which gateway, and when.
+#
+# A *round* tries each known gateway once. The first round fits into the grace period, so that
+# subscribers do not notice the interruption. The backoff lies between rounds, so that a dead
+# gateway costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all
+# reconnect at the same moment.
+
+#: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
+_QUICK_MS_MAX: Final = 1_000
+#: The timeout for a welcome. It doubles with each round through all gateways, because gateways are
+#: slow in a reconnect storm, and giving up early would add to the load.
+_GREETING_MS_MAX: Final = 5_000
+_GREETING_MS_LIMIT: Final = 20_000
+#: The maximum number of learnt gateways. Further ones are ignored.
+_GATEWAYS_MAX: Final = 64
+#: The minimum wait after a refused token. A revocation also covers the rest of its second.
+_REFUSED_MS: Final = 1_000
+#: The jitter on top of it, which doubles with each refusal.
+_REFUSED_JITTER_MS: Final = 250
+#: So many refused tokens in a row, over about three minutes, end the session.
+_REFUSALS_MAX: Final = 12
+_FINAL_CODES: Final = range(4400, 4500)
+
+
+class Reaction(enum.Enum):
+    """What a client does after a close; see "Retry, ask again or end" in docs/protocol.md."""
+
+    RETRY = enum.auto()
+    ASK_AGAIN = enum.auto()
+    END = enum.auto()
+
+
+class ReconnectPolicy:
+    """Tracks the known gateways and the attempts to reach one.
+
+    Args:
+        urls: The gateways to try, in this order. Others are learnt later.
+        knobs: The waits, and the grace period until a gateway sends its own.
+        rng: The source of jitter.
+    """
+
+    def __init__(self, urls: list[str], knobs: Knobs, rng: Rng) -> None:
+        self._given = list(urls)
+        self._learnt: list[str] = []
+        self._knobs = knobs
+        self._rng = rng
+        #: The gateway that is in use, or is tried next.
+        self.url = urls[0]
+        #: Attempts since the last established connection.
+        self.attempts = 0
+        #: When the first of them began, and when the current round began.
+        self._first_at = self._round_at = Instant(0)
+        #: Why gateways have refused tokens since the last established connection.
+        self.refusals: list[str] = []
+        self.grace_ms = knobs.grace_connection_ms
+        #: How long the current attempt may take until the welcome.
+        self.greeting_ms = 0
+        #: What the gateway sent before it closes. `note_lost` clears both, a welcome the error.
+        self.goaway: Goaway | None = None
+        self.error: Err | None = None
+
+    @property
+    def urls(self) -> list[str]:
+        """All known gateways, in the order in which they are tried."""
+        return list(dict.fromkeys([*self._given, *self._learnt, self.url]))
+
+    def learn(self, gateways: list[str], *, more: bool = False) -> None:
+        """Replace the gateways learnt so far or, with `more`, add to them."""
+        # Never downgrade to an unencrypted connection, which would expose the token.
+        is_secure = self._given[0].startswith("wss:")
+        urls = [_with_path(url) for url in gateways if url.startswith("wss:") or not is_secure]
+        learnt = [*self._learnt, *urls] if more else urls
+        self._learnt = list(dict.fromkeys(learnt))[:_GATEWAYS_MAX]
+
+    def advance(self) -> None:
+        """Go on to the next gateway."""
+        urls = self.urls
+        self.url = urls[(urls.index(self.url) + 1) % len(urls)]
+
+    def note_connected(self, url: str) -> None:
+        """Record an established connection to this gateway, and reset the backoff."""
+        self.url, self.attempts, self.refusals = url, 0, []
+
+    def reaction_to(self, code: int, *, can_ask: bool, may_have_moved: bool) -> Reaction:
+        """Return the reaction to a close code.
+
+        Args:
+            code: The close code.
+            can_ask: Whether the application has a function for new tokens.
+            may_have_moved: Whether a later attempt of this client may have taken the session.
+        """
+        if code == CloseCode.UNAUTHORIZED and can_ask and len(self.refusals) + 1 < _REFUSALS_MAX:
+            return Reaction.ASK_AGAIN
+        if code == CloseCode.REPLACED and may_have_moved:
+            return Reaction.RETRY
+        return Reaction.END if code in _FINAL_CODES else Reaction.RETRY
+
+    def note_refused(self, reason: str) -> int:
+        """Move on after a refused token, and return the wait in ms before asking for another."""
+        has_expired = self.error is not None and self.error.code is ErrorCode.TOKEN_EXPIRED
+        min_ms = 0 if has_expired and not self.refusals else _REFUSED_MS
+        self.refusals.append(reason)
+        self.goaway = self.error = None
+        self.advance()
+        jitter_ms = min(_REFUSED_JITTER_MS << len(self.refusals), self._knobs.reconnect_ms_max)
+        return min_ms + int(self._rng.random() * jitter_ms)
+
+    def begin(self, now: Instant) -> None:
+        """Count an attempt, and set its `greeting_ms`."""
+        count = len(self.urls)
+        rounds, tried = divmod(self.attempts, count)
+        if not tried:
+            self._first_at, self._round_at = self._first_at if rounds else now, now
+        self.attempts += 1
+        greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
+        self.greeting_ms = min(greeting_ms << min(rounds, 10), _GREETING_MS_LIMIT)
+
+    def note_lost(self, now: Instant, *, drained: bool) -> int:
+        """Move on after a lost connection or a failed attempt, and return the wait in ms."""
+        wait_ms = self.wait_ms(now, self.goaway, self.error, drained=drained)
+        named = self.goaway.gateways[:1] if self.goaway is not None else []
+        self.goaway = self.error = None
+        # Only a gateway that was in use chooses the next. Otherwise two that drain would send the
+        # client back and forth.
+        if named and not self.attempts and _with_path(named[0]) in self.urls:
+            self.url = _with_path(named[0])
+        elif self.attempts == len(self.urls) > 1:
+            # Begin later rounds anywhere. Otherwise all clients would return to the same gateway.
+            self.url = self.urls[int(self._rng.random() * self.attempts)]
+        else:
+            self.advance()
+        return wait_ms
+
+    def wait_ms(
+        self, now: Instant, goaway: Goaway | None, error: Err | None, *, drained: bool = False
+    ) -> int:
+        """Return the wait before the next attempt, given what the gateway sent before it closed."""
+        count = len(self.urls)
+        quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
+        min_ms = (error.retry_after_ms or 0) if error is not None else 0
+        rounds, tried = divmod(self.attempts, count)
+        if drained:
+            bound_ms = min(self._knobs.reconnect_jitter_ms, self.grace_ms * 2 // 3)
+            if goaway is not None:
+                min_ms = max(min_ms, goaway.retry_in_ms)
+                bound_ms = min(bound_ms, goaway.jitter_ms)
+        elif rounds and tried:
+            return min_ms  # The backoff before this round has spread the clients.
+        else:
+            # Rounds begin at most this far apart, which `Knobs.returns_ms` relies on.
+            period_ms = self._knobs.reconnect_jitter_ms + 2 * (self._round_at - self._first_at)
+            left_ms = min(period_ms, self._knobs.reconnect_ms_max) - (now - self._round_at)
+            bound_ms = min(quick_ms << min(rounds, 30), left_ms)
+        return min_ms + int(self._rng.random() * max(bound_ms, quick_ms))
+
+
+def _with_path(url: str) -> str:
+    """Add the default path to a URL. Otherwise one gateway could be listed under two URLs.
+
+    >>> _with_path("ws://127.0.0.1:4000"), _with_path("wss://presence.example/eu")
+    ('ws://127.0.0.1:4000/ws', 'wss://presence.example/eu')
+    """
+    scheme, _, rest = url.partition("://")
+    host, _, path = rest.partition("/")
+    return url if path else f"{scheme}://{host}/ws"
+
+
+# Builds each `hello`, and keeps what the last `welcome` assigned to the session.
+
+
+class Handshake:
+    """The identity of a session across its connections."""
+
+    def __init__(self, token: str | None, device: str) -> None:
+        self.token = token
+        self._device = device
+        self.session: SessionId | None = None
+        self.user: UserId | None = None
+        #: Grows with each attempt to resume.
+        self.resume = 0
+        #: The gateway that sent the last welcome, its address, and the attempt that it answered.
+        self.gateway = self.url = ""
+        self._welcomed_resume = 0
+        #: The status, and the time of the last use, in the last hello.
+        self._reported: tuple[str, Instant | None] = ("", None)
+
+    @property
+    def has_retried(self) -> bool:
+        """Whether another hello was sent after the last welcome."""
+        return self.resume > self._welcomed_resume
+
+    def hello(self, status: str, intent: Intent | None, used_at: Instant, now: Instant) -> Hello:
+        """Count an attempt and return its hello."""
+        self._reported = (status, used_at)
+        if self.resume >= RESUME_MAX:
+            self.session, self.resume = None, 0
+        if self.session is not None:
+            self.resume += 1
+        return Hello(
+            token=self.token,
+            session=self.session,
+            resume=self.resume,
+            device=self._device,
+            status=status,
+            idle_ms=now - used_at,
+            intent=intent,
+            caps=[DOUBT_CAP, STATUSES_CAP],
+        )
+
+    def token_hello(self) -> Hello:
+        """Return the hello in which the driver sends a new token on an open connection."""
+        return Hello(session=self.session, resume=self.resume)
+
+    def note_welcome(self, welcome: Welcome, url: str) -> bool:
+        """Record a welcome, and return whether it resumed the session."""
+        resumed = self.session == welcome.session
+        self.session, self.user = welcome.session, welcome.user
+        self.gateway, self.url = welcome.gateway, url
+        self.resume = max(self.resume, welcome.resume) if resumed else welcome.resume
+        self._welcomed_resume = self.resume
+        return resumed
+
+    def reported_status(self, used_at: Instant | None) -> str:
+        """Return the status in the last hello, or "" if the device was used after that hello.
+
+        The empty status makes the client send its status again, which reports the use.
+        """
+        status, reported_use = self._reported
+        return status if used_at == reported_use else ""
+
+
+# Schedules a client's heartbeats and detects an unresponsive gateway.
+#
+# Any frame proves liveness, in both directions. A client sends a heartbeat when it has sent nothing
+# or received nothing for about one interval. The heartbeat requests a pong unless a frame arrived
+# within the last half interval, so a busy connection needs no pongs.
+#
+# Only an unanswered ping marks a gateway as unresponsive. Silence alone proves nothing, because the
+# client may have been suspended.
+
+#: The timeout for a pong, unless a quarter of the lease is shorter.
+_ANSWER_MS_MAX: Final = 5_000
+
+
+class Heartbeat:
+    """Times the heartbeats of a session, across its connections.
+
+    Args:
+        heartbeat_ms: The interval within which a frame should be sent, and one received.
+        lease_ms: How long the gateway keeps a silent client.
+        rng: The source of jitter.
+    """
+
+    def __init__(self, heartbeat_ms: int, lease_ms: int, rng: Rng) -> None:
+        self.heartbeat_ms = heartbeat_ms
+        self.lease_ms = lease_ms
+        self._rng = rng
+        #: When the last frame arrived.
+        self.received_at = Instant(0)
+        self._sent_at = Instant(0)
+        self._wait_ms = heartbeat_ms
+        #: Set by a ping that requests a pong, cleared by the next frame from the gateway.
+        self._pinged_at: Instant | None = None
+
+    @property
+    def answer_ms(self) -> int:
+        """The time that the gateway has to answer."""
+        return min(_ANSWER_MS_MAX, self.lease_ms // 4)
+
+    def note_received(self, now: Instant) -> None:
+        """Record that a frame arrived from the gateway."""
+        self.received_at, self._pinged_at = now, None
+
+    def note_sent(self, now: Instant) -> None:
+        """Record that the client sent a frame."""
+        self._sent_at = now
+        self._wait_ms = max(1, int(self.heartbeat_ms * (0.8 + 0.2 * self._rng.random())))
+
+    def deadline(self) -> Instant:
+        """Return when the next heartbeat or an awaited pong is due."""
+        if self._pinged_at is None:
+            return self._beat_at
+        return min(self._beat_at, Instant(self._pinged_at + self.answer_ms))
+
+    @property
+    def _beat_at(self) -> Instant:
+        silent_since = self.received_at if self._pinged_at is None else self._sent_at
+        return Instant(min(self._sent_at, silent_since) + self._wait_ms)
+
+    def is_unanswered(self, now: Instant) -> bool:
+        """Return whether a ping has timed out."""
+        return self._pinged_at is not None and now >= self._pinged_at + self.answer_ms
+
+    def take_due(self, now: Instant) -> Ping | None:
+        """Return the heartbeat that is due, if any."""
+        if now < self._beat_at:
+            return None
+        if now - self.received_at < self.heartbeat_ms // 2:
+            return Ping(quiet=True)
+        return self.ask(now)
+
+    def ask(self, now: Instant) -> Ping:
+        """Return a ping that requests a pong, and start the timeout unless it is running."""
+        if self._pinged_at is None:
+            self._pinged_at = now
+        return Ping(t=now)

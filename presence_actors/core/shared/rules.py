@@ -1,0 +1,352 @@
+"""Encodes *rules*: the durable records that restrict who sees whom."""
+
+from __future__ import annotations
+
+import heapq
+import sys
+from hashlib import blake2b
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from crdt import Key, Origin, Row, Stamp
+from crdt.rows import epoch_move
+from presence_actors.core.epochs import made_at, turn_of
+from presence_actors.core.ids import UserId, user_topic
+from presence_actors.core.instants import WallMs
+from presence_actors.core.values import (
+    FOR_ALL,
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
+    RETURNED,
+    Goodbye,
+    decode_entry,
+    decode_notified,
+)
+
+__all__ = [
+    "ALL",
+    "ERASED_BY",
+    "FORGOTTEN",
+    "HIDDEN_FROM",
+    "HIDES",
+    "LAST_SEEN_PRIVATE",
+    "REVOKED",
+    "REVOKED_ID",
+    "REVOKED_ROOM",
+    "REVOKED_WATCH",
+    "STATE_BITS",
+    "Marker",
+    "Markers",
+    "ends_at",
+    "generation_of",
+    "goodbye_in",
+    "has_ended",
+    "holder_of",
+    "is_marker",
+    "is_on",
+    "is_revocation",
+    "is_rule",
+    "made_by",
+    "marker_in",
+    "marker_row",
+    "other_user_in",
+    "revocation",
+    "rule_key",
+    "rule_over",
+    "switched_at",
+    "switched_off",
+    "switched_on",
+]
+
+# Encodes *rules*: the durable records that restrict who sees whom.
+#
+# The key of a rule is (a user's topic, that user, kind), like that of any durable record.
+#
+# =====================  =================  ==================================================
+# kind                   in the topic of    meaning
+# =====================  =================  ==================================================
+# ``hides/ALICE``        the watcher        ALICE is hidden from the watcher. Gateways apply it
+# ``hidden_from/BOB``    the hidden user    The same block, for listing
+# ``last_seen_private``  the user           Watchers get no last-seen time
+# ``revoked``            a user, or `ALL`   Tokens and permits issued up to a time are refused
+# ``revoked_room/NAME``  the user           The same, for the topic of a room or a watched user.
+#                                           A ``*`` at its end stands for anything
+# ``revoked_id/JTI``     `ALL`              One token or permit is refused
+# ``forgotten/HASH``     `ALL`              A user is forgotten (`core.shared.rules`)
+# ``erased_by/WORKER``   `ALL`              A worker has erased users (`core.replica.records.erasure`)
+# =====================  =================  ==================================================
+#
+# The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
+# one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew
+# of.
+#
+# The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
+#
+# Rules are stored on disk. A change to them needs a new version of the file format.
+
+HIDES: Final = "hides/"
+HIDDEN_FROM: Final = "hidden_from/"
+LAST_SEEN_PRIVATE: Final = "last_seen_private"
+REVOKED: Final = "revoked"
+REVOKED_ROOM: Final = "revoked_room/"
+REVOKED_WATCH: Final = REVOKED_ROOM + "user:"
+REVOKED_ID: Final = "revoked_id/"
+FORGOTTEN: Final = "forgotten/"
+ERASED_BY: Final = "erased_by/"
+#: Stands for all users of a namespace. No user id has a control character.
+ALL: Final = UserId("\x1f")
+
+_OTHER_KINDS: Final = frozenset([INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY])
+
+
+class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    #: When the record may be dropped, or None.
+    ends: WallMs | None = None
+    #: What the watcher of a block sees of the hidden user.
+    instead: Goodbye | None = None
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_DECODER: Final = msgspec.msgpack.Decoder(_Value)
+
+
+def rule_key(namespace: str, user: str, kind: str) -> Key:
+    """Return the key of a rule."""
+    return user_topic(namespace, user), user, kind
+
+
+def is_rule(row: Row) -> bool:
+    """Return whether a durable record is a rule."""
+    return row.key[2] not in _OTHER_KINDS
+
+
+def is_revocation(row: Row) -> bool:
+    """Return whether a durable record is a revocation."""
+    return row.key[2].startswith(REVOKED)
+
+
+def other_user_in(kind: str) -> str | None:
+    """Return the user that the kind of a rule names, if any."""
+    if kind.startswith(REVOKED_WATCH):
+        return kind.removeprefix(REVOKED_WATCH)
+    return kind.partition("/")[2] if kind.startswith((HIDES, HIDDEN_FROM)) else None
+
+
+def holder_of(kind: str) -> str:
+    """Return the holder of the rules of a kind: `FOR_ALL` if every gateway receives them."""
+    return FOR_ALL if kind.startswith((REVOKED, FORGOTTEN)) else ""
+
+
+def revocation(key: Key, up_to: WallMs, *, ends: WallMs | None) -> Row:
+    """Return an unstamped revocation of all that its key names and that was issued by `up_to`."""
+    return Row(key, Stamp(0), Origin(""), up_to, 1, FOR_ALL, _ENCODER.encode(_Value(ends)))
+
+
+def switched_on(key: Key, wall: WallMs, instead: Goodbye | None = None) -> Row:
+    """Return an unstamped switch that is on. `rule_over` orders it after the stored one."""
+    return Row(key, Stamp(0), Origin(""), 2 * wall, 1, "", _ENCODER.encode(_Value(None, instead)))
+
+
+def switched_off(current: Row) -> Row:
+    """Return the unstamped switch that undoes `current`, and nothing newer."""
+    return Row(
+        current.key, Stamp(0), Origin(""), current.epoch | 1, 1, "", _ENCODER.encode(_Value())
+    )
+
+
+def is_on(switch: Row | None) -> bool:
+    """Return whether a switch exists and is on."""
+    return switch is not None and not switch.epoch & 1
+
+
+def switched_at(switch: Row) -> WallMs:
+    """Return when a switch was last switched on."""
+    return WallMs(switch.epoch >> 1)
+
+
+def goodbye_in(block: Row) -> Goodbye:
+    """Return what the watcher of a block sees of the hidden user."""
+    return _DECODER.decode(block.value).instead or Goodbye()
+
+
+def ends_at(rule: Row) -> WallMs | None:
+    """Return when a rule ends, or None if it is kept."""
+    return _DECODER.decode(rule.value).ends
+
+
+def has_ended(record: Row, wall: WallMs) -> bool:
+    """Return whether a durable record is a rule that has ended. Only rules for all gateways do."""
+    end = ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
+    return end is not None and end <= wall
+
+
+def rule_over(new: Row, current: Row | None) -> Row | None:
+    """Return the record to write for a new rule, or None if `current` holds.
+
+    Switching on always succeeds. A repeated block keeps its first goodbye; otherwise the watcher
+    would learn whether the user has been online since.
+    """
+    if current is None:
+        return new
+    if new.holder == FOR_ALL or not is_on(new):
+        return new if new.epoch > current.epoch else None
+    value = current.value if is_on(current) else new.value
+    return new._replace(epoch=max(new.epoch, (current.epoch | 1) + 1), value=value)
+
+
+# Encodes the *markers* of forgotten users, and decides which records they erase.
+#
+# A marker is a rule in every shard, since any shard may have a block that names the user. It has a
+# keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
+# tombstone, wherever it turns up.
+#
+# A rule is erased if it was made by the marker's time. For a user's own records, time is not
+# enough: a zone that is cut off keeps writing them. So whatever writes one in knowledge of the
+# marker puts the marker's *generation* into its epoch, and records without it are erased. The
+# generation also makes the records of a user who signs up again supersede the erased ones. In place
+# of a generation, entries have the flag `RETURNED`.
+#
+# Markers are stored on disk. A change to them needs a new version of the file format.
+
+_DIGEST_BYTES: Final = 12
+#: Leaves 22 bits, the width of an intent's turn.
+_GENERATION_SHIFT: Final = 20
+#: In the epoch of a webhook record, the generation is above this many bits of delivery state.
+STATE_BITS: Final = 2
+
+
+class Marker(NamedTuple):
+    """When a user was forgotten, and the secret under which the id is hashed."""
+
+    at: WallMs
+    secret: bytes
+
+
+class _MarkerValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of a marker. Its first fields are those of any rule."""
+
+    ends: WallMs
+    instead: None
+    secret: Annotated[bytes, msgspec.Meta(max_length=blake2b.MAX_KEY_SIZE)]
+
+
+_MARKER_DECODER: Final = msgspec.msgpack.Decoder(_MarkerValue)
+
+
+def _kind_of(user: str, secret: bytes) -> str:
+    name = user.encode("utf-8", "surrogatepass")
+    return FORGOTTEN + blake2b(name, key=secret, digest_size=_DIGEST_BYTES).hexdigest()
+
+
+def marker_row(namespace: str, user: str, marker: Marker, *, kept_ms: int) -> Row:
+    """Return a marker as an unstamped rule."""
+    key = rule_key(namespace, ALL, _kind_of(user, marker.secret))
+    value = _ENCODER.encode(_MarkerValue(WallMs(marker.at + kept_ms), None, marker.secret))
+    return Row(key, Stamp(0), Origin(""), marker.at, 1, FOR_ALL, value)
+
+
+def marker_in(row: Row) -> Marker:
+    """Decode a marker."""
+    return Marker(WallMs(row.epoch), _MARKER_DECODER.decode(row.value).secret)
+
+
+def is_marker(row: Row) -> bool:
+    """Return whether a durable record is a marker."""
+    return row.key[2].startswith(FORGOTTEN)
+
+
+def generation_of(forgotten_at: WallMs | None) -> int:
+    """Return a number that grows with the time of a marker; 0 without a marker."""
+    return (forgotten_at or 0) >> _GENERATION_SHIFT
+
+
+def made_by(record: Row) -> WallMs:
+    """Return the earliest time of a marker that erases a durable record."""
+    if is_revocation(record):
+        return WallMs(record.epoch // 1_000 * 1_000)  # A marker revokes its whole second, too.
+    if is_rule(record):
+        return switched_at(record)
+    # The epoch of a last-seen record has the layout of an intent's.
+    return decode_notified(record.value).at if record.key[2] == NOTIFIED_KEY else made_at(record)
+
+
+class Markers:
+    """Finds the marker of a user. That takes one hash for each secret of the namespace."""
+
+    def __init__(self) -> None:
+        #: {namespace: {secret: {kind of a marker: its time}}}. No level is empty.
+        self._times: dict[str, dict[bytes, dict[str, WallMs]]] = {}
+        #: A heap of each marker's end, time, namespace and kind.
+        self._ends: list[tuple[WallMs, WallMs, str, str]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._times)
+
+    def add(self, marker: Row) -> bool:
+        """Store a marker, and return whether it is new or later than the stored one."""
+        namespace, kind = sys.intern(marker.key[0].partition("/")[0]), marker.key[2]
+        value, at = _MARKER_DECODER.decode(marker.value), WallMs(marker.epoch)
+        times = self._times.setdefault(namespace, {}).setdefault(value.secret, {})
+        is_new = at > times.get(kind, -1)
+        if is_new:
+            times[kind] = at
+            heapq.heappush(self._ends, (value.ends, at, namespace, kind))
+        return is_new
+
+    def drop_ended(self, wall: WallMs) -> None:
+        """Drop the markers that have been kept long enough."""
+        while self._ends and self._ends[0][0] <= wall:
+            _, at, namespace, kind = heapq.heappop(self._ends)
+            secrets = self._times.pop(namespace, {})
+            for times in secrets.values():
+                if times.get(kind) == at:
+                    del times[kind]
+            if left := {secret: times for secret, times in secrets.items() if times}:
+                self._times[namespace] = left
+
+    def secret_of(self, namespace: str) -> bytes | None:
+        """Return the secret for the next marker of a namespace, if it has markers."""
+        return min(self._times.get(namespace, ()), default=None)
+
+    def find(self, namespace: str, user: str) -> Marker | None:
+        """Return the latest marker of a user, if any."""
+        found: Marker | None = None
+        for secret, times in self._times[namespace].items() if namespace in self._times else ():
+            at = times.get(_kind_of(user, secret))
+            if at is not None and (found is None or at > found.at):
+                found = Marker(at, secret)
+        return found
+
+    def forgotten_at(self, topic: str, user: str) -> WallMs | None:
+        """Return when a user was last forgotten in the namespace of a topic, if ever."""
+        marker = self.find(topic.partition("/")[0], user) if self._times else None
+        return None if marker is None else marker.at
+
+    def latest_of(self, key: Key) -> WallMs | None:
+        """Return when any user that a record names was last forgotten, if ever."""
+        topic, user, kind = key
+        at = None if user == ALL else self.forgotten_at(topic, user)
+        if (named := other_user_in(kind)) is not None:
+            other = self.forgotten_at(topic, named)
+            return at if other is None else max(other, at or other)
+        return at
+
+    def erases(self, record: Row) -> bool:
+        """Return whether a durable record belongs to a user who has been forgotten since."""
+        at = self.latest_of(record.key) if self._times else None
+        if at is None:
+            return False
+        if is_rule(record):
+            return made_by(record) <= at
+        is_notified = record.key[2] == NOTIFIED_KEY
+        generation = epoch_move(record.epoch) >> STATE_BITS if is_notified else turn_of(record)
+        return generation < generation_of(at) or made_by(record) <= at
+
+    def ends(self, entry: Row) -> bool:
+        """Return whether a live entry is from before its user was forgotten, or ignores that."""
+        at = self.forgotten_at(*entry.key[:2])
+        return at is not None and (
+            not entry.status & RETURNED or decode_entry(entry.value).since <= at
+        )

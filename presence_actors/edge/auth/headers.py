@@ -1,0 +1,156 @@
+"""Checks the Origin, Host and Authorization headers, without the libraries that JWTs need."""
+
+from __future__ import annotations
+
+import functools
+import hmac
+import ipaddress
+import re
+import unicodedata
+from collections.abc import Collection, Iterable
+from typing import Final
+from urllib.parse import urlsplit
+
+from presence_actors.errors import ConfigError
+
+__all__ = [
+    "bearer",
+    "check_origins",
+    "is_loopback",
+    "is_loopback_host",
+    "is_operator",
+    "operator_token",
+    "origin_allowed",
+]
+
+# Checks the origin and host of a request before its token is read.
+#
+# A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
+# exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
+# reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
+# page rebound to 127.0.0.1 still sends its own host name.
+
+#: The size of the caches below. The same few addresses and names recur.
+_CACHED_MAX: Final = 1_024
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_ORIGIN: Final = re.compile(r"https?://[^\s/\\?#@*,;$%\"'<>{}]+")
+
+
+@functools.lru_cache(maxsize=_CACHED_MAX)
+def is_loopback(address: str) -> bool:
+    """Return whether a listening address is reachable from this machine only.
+
+    >>> is_loopback("127.0.0.1"), is_loopback("localhost"), is_loopback("0.0.0.0")
+    (True, True, False)
+    """
+    if address == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(address).is_loopback
+    except ValueError:
+        return False
+
+
+@functools.lru_cache(maxsize=_CACHED_MAX)
+def is_loopback_host(header: str | None) -> bool:
+    """Return whether a Host header names a loopback host, with or without a port.
+
+    >>> is_loopback_host("localhost:4000"), is_loopback_host("[::1]:4000")
+    (True, True)
+    >>> is_loopback_host("127.0.0.1.rebind.example"), is_loopback_host(None)
+    (False, False)
+    """
+    if not header or "@" in header or "/" in header:
+        return False
+    try:
+        name = urlsplit(f"//{header}").hostname or ""
+    except ValueError:
+        return False
+    return is_loopback(name) or name.endswith(".localhost")
+
+
+def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[str]) -> bool:
+    """Return whether a page of this origin may open a socket.
+
+    A request without an origin is not from a browser, so only its token counts. Otherwise the
+    origin must be this server (with either scheme, since a proxy may terminate TLS), or match an
+    entry of `allowed` exactly.
+
+    >>> origin_allowed("http://good.example", host="h:1", allowed={"http://good.example"})
+    True
+    >>> origin_allowed("http://good.example.evil", host="h:1", allowed={"http://good.example"})
+    False
+    """
+    if origin is None or origin in allowed:
+        return True
+    return host is not None and origin in (f"http://{host}", f"https://{host}")
+
+
+def check_origins(origins: Collection[str]) -> frozenset[str]:
+    """Return the origins as they are written, and as browsers send them.
+
+    Raises:
+        ConfigError: An origin is not like ``https://app.example`` or ``http://localhost:3000``.
+    """
+    allowed = set(origins)
+    for origin in origins:
+        try:
+            allowed.add(_as_browsers_send(origin))
+        except ValueError as error:
+            raise ConfigError("allowed_origins", origin, str(error)) from error
+    return frozenset(allowed)
+
+
+def _as_browsers_send(origin: str) -> str:
+    """Return an origin in ASCII and without a default port (RFC 6454, 6.2)."""
+    parts = urlsplit(unicodedata.normalize("NFC", origin))
+    host = parts.hostname
+    if not host or not _ORIGIN.fullmatch(origin) or origin != origin.lower():
+        raise ValueError("must be scheme://host[:port] in lower case, without path or wildcard")
+    if ":" in host:
+        host = f"[{ipaddress.IPv6Address(host)}]"
+    elif not host.isascii():
+        encoded = host.encode("idna")
+        # Python's IDNA 2003 replaces a few letters, such as ß, that browsers keep.
+        if encoded.decode("idna") != host:
+            raise ValueError("must have its host in the xn-- form, as location.origin shows it")
+        host = encoded.decode()
+    port = "" if parts.port in (None, _DEFAULT_PORTS[parts.scheme]) else f":{parts.port}"
+    return f"{parts.scheme}://{host}{port}"
+
+
+def bearer(authorization: str | None) -> str | None:
+    """Return the bearer token of an Authorization header, or None.
+
+    A name in the token may be UTF-8, as most programs send it, or Latin-1, as `fetch` does.
+
+    >>> bearer("Bearer abc"), bearer("Basic abc")
+    ('abc', None)
+    """
+    if authorization is None:
+        return None
+    scheme, _, token = authorization.strip().partition(" ")
+    if scheme.lower() != "bearer":
+        return None
+    try:
+        token.encode()
+    except UnicodeEncodeError:
+        token = token.encode(errors="surrogateescape").decode("latin-1")
+    return token.strip() or None
+
+
+# Derives the operators' token from the cluster secret, which exists whatever signs users' tokens.
+#
+# The token only reads the state of the cluster, and does not reveal the secret.
+
+
+def operator_token(keys: Iterable[bytes]) -> str:
+    """Return the token for the keys of a cluster secret. During a change it has two parts."""
+    return ".".join(hmac.digest(key, b"token of operators", "sha256").hex() for key in keys)
+
+
+def is_operator(authorization: str | None, keys: Iterable[bytes]) -> bool:
+    """Return whether an `Authorization` header has the token of any of these keys."""
+    parts = (bearer(authorization) or "").encode(errors="replace").split(b".", 2)
+    expected = operator_token(keys).encode().split(b".")
+    return any(one and hmac.compare_digest(part, one) for part in parts for one in expected)

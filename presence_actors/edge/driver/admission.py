@@ -1,0 +1,347 @@
+"""Admits clients as fast as the process keeps up, and spreads the retries of the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, Protocol
+
+from presence_actors.core.effects import GatewayEffect
+from presence_actors.core.events import ClientTurnedAway, GatewayEvent
+from presence_actors.core.instants import Instant, Now
+from presence_actors.edge.driver.limits import EdgeLimits
+
+__all__ = [
+    "STEP_MS",
+    "AdmissionGate",
+    "AdmissionQueue",
+    "GatewayLike",
+    "GatewayState",
+    "Lane",
+    "Waiter",
+]
+
+# The part of the gateway machine's interface that the edge uses.
+
+
+class GatewayState(Protocol):
+    """The result of `inspect`: a Struct with at least this field."""
+
+    @property
+    def ready(self) -> bool:
+        """Whether the gateway is ready for clients."""
+        ...
+
+
+class GatewayLike(Protocol):
+    """The methods of the gateway machine that the driver calls."""
+
+    @property
+    def backlog(self) -> int:
+        """The number of users in lists that wait to be loaded."""
+        ...
+
+    @property
+    def patience_ms(self) -> int:
+        """How long a `hello` may wait for admission before its client might give up."""
+        ...
+
+    def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
+        """Handle one event and return its effects."""
+        ...
+
+    def deadline(self) -> Instant | None:
+        """Return when to wake the machine, or None."""
+        ...
+
+    def inspect(self) -> GatewayState:
+        """Return a summary of the machine's state, for operators."""
+        ...
+
+
+# Admits clients as fast as the process keeps up, and spreads the retries of the rest.
+#
+# A client's cost is unknown at its `hello`: its rooms and lists come a round trip later. So the
+# pace follows the effect. The queue advances in short steps. A step that comes late shows that open
+# connections had to wait, and cuts the pace. Every other step raises it.
+#
+# A client that cannot be admitted within its patience is refused, and gets its own retry slot.
+# Otherwise the retries would form the next storm.
+#
+# This module is pure: the caller passes the time.
+
+_MS_PER_S: Final = 1_000
+#: The interval of steps, and the interval from which a step counts as late.
+STEP_MS: Final = 5
+_LATE_MS: Final = 150
+#: Admissions per second of steps: at the start of a storm, and at least.
+_PACE_START: Final = 1_000
+_PACE_MIN: Final = 200
+#: Admissions per second of real time, and at most per step, that are made however late it is.
+#: Otherwise long ticks with another cause would keep every client out.
+_RATE_MIN: Final = 150
+_OWED_MAX: Final = 24
+#: With this many resuming clients in the queue, further handshakes wait.
+_SATURATED: Final = 48
+#: What a punctual step adds to the pace, and what a late one leaves of it.
+_PACE_GAIN: Final = 200
+_PACE_KEPT: Final = 0.8
+#: The time over which the rate of admissions is averaged.
+_AVERAGED_MS: Final = 1_000
+#: Retries come this much faster than admissions, since other gateways take a part of them.
+_RETRY_FACTOR: Final = 2
+#: And at least this many a second. A process is slowest just when it refuses most, and would later
+#: sit idle while its clients wait for their slots.
+_RETRIES_PER_S_MIN: Final = 250
+
+
+class Lane(enum.Enum):
+    """The kinds of clients. The first two take turns, and go before the third."""
+
+    RESUMING = enum.auto()
+    #: A stock client does not say whether it returns.
+    STOCK = enum.auto()
+    NEW = enum.auto()
+
+
+class Waiter(NamedTuple):
+    """A client in the queue."""
+
+    #: Admits the client. Returns False if it has gone, and so causes no work.
+    admit: Callable[[], bool]
+    #: Called instead at `until_ms`.
+    refuse: Callable[[], None]
+    until_ms: float
+
+
+class AdmissionQueue:
+    """The waiting clients, and the credit from which they are admitted.
+
+    Args:
+        per_s: The highest pace.
+        burst: The most credit that a quiet gateway saves up.
+        retry_ms_max: The longest retry delay, after which the slots wrap around. A client would
+            treat a longer delay as a refusal.
+    """
+
+    def __init__(self, *, per_s: int, burst: int, retry_ms_max: int) -> None:
+        self._per_s = per_s
+        self._burst = burst
+        self._retry_ms_max = retry_ms_max
+        self._credit = float(burst)
+        #: Credit per second of steps, and per second of real time, which includes long pauses.
+        self._pace = self._rate = float(min(per_s, _PACE_START))
+        self._lanes: dict[Lane, deque[Waiter]] = {lane: deque() for lane in Lane}
+        self._turns = [self._lanes[Lane.RESUMING], self._lanes[Lane.STOCK]]
+        self._stepped_ms = 0.0
+        #: The time of the last assigned retry slot.
+        self._last_slot = 0.0
+
+    def __len__(self) -> int:
+        return sum(map(len, self._lanes.values()))
+
+    @property
+    def needs_steps(self) -> bool:
+        """Whether `step` must be called every `STEP_MS`."""
+        return self._credit < self._burst or len(self) > 0
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether the next steps have enough resuming clients. More would only be refused."""
+        return len(self._lanes[Lane.RESUMING]) >= _SATURATED
+
+    def take(self, lane: Lane, now_ms: float, *, is_loading: bool) -> bool:
+        """Admit a client without a wait, if possible. `is_loading` is as in `step`."""
+        if not self.needs_steps:
+            self._stepped_ms = now_ms
+        if self._credit < 1 or self._ahead(lane) or (is_loading and lane is Lane.NEW):
+            return False
+        self._credit -= 1
+        return True
+
+    def wait_ms(self, lane: Lane) -> float:
+        """Return how long a further client would wait, at the recent rate."""
+        return max(0, self._ahead(lane) + 1 - self._credit) * _MS_PER_S / self._rate
+
+    def _ahead(self, lane: Lane) -> int:
+        if lane is Lane.NEW:
+            return len(self)
+        return sum(min(len(one), len(self._lanes[lane]) + 1) for one in self._turns)
+
+    def add(self, lane: Lane, waiter: Waiter) -> None:
+        """Queue a client that `take` has not admitted."""
+        self._lanes[lane].append(waiter)
+
+    def step(self, now_ms: float, *, is_loading: bool) -> None:
+        """Adjust the pace, admit the next clients, and refuse those that have waited too long.
+
+        While the gateway `is_loading` many lists, a step admits only one new session.
+        """
+        self._gain(now_ms - self._stepped_ms)
+        self._stepped_ms = now_ms
+        waiters = self._take_in_order(is_loading=is_loading)
+        while self._credit >= 1 and (waiter := next(waiters, None)):
+            self._credit -= waiter.admit()
+        for lane in self._lanes.values():
+            for _ in range(min(len(lane), self._burst)):
+                if lane[0].until_ms > now_ms:
+                    break
+                lane.popleft().refuse()
+
+    def _gain(self, elapsed_ms: float) -> None:
+        if elapsed_ms >= _LATE_MS:
+            pace = max(_PACE_MIN, self._pace * _PACE_KEPT)
+        elif self._credit < 1:
+            pace = self._pace + _PACE_GAIN
+        else:
+            # A pace that is not used up proves nothing, and the next storm may cost more.
+            pace = min(self._pace + _PACE_GAIN, max(_PACE_START, self._pace - _PACE_GAIN))
+        self._pace = min(pace, self._per_s)
+        # A pause earns little. Otherwise one long tick would cause the next.
+        gained = self._pace * min(elapsed_ms, 2 * STEP_MS) / _MS_PER_S
+        gained = max(gained, min(min(_RATE_MIN, self._per_s) * elapsed_ms / _MS_PER_S, _OWED_MAX))
+        self._credit = min(self._burst, self._credit + gained)
+        self._rate = (self._rate * _AVERAGED_MS + gained * _MS_PER_S) / (_AVERAGED_MS + elapsed_ms)
+        if not self.needs_steps:
+            self._pace = self._rate = min(self._per_s, _PACE_START)
+
+    def _take_in_order(self, *, is_loading: bool) -> Iterator[Waiter]:
+        while any(self._turns):
+            self._turns.reverse()
+            yield (self._turns[0] or self._turns[1]).popleft()
+        new = self._lanes[Lane.NEW]
+        while new:
+            yield new.popleft()
+            if is_loading:
+                return
+
+    def assign_retry(self, now_ms: float) -> int:
+        """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
+        gap_ms = _MS_PER_S / min(self._per_s, max(_RETRIES_PER_S_MIN, _RETRY_FACTOR * self._rate))
+        self._last_slot = max(self._last_slot, now_ms) + gap_ms
+        if self._last_slot > now_ms + self._retry_ms_max:
+            self._last_slot = now_ms + gap_ms
+        return max(1, round(self._last_slot - now_ms))
+
+
+# Runs the `AdmissionQueue` in the event loop, and tells the machine who was turned away.
+
+#: One event stands for the refusals whose retries are due within this time.
+_REPORTED_MS: Final = 250
+
+
+class AdmissionGate:
+    """Decides when each client of any protocol may start its session."""
+
+    def __init__(
+        self,
+        machine: GatewayLike,
+        post: Callable[[ClientTurnedAway], None],
+        limits: EdgeLimits,
+        counts: Counter[str],
+    ) -> None:
+        self._machine = machine
+        self._post = post
+        self._limits = limits
+        self._counts = counts
+        self._queue = AdmissionQueue(
+            per_s=limits.admissions_per_s,
+            burst=limits.admissions_burst,
+            retry_ms_max=limits.retry_ms_max,
+        )
+        self._timer: asyncio.TimerHandle | None = None
+        #: The machine knows of retries up to this time.
+        self._reported_ms = 0.0
+
+    @property
+    def waiting(self) -> int:
+        """The number of clients in the queue."""
+        return len(self._queue)
+
+    def is_saturated(self) -> bool:
+        """Return whether a further handshake would be wasted at present."""
+        return self._queue.is_saturated
+
+    def enter(self, lane: Lane, admit: Callable[[], bool], refuse: Callable[[int], None]) -> None:
+        """Call one of two functions, at once or within the client's patience.
+
+        Args:
+            lane: The kind of client.
+            admit: Admits the client, or returns False if it has gone.
+            refuse: Refuses the client, given its retry delay in ms.
+        """
+
+        def admit_late() -> bool:
+            is_there = admit()
+            if not is_there and lane is not Lane.NEW:
+                self.await_return(0)
+            return is_there
+
+        def turn_away() -> None:
+            retry_ms = self.assign_retry()
+            self.note_turned_away(retry_ms, may_return=lane is not Lane.NEW)
+            refuse(retry_ms)
+
+        patience_ms = self._limits.upgrade_wait_ms_max
+        if lane is not Lane.STOCK:
+            patience_ms = min(self._limits.hello_wait_ms_max, self._machine.patience_ms)
+        if self._queue.take(lane, _now_ms(), is_loading=self._is_loading):
+            admit()
+        elif self._queue.wait_ms(lane) > patience_ms:
+            turn_away()
+        else:
+            self._counts["kept_waiting"] += 1
+            self._queue.add(lane, Waiter(admit_late, turn_away, _now_ms() + patience_ms))
+        self._arm()
+
+    async def admit_stock(self) -> int:
+        """Wait for a stock client's turn and return 0, or return its retry delay in ms."""
+        outcome: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        def settle(retry_ms: int) -> None:
+            if not outcome.cancelled():
+                outcome.set_result(retry_ms)
+
+        def admit() -> bool:
+            settle(0)
+            return not outcome.cancelled()
+
+        self.enter(Lane.STOCK, admit, settle)
+        return await outcome
+
+    def note_turned_away(self, retry_ms: int = 0, *, may_return: bool = True) -> None:
+        """Record that the gateway had no time for a client."""
+        self._counts["turned_away"] += 1
+        if may_return:
+            self.await_return(retry_ms)
+
+    def assign_retry(self) -> int:
+        """Return the retry delay in ms for a client that is refused for any reason."""
+        return self._queue.assign_retry(_now_ms())
+
+    def await_return(self, retry_ms: int) -> None:
+        """Report a refused client that may have a session, so that the zone keeps it."""
+        if _now_ms() + retry_ms >= self._reported_ms:
+            self._reported_ms = _now_ms() + retry_ms + _REPORTED_MS
+            self._post(ClientTurnedAway(retry_ms + _REPORTED_MS))
+
+    @property
+    def _is_loading(self) -> bool:
+        return self._machine.backlog > self._limits.backlog_max
+
+    def _arm(self) -> None:
+        if self._timer is None and self._queue.needs_steps:
+            self._timer = asyncio.get_running_loop().call_later(STEP_MS / 1_000, self._step)
+
+    def _step(self) -> None:
+        self._timer = None
+        try:
+            self._queue.step(_now_ms(), is_loading=self._is_loading)
+        finally:
+            self._arm()
+
+
+def _now_ms() -> float:
+    return asyncio.get_running_loop().time() * 1_000

@@ -1,0 +1,149 @@
+"""Decides from a seed what each user does, and computes what each client must then believe.
+
+`raw/day_load/beliefs.cjs` computes the same checksums from the frames that the clients read.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import random
+from collections import Counter
+from typing import Final, Literal
+
+import msgspec
+
+from presence_actors.lab.bench.plan import DayPlan
+
+__all__ = ["Event", "Period", "Schedule", "Session", "make_schedule"]
+
+_OFFLINE, _ONLINE, _AWAY = 1, 2, 3
+_MODULUS: Final = 2**32
+
+
+class Session(msgspec.Struct, frozen=True, kw_only=True):
+    """One visit. Users are numbers, and each has at most one session."""
+
+    user: int
+    server: int
+    friends: list[int]
+    rooms: list[str]
+
+
+class Event(msgspec.Struct, frozen=True):
+    """What a session does. A change toggles between online and away."""
+
+    at_s: float
+    action: Literal["start", "change", "bye", "drop"]
+    #: An index into the schedule's sessions.
+    session: int
+
+
+class Period(msgspec.Struct, frozen=True):
+    """Events in the order of their times, which count from the period's start."""
+
+    seconds: float
+    events: list[Event]
+
+
+class Schedule(msgspec.Struct, frozen=True, kw_only=True):
+    """The work of one run. The first `plan.users` sessions start before the warm-up."""
+
+    plan: DayPlan
+    sessions: list[Session]
+    warm_up: Period
+    day: Period
+    storm: Period
+    #: The checksum of each online client, in the order of their starts.
+    after_day: list[int]
+    after_storm: list[int]
+
+
+def make_schedule(plan: DayPlan, seed: int) -> Schedule:
+    """Return the schedule of a plan."""
+    world = _World(plan, seed)
+    warm_up = world.advance(plan.warm_up_s)
+    day = world.advance(plan.seconds, dropped_share=plan.dropped_share)
+    after_day = world.checksums()
+    # Without arrivals, every `offline` of an online user is false, however soon it is sent.
+    storm = world.advance(plan.storm_s, has_churn=False)
+    return Schedule(
+        plan=plan,
+        sessions=world.sessions,
+        warm_up=warm_up,
+        day=day,
+        storm=storm,
+        after_day=after_day,
+        after_storm=world.checksums(),
+    )
+
+
+class _World:
+    """The true state. A seat is a server and two rooms, which pass from session to session."""
+
+    def __init__(self, plan: DayPlan, seed: int) -> None:
+        self._plan = plan
+        self._rng = rng = random.Random(seed)
+        self._everyone = list(range(plan.users * plan.accounts_per_user))
+        self._unseen = rng.sample(self._everyone, len(self._everyone))
+        self._statuses = [_OFFLINE] * len(self._everyone)
+        self._second_seats = rng.sample(range(plan.users), plan.users)
+        self.sessions: list[Session] = []
+        self._seats = [self._start(seat) for seat in range(plan.users)]
+
+    def _start(self, seat: int) -> int:
+        plan, user = self._plan, self._unseen.pop()
+        drawn = self._rng.sample(self._everyone, plan.friends + 1)
+        friends = [other for other in drawn if other != user][: plan.friends]
+        size = plan.room_size
+        rooms = [f"room:a{seat // size}", f"room:b{self._second_seats[seat] // size}"]
+        self._statuses[user] = _ONLINE
+        self.sessions.append(Session(user=user, server=seat % 2, friends=friends, rooms=rooms))
+        return len(self.sessions) - 1
+
+    def advance(
+        self, seconds: float, *, has_churn: bool = True, dropped_share: float = 0
+    ) -> Period:
+        plan, rng = self._plan, self._rng
+        changes = math.ceil(plan.users * seconds / plan.change_interval_s)
+        ends = math.ceil(plan.users * seconds / plan.session_s) if has_churn else 0
+        # The first ends are the dropped ones, so that their grace periods end within the period.
+        drops = round(ends * dropped_share)
+        times = sorted((rng.uniform(0, seconds), at < ends) for at in range(ends + changes))
+        seats = rng.sample(range(plan.users), len(times))
+        events = []
+        for (at_s, is_end), seat in zip(times, seats, strict=True):
+            session = self._seats[seat]
+            user = self.sessions[session].user
+            if is_end:
+                events.append(Event(at_s, "drop" if drops > 0 else "bye", session))
+                drops -= 1
+                self._statuses[user] = _OFFLINE
+                self._seats[seat] = self._start(seat)
+                events.append(Event(at_s, "start", self._seats[seat]))
+            else:
+                events.append(Event(at_s, "change", session))
+                self._statuses[user] = _AWAY if self._statuses[user] == _ONLINE else _ONLINE
+        return Period(seconds, events)
+
+    def checksums(self) -> list[int]:
+        hashes = [_hash(user * 8 + status) for user, status in enumerate(self._statuses)]
+        online = [self.sessions[at] for at in sorted(self._seats)]
+        rooms: Counter[str] = Counter()
+        for session in online:
+            rooms.update(dict.fromkeys(session.rooms, hashes[session.user]))
+        return [
+            functools.reduce(
+                lambda total, room: (_hash(total) + rooms[room]) % _MODULUS,
+                session.rooms,
+                sum(hashes[friend] for friend in session.friends),
+            )
+            for session in online
+        ]
+
+
+def _hash(value: int) -> int:
+    for factor in (0x9E3779B1, 0x85EBCA6B):
+        value = value * factor % _MODULUS
+        value ^= value >> 15
+    return value

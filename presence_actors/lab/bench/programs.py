@@ -1,0 +1,163 @@
+"""Builds the C and Node.js programs of `raw/`, and runs programs that cannot outlive a run."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from presence_actors.lab.bench.errors import Skipped
+
+__all__ = [
+    "SOURCES",
+    "build_c",
+    "build_node",
+    "child_process",
+    "node_versions",
+    "program_version",
+    "require_program",
+    "wait_for_line",
+]
+
+# Builds the C and Node.js programs of `raw/` in a temporary folder.
+
+SOURCES: Final = Path(__file__).parent / "raw"
+_BUILD_S: Final = 60.0
+_NPM_CI: Final = ("ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund")
+
+
+def require_program(name: str) -> str:
+    """Return the path of an installed program, or raise `Skipped`."""
+    path = shutil.which(name)
+    if path is None:
+        raise Skipped(f"{name} is not installed")
+    return path
+
+
+def build_c(name: str, build_dir: Path, *, sources: Path = SOURCES) -> list[str]:
+    """Compile `NAME.c`, or all of the folder `NAME`. Return its command, or raise `Skipped`."""
+    compiler = shutil.which("gcc") or shutil.which("cc")
+    if compiler is None:
+        raise Skipped("no C compiler is installed")
+    program = str(build_dir / name)
+    files = sorted((sources / name).glob("*.c")) or [sources / f"{name}.c"]
+    _run([compiler, "-O2", "-o", program, *map(str, files)], build_dir, _BUILD_S)
+    return [program]
+
+
+def build_node(
+    name: str,
+    build_dir: Path,
+    *,
+    sources: Path = SOURCES,
+    packages: Path = SOURCES,
+    timeout_s: float = _BUILD_S,
+) -> list[str]:
+    """Install `NAME.cjs` and the locked `packages`. Return its command, or raise `Skipped`."""
+    node, npm = require_program("node"), require_program("npm")
+    for file in (
+        packages / "package.json",
+        packages / "package-lock.json",
+        sources / f"{name}.cjs",
+    ):
+        shutil.copyfile(file, build_dir / file.name)
+    _run([npm, *_NPM_CI, "--loglevel=error"], build_dir, timeout_s)
+    return [node, str(build_dir / f"{name}.cjs")]
+
+
+def node_versions(build_dir: Path, *packages: str) -> dict[str, str]:
+    """Return the versions of Node.js, and of packages that `build_node` has installed."""
+    versions = {"Node.js": program_version("node", build_dir)}
+    for name in packages:
+        manifest = build_dir / "node_modules" / name / "package.json"
+        versions[name] = json.loads(manifest.read_bytes())["version"]
+    return versions
+
+
+def program_version(name: str, folder: Path) -> str:
+    """Return the first version number that `NAME --version` prints."""
+    found = re.search(r"\d+(\.\d+)+", _run([require_program(name), "--version"], folder, _BUILD_S))
+    return found[0] if found else "unknown"
+
+
+def _run(command: list[str], folder: Path, timeout_s: float) -> str:
+    name = Path(command[0]).name
+    try:
+        done = subprocess.run(
+            command,
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+            timeout=timeout_s,
+        )
+    except subprocess.TimeoutExpired:
+        raise Skipped(f"{name} did not finish in {timeout_s:g} s") from None
+    except OSError as error:
+        raise Skipped(f"{name} cannot run: {error.strerror}") from None
+    if done.returncode != 0:
+        raise Skipped(f"{name} failed: {' '.join(done.stderr.split())[:200]}")
+    return done.stdout
+
+
+# Runs a program that cannot outlive the benchmark.
+
+_START_S: Final = 20.0
+
+#: Has the kernel kill this process when its parent dies, then becomes the program.
+_LAUNCHER: Final = """
+import ctypes, os, signal, sys
+PR_SET_PDEATHSIG = 1
+ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+
+
+@contextlib.contextmanager
+def child_process(
+    command: list[str], *, own_session: bool = False
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program with pipes for its input and output, and kill it on exit.
+
+    Args:
+        command: The program's path and its arguments.
+        own_session: Whether to start a session. Linux can share busy cores equally among sessions.
+            The cluster has one, so a baseline with one for each process would have an advantage.
+    """
+    # A separate group keeps Ctrl-C from the program. Otherwise its peers would report errors.
+    process = subprocess.Popen(
+        [sys.executable, "-I", "-S", "-c", _LAUNCHER, *command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        start_new_session=own_session,
+        process_group=None if own_session else 0,
+    )
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.communicate()
+
+
+def wait_for_line(process: subprocess.Popen[bytes], name: str, *, containing: bytes = b"") -> bytes:
+    """Return the first matching line of the output. Kill the process if that takes too long."""
+    assert process.stdout is not None
+    timer = threading.Timer(_START_S, process.kill)
+    timer.start()
+    last = b"no output"
+    try:
+        for last in process.stdout:
+            if containing in last:
+                return last
+    finally:
+        timer.cancel()
+    raise Skipped(f"{name} did not start: {last.decode(errors='replace').strip()}")

@@ -1,0 +1,431 @@
+"""The capacity model: its inputs, the work that they cause, and the cost of that work."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from statistics import NormalDist
+from typing import Annotated, Final, Literal, NamedTuple
+
+import msgspec
+
+from presence_actors.config import Knobs
+from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
+from presence_actors.errors import UsageError
+from presence_actors.links.link import LinkLimits
+
+__all__ = [
+    "FILE_NAME",
+    "TERMS",
+    "Costs",
+    "Hardware",
+    "Largest",
+    "Resource",
+    "Size",
+    "Work",
+    "Workload",
+    "count_work",
+    "decode_costs",
+    "replica_skew",
+]
+
+# The inputs of the model: what the clients do, the machines, and the size of a cluster.
+
+
+class Workload(msgspec.Struct, frozen=True, kw_only=True):
+    """The clients of all zones. Each device has a connection, and follows all its rooms."""
+
+    #: Users online at once.
+    users: int
+    #: Rooms per user, and online users per room.
+    rooms: float = 0.0
+    room_size: float = 20.0
+    devices: float = 1.0
+    #: The online users whose status each user watches.
+    watched: float = 0.0
+    #: Per user: changes of the meta in one room, and of a device's status in all its rooms.
+    changes_per_s: float = 0.0
+    status_changes_per_s: float = 0.0
+    #: The mean length of a session, and the interval of heartbeats. None means never.
+    session_s: float | None = None
+    heartbeat_s: float | None = None
+    #: The offline users that each user watches, and all those that they are chosen from.
+    offline_watched: float = 0.0
+    offline_users: int = 0
+    #: The users with a last seen, online or not.
+    stored_users: int = 0
+
+    def part(self, users: int) -> Workload:
+        """Return the workload of some online users, with their share of the other users."""
+        return msgspec.structs.replace(
+            self,
+            users=users,
+            offline_users=self.offline_users * users // self.users,
+            stored_users=self.stored_users * users // self.users,
+        )
+
+    @property
+    def connections(self) -> float:
+        """The open connections."""
+        return self.users * self.devices
+
+    @property
+    def connects_per_s(self) -> float:
+        """The sessions that start per second. As many end."""
+        return 0.0 if self.session_s is None else self.connections / self.session_s
+
+
+class Hardware(msgspec.Struct, frozen=True, kw_only=True):
+    """One machine, and the share of each of its resources that stays free."""
+
+    cores: int
+    memory_bytes: float
+    #: In each direction.
+    network_bits_per_s: float
+    headroom: float
+
+
+class Size(msgspec.Struct, frozen=True, kw_only=True):
+    """A cluster of equal zones. `nodes` and `replicas` are per zone."""
+
+    nodes: int
+    shards: int
+    replicas: int
+    zones: int = 1
+
+
+# Counts the work of one zone: events per second, and objects in memory.
+#
+# The counts follow from the architecture and hold on any machine. Clients are spread over all
+# gateways at random, and events arrive independently of each other.
+
+#: {term: its count}. A missing term counts 0.
+Work = dict[str, float]
+
+_KNOBS: Final = Knobs()
+_RETENTION_S: Final = _KNOBS.horizon.retention_ms / 1_000
+_KEEPALIVES_PER_S: Final = 1_000 / LinkLimits().keepalive_ms
+#: Keeps `exp` in range. A view with this many subscribers at one gateway is never dropped.
+_SUBSCRIBERS_MAX: Final = 50.0
+
+
+class _Topics(NamedTuple):
+    """All topics of one kind: rooms, online users, or offline users."""
+
+    topics: float
+    #: Per topic: its entries, the connections that get its diffs, and those that need it loaded.
+    entries: float
+    subscribers: float
+    followers: float
+    writes_per_s: float
+    #: A room's subscribers get diffs with rows and a cursor. A user's get one short status.
+    is_room: bool
+    #: The share of the topics that have a last seen.
+    stored: float = 0.0
+
+
+def count_work(
+    workload: Workload, size: Size, *, age_s: float = math.inf, knobs: Knobs = _KNOBS
+) -> Work:
+    """Return the work of one zone, once the workload has run for `age_s`."""
+    work: Work = defaultdict(float)
+    connections = workload.connections / size.zones
+    work["connection"] = connections
+    work["connect"] = workload.connects_per_s / size.zones
+    work["heartbeat"] = connections / (workload.heartbeat_s or math.inf)
+    work["record"] = workload.stored_users * size.replicas
+    for topics in _topics_of(workload):
+        _count_topics(work, topics, size, workload.session_s, min(age_s, _RETENTION_S))
+    _count_transport(work, size, knobs)
+    _count_mesh(work, size, knobs)
+    return work
+
+
+def replica_skew(workload: Workload, size: Size) -> float:
+    """Return how many times the mean share of the replicas' work the busiest node has.
+
+    Hashing places replicas at random. Few rooms leave some shards without work.
+    """
+    rooms = workload.users * workload.rooms / _room_size(workload)
+    shards = min(size.shards, math.ceil(rooms) or size.shards)
+    share = size.replicas / size.nodes
+    mean = shards * share
+    # Blom's approximation of the expected greatest of normal variables.
+    deviations = NormalDist().inv_cdf((size.nodes - 0.375) / (size.nodes + 0.25))
+    most = mean + deviations * math.sqrt(mean * (1 - share))
+    return min(max(most, 1), shards) / mean
+
+
+def _room_size(workload: Workload) -> float:
+    return max(1, min(workload.room_size, workload.users))
+
+
+def _topics_of(workload: Workload) -> list[_Topics]:
+    users, rooms, devices = workload.users, workload.rooms, workload.devices
+    if not users:
+        return []
+    changes = users * workload.changes_per_s
+    # A change of status, a connect and a disconnect each write all entries of the session.
+    everywhere = users * workload.status_changes_per_s + 2 * workload.connects_per_s
+    watchers = workload.watched * devices
+    offline = workload.offline_users
+    stored = min(1, workload.stored_users / (users + offline))
+    writes = everywhere + (0 if rooms else changes)
+    # A gateway also follows the topics of its own users.
+    followers = watchers + devices
+    kinds = [_Topics(users, devices, watchers, followers, writes, is_room=False, stored=stored)]
+    if offline and workload.offline_watched:
+        watchers = workload.connections * workload.offline_watched / offline
+        kinds.append(_Topics(offline, 0, watchers, watchers, 0, is_room=False, stored=stored))
+    if rooms:
+        members = _room_size(workload) * devices
+        topics = workload.connections * rooms / members
+        writes = changes + rooms * everywhere
+        kinds.append(_Topics(topics, members, members, members, writes, is_room=True))
+    return kinds
+
+
+def _count_topics(
+    work: Work, kind: _Topics, size: Size, session_s: float | None, kept_s: float
+) -> None:
+    gateways = size.nodes * size.zones
+    # The chances that a gateway has no follower of a topic, and none besides a given one.
+    if kind.entries:
+        elsewhere = 1 - 1 / gateways
+        unfollowed, first = elsewhere**kind.followers, elsewhere ** (kind.followers - 1)
+    else:
+        # An offline user may have no follower at all: their number has a Poisson distribution.
+        unfollowed = first = math.exp(-kind.followers / gateways)
+    # The gateways of this zone that follow one topic.
+    spread = size.nodes * (1 - unfollowed)
+    entries = kind.topics * kind.entries
+    subscribers = kind.subscribers / size.zones
+
+    work["entry"] += entries / size.zones
+    work["row"] += entries * size.replicas
+    work["view" if kind.is_room else "user_view"] += kind.topics * spread
+    work["viewed_record"] += kind.topics * spread * kind.stored
+    work["viewed_row"] += entries * spread
+    work["subscription"] += kind.topics * subscribers
+
+    work["write"] += kind.writes_per_s / size.zones
+    work["merge"] += kind.writes_per_s * size.replicas
+    work["forward"] += kind.writes_per_s * spread
+    _count_deliveries(work, kind, subscribers, session_s or math.inf)
+    if session_s is None:
+        return
+
+    # The first follower at a gateway loads the topic from a replica.
+    loads = kind.topics * kind.followers / size.zones / session_s * first
+    lookups = 0 if kind.is_room else kind.topics * subscribers / session_s * first
+    work["lookup"] += lookups
+    work["load"] += loads - lookups
+    work["loaded_row"] += loads * kind.entries
+    work["loaded_record"] += loads * kind.stored
+    if not kind.entries:
+        return
+
+    if not kind.is_room:
+        # The end of a session makes a replica write a last seen.
+        work["last_seen"] += entries / session_s
+        work["merge"] += entries / session_s * size.replicas
+        work["forwarded_record"] += entries / session_s * spread
+
+    # A view collects tombstones for as long as its gateway has a follower, which is the busy period
+    # of a queue with unlimited servers.
+    local = min(kind.followers / gateways, _SUBSCRIBERS_MAX)
+    view_s = session_s * math.expm1(local) / local
+    in_view = min(kind.entries * min(view_s, kept_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
+    in_replicas = entries * size.replicas * kept_s / session_s
+    work["tombstone"] += in_replicas + kind.topics * spread * in_view
+
+
+def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: float) -> None:
+    """Count the frames for this zone's `subscribers` of each topic, and their contents."""
+    deliveries = _batched(kind.writes_per_s, kind.topics, _KNOBS.batch_ms) * subscribers
+    subscribes = kind.topics * subscribers / session_s
+    work["delivery"] += deliveries
+    work["delivered_row"] += kind.writes_per_s * subscribers
+    if not kind.is_room:
+        work["watch"] += subscribes
+        if kind.entries:
+            work["status_frame"] += deliveries + subscribes
+        else:
+            work["listed_record"] += subscribes * kind.stored
+            work["listed_name"] += subscribes * (1 - kind.stored)
+        return
+    work["subscribe"] += subscribes
+    leaves = kind.topics * kind.entries / session_s
+    work["room_frame"] += deliveries + subscribes
+    work["leave_row"] += leaves * subscribers
+    work["entry_row"] += (kind.writes_per_s - leaves) * subscribers + subscribes * kind.entries
+    work["bulk_row"] += subscribes * kind.entries
+
+
+def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
+    """Count the messages, frames and batches that carry the rows."""
+    nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
+    batch_ms, writes = knobs.batch_ms, work["write"] * zones + work["last_seen"]
+    remote = 1 - replicas / nodes
+    # Each load is requested, answered, and cancelled later.
+    up, down = work["write"] + 2 * work["load"], work["forward"] + work["load"]
+    # So are the lookups of a list, but together: in a message per shard, and a frame per node.
+    by_shard, by_node = (_filled(work["lookup"], work["connect"] * n) for n in (shards, nodes))
+    # A replica passes a row on to each peer that is not known to have it, and so does a bridge.
+    gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / 2
+    peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
+
+    streamed = _batched(up + 2 * by_shard, nodes * shards, batch_ms)
+    streamed += _batched(down + by_shard, nodes * shards, batch_ms)
+    deltas = _batched(gossip, peers, batch_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
+    work["message"] = streamed + deltas
+    work["link_message"] = streamed * remote + deltas
+    work["link_row"] = (work["write"] + work["forward"] + work["loaded_row"]) * remote
+    work["link_row"] += gossip + bridged
+    work["link_lookup"] = work["lookup"] * remote
+    work["link_record"] = (work["loaded_record"] + work["forwarded_record"]) * remote
+    # The cursor in a client's frame names each replica of the shard.
+    work["cursor_origin"] = work["room_frame"] * replicas * zones
+    work["bulk_row"] += work["loaded_row"]
+
+    pairs = nodes * (nodes - 1)
+    work["frame"] = (
+        _batched((up + 2 * by_node) * remote, pairs, batch_ms)
+        + _batched((down + by_node) * remote, pairs, batch_ms)
+        + _batched(gossip, min(pairs, peers), batch_ms)
+        + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
+    )
+    work["batch"] = _batched(work["write"] + work["frame"], nodes, batch_ms)
+    # To find its next deadline, a replica visits its gateways, and a node its links.
+    work["scan"] = work["message"] * nodes / replicas + work["frame"] * nodes
+
+
+def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
+    """Count the work of a zone without clients."""
+    nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
+    beats, pairs = 1_000 / knobs.gateway_beat_ms, nodes * (nodes - 1)
+    work["node"] = nodes
+    # The ends of links from gateways to workers, and between the workers of all zones.
+    work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
+    work["beat_message"] = 2 * beats * pairs
+    work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
+    work["replica"] = shards * replicas
+    work["promise"] = (
+        shards * (replicas * (replicas - 1) + zones - 1) * 1_000 / knobs.gossip_idle_ms
+    )
+    # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
+    work["attachment"] = nodes * shards * zones
+    work["report"] = work["attachment"] if replicas * zones > 1 else 0
+    # A gateway visits all shards twice and all workers once for each beat. The beat then makes each
+    # of its replicas visit their gateways.
+    work["scan"] += beats * nodes * nodes * (2 * shards + nodes + shards / replicas)
+
+
+def _batched(rate: float, queues: float, interval_ms: int) -> float:
+    """Return the batches per second, if each queue sends what it has once in each interval."""
+    return _filled(rate, queues * 1_000 / interval_ms)
+
+
+def _filled(items: float, slots: float) -> float:
+    """Return how many slots get an item, if each item takes one at random."""
+    return -slots * math.expm1(-items / slots) if slots else 0.0
+
+
+# The measured cost of each term of the work, and the file that holds them.
+
+#: The costs that come with the package, in this folder.
+FILE_NAME: Final = "costs.json"
+
+Resource = Literal["cpu_us", "memory_bytes", "client_bytes", "link_bytes"]
+
+#: {resource: the terms that use it}. Memory is per object, and the others are per event.
+TERMS: Final[dict[Resource, tuple[str, ...]]] = {
+    "cpu_us": (
+        *("node", "beat", "replica", "attachment", "scan", "heartbeat", "batch", "write", "merge"),
+        *("message", "frame", "forward", "delivery", "connect", "subscribe", "bulk_row"),
+        *("watch", "lookup", "loaded_record"),
+    ),
+    "memory_bytes": (
+        *("node", "link", "replica", "attachment", "connection", "entry", "row", "subscription"),
+        *("view", "viewed_row", "tombstone", "user_view", "record", "viewed_record"),
+    ),
+    "client_bytes": (
+        *("heartbeat", "write", "connect", "status_frame", "room_frame", "entry_row", "leave_row"),
+        *("cursor_origin", "listed_record", "listed_name"),
+    ),
+    "link_bytes": (
+        *("beat_message", "promise", "report", "frame", "link_message", "link_row"),
+        *("link_lookup", "link_record"),
+    ),
+}
+#: {term that the files of earlier releases lack: the term whose cost it then takes}.
+_STAND_INS: Final = {
+    "watch": "subscribe",
+    "lookup": "message",
+    "loaded_record": "bulk_row",
+    "user_view": "view",
+    "record": "row",
+    "viewed_record": "viewed_row",
+    "listed_record": "status_frame",
+    "listed_name": "status_frame",
+    "report": "attachment",
+    "link_lookup": "link_row",
+    "link_record": "link_row",
+}
+
+_Cost = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
+_Measured = Annotated[int, msgspec.Meta(ge=1)]
+
+
+class Largest(msgspec.Struct, frozen=True, kw_only=True):
+    """The greatest value of each dimension in any measured cluster."""
+
+    connections: _Measured
+    connections_per_node: _Measured
+    writes_per_s: _Measured
+    nodes: _Measured
+    shards: _Measured
+
+
+class Costs(msgspec.Struct, frozen=True, kw_only=True):
+    """One calibration."""
+
+    machine: str
+    commit: str
+    date: str
+    largest: Largest
+    #: Ray's own processes and the supervisor, on each machine.
+    ray_cores: _Cost
+    ray_memory_bytes: _Cost
+    #: {resource: {term: the cost of one}}.
+    units: dict[Resource, dict[str, _Cost]]
+
+    def of(self, resource: Resource, work: Work) -> dict[str, float]:
+        """Return how much of a resource each term of the work uses."""
+        units = self.units[resource]
+        return {term: units[term] * work.get(term, 0.0) for term in TERMS[resource]}
+
+    def total(self, resource: Resource, work: Work) -> float:
+        """Return how much of a resource the work uses."""
+        return sum(self.of(resource, work).values())
+
+
+def decode_costs(data: bytes, *, name: str) -> Costs:
+    """Decode a costs file.
+
+    Raises:
+        UsageError: The file is malformed, or lacks a term.
+    """
+    remedy = "write one with: python -m benchmarks.bench_plan --costs FILE"
+    try:
+        costs = msgspec.json.decode(data, type=Costs)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise UsageError(f"{name} is not a costs file: {error}", remedy=remedy) from error
+    for resource, terms in TERMS.items():
+        units = costs.units.get(resource, {})
+        for term in terms:
+            if _STAND_INS.get(term) in units:
+                units.setdefault(term, units[_STAND_INS[term]])
+            if term not in units:
+                raise UsageError(f"{name} lacks units.{resource}.{term}", remedy=remedy)
+    return costs

@@ -1,0 +1,458 @@
+"""Shows what each zone's watching client has seen: a table on a terminal, or plain lines."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+import msgspec
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.table import Table
+from rich.text import Text
+
+from presence_actors.client import (
+    Connected,
+    Count,
+    Ended,
+    Event,
+    Interrupted,
+    Join,
+    Lagging,
+    Leave,
+    Refused,
+    Snapshot,
+    Status,
+    Update,
+    View,
+)
+from presence_actors.core.vocabulary import Entry, Quality, UserStatus
+from presence_actors.lab.demo.zones import ZoneSummary
+
+__all__ = [
+    "LINES_MAX",
+    "Line",
+    "Person",
+    "PlainScreen",
+    "Scene",
+    "Screen",
+    "TableScreen",
+    "people_table",
+]
+
+# Tracks what the watching client of one zone has seen. Drawing is left to `screen`.
+
+#: The number of log lines to keep.
+LINES_MAX: Final = 200
+#: The window over which the event rate is averaged.
+_RATE_S: Final = 5.0
+
+
+class Line(msgspec.Struct, frozen=True):
+    """One line of the log."""
+
+    at_s: float
+    text: str
+    #: One of: join, leave, update, status, lost, note.
+    kind: str
+
+
+class Person(msgspec.Struct):
+    """The observed state of one user."""
+
+    status: Status | None = None
+    #: The last status other than unreachable.
+    last_status: UserStatus | None = None
+    #: {ref: (topic, entry)}, across all rooms.
+    entries: dict[str, tuple[str, Entry]] = {}
+    last: str = ""
+    last_kind: str = ""
+    #: The time of the user's last change.
+    changed_s: float = 0.0
+
+    @property
+    def rooms(self) -> list[str]:
+        """The rooms that any of the user's devices is in."""
+        return sorted({_short(topic) for topic, _ in self.entries.values()})
+
+
+class Scene:
+    """Tracks the users as one client sees them, with a log and counters.
+
+    Args:
+        people: The names of the watched users.
+        zone: The zone of the watching client.
+    """
+
+    def __init__(self, people: list[str], zone: str) -> None:
+        self.zone = zone
+        self.people: dict[str, Person] = {name: Person() for name in people}
+        self.lines: deque[Line] = deque(maxlen=LINES_MAX)
+        self.joins = 0
+        self.updates = 0
+        self.leaves: Counter[str] = Counter()
+        #: {room: unreachable zones}
+        self._silent: dict[str, list[str]] = {}
+        self._times: deque[float] = deque()
+
+    @property
+    def silent(self) -> list[str]:
+        """The zones that any room reports as unreachable."""
+        return sorted({zone for zones in self._silent.values() for zone in zones})
+
+    def take_status(self, status: Status) -> None:
+        """Record a user's initial status, without logging an event."""
+        person = self._person(status.user)
+        person.status, person.last_status = status, status.status
+
+    def take_entry(self, topic: str, entry: Entry) -> None:
+        """Record an initial entry, without logging an event."""
+        self._person(entry.key).entries[entry.ref] = (topic, entry)
+
+    def handle(self, event: Event, at_s: float) -> Line | None:
+        """Apply an event, and return the line that it adds to the log, if any."""
+        description = self._apply(event)
+        if isinstance(event, Join | Update | Leave | Status):
+            self._times.append(at_s)
+            self._person(event.user).changed_s = at_s
+        if description is None:
+            return None
+        text, kind = description
+        if isinstance(event, Join | Update | Leave | Status):
+            person = self._person(event.user)
+            person.last, person.last_kind = text, kind
+            text = f"{event.user} {text}"
+        return self.note(text, at_s, kind=kind)
+
+    def note(self, text: str, at_s: float, *, kind: str = "note") -> Line:
+        """Append a line to the log, and return it."""
+        line = Line(at_s, text, kind)
+        self.lines.append(line)
+        return line
+
+    def events_per_second(self, at_s: float) -> float:
+        """Return the recent rate of changes to users."""
+        while self._times and self._times[0] < at_s - _RATE_S:
+            self._times.popleft()
+        return len(self._times) / max(1.0, min(_RATE_S, at_s))
+
+    def _person(self, user: str) -> Person:
+        return self.people.setdefault(user, Person())
+
+    def _apply(self, event: Event) -> tuple[str, str] | None:
+        match event:
+            case Join() | Update() | Leave():
+                return self._on_room(event)
+            case Status():
+                return self._on_status(event)
+            case View():
+                return self._on_view(event)
+            case Interrupted(reason=reason):
+                return f"the watching client lost its connection ({reason})", "lost"
+            case Connected(gateway=gateway):
+                return f"the watching client is connected to {gateway}", "note"
+            case Refused(topic=topic, message=message):
+                return f"{topic} is refused: {message}", "lost"
+            case Ended(reason=reason):
+                return f"the watching client's session has ended: {reason}", "lost"
+            case Snapshot() | Count() | Lagging():
+                return None
+
+    def _on_view(self, event: View) -> tuple[str, str] | None:
+        before = self.silent
+        # The servers of another zone return one by one, but the demo reports only the zone.
+        homes = (name.partition("/")[0] for name in event.silent)
+        names = (n if z == self.zone else z for n, z in zip(event.silent, homes, strict=True))
+        self._silent[event.topic] = list(names)
+        after = self.silent
+        if before != after and after:
+            since = "" if event.as_of is None else f" since {_clock(event.as_of)}"
+            zones = " and ".join(after)
+            return (
+                f"zone {self.zone} has had no contact with {zones}{since}: users unreachable",
+                "lost",
+            )
+        if before != after:
+            return f"zone {self.zone} is in contact with {' and '.join(before)} again", "note"
+        if event.quality is Quality.STARTING:
+            return f"the view of {_short(event.topic)} is starting", "lost"
+        return None
+
+    def _on_room(self, event: Join | Update | Leave) -> tuple[str, str] | None:
+        entry, room = event.entry, _short(event.topic)
+        entries = self._person(entry.key).entries
+        if isinstance(event, Leave):
+            entries.pop(entry.ref, None)
+            reason = event.reason or "unknown"
+            self.leaves[reason] += 1
+            return f"({entry.device}) leaves {room}: {reason}", "leave"
+        entries[entry.ref] = (event.topic, entry)
+        if isinstance(event, Join):
+            self.joins += 1
+            return f"({entry.device}) joins {room}", "join"
+        self.updates += 1
+        if entry.meta == event.previous.meta:
+            # Only the device's status changed. The user's status line covers that for all rooms.
+            return None
+        mood = entry.meta.get("mood", "")
+        return f"({entry.device}) in {room}: {mood}", "update"
+
+    def _on_status(self, event: Status) -> tuple[str, str] | None:
+        person = self._person(event.user)
+        before, person.status = person.status, event
+        if event.status is UserStatus.UNREACHABLE:
+            # `_on_view` logs a single line for the whole zone.
+            return None
+        same = before is not None and (person.last_status, before.text) == (
+            event.status,
+            event.text,
+        )
+        person.last_status = event.status
+        if same:
+            return None
+        text = f' "{event.text}"' if event.text and event.status is not UserStatus.OFFLINE else ""
+        reason = f": {event.reason}" if event.reason else ""
+        doubt = " (uncertain)" if event.as_of is not None else ""
+        return f"is {event.status.value}{text}{reason}{doubt}", "status"
+
+
+def _short(topic: str) -> str:
+    return topic.removeprefix("room:")
+
+
+def _clock(wall_ms: int) -> str:
+    return time.strftime("%H:%M:%S", time.localtime(wall_ms / 1_000))
+
+
+# Renders the demo: a live table on a terminal, plain lines everywhere else.
+
+_STATUS_STYLES: Final = {
+    UserStatus.ONLINE: "green",
+    UserStatus.AWAY: "yellow",
+    UserStatus.DND: "red",
+    UserStatus.OFFLINE: "bright_black",
+    UserStatus.UNREACHABLE: "magenta",
+    UserStatus.UNKNOWN: "blue",
+}
+_KIND_STYLES: Final = {
+    "join": "green",
+    "leave": "red",
+    "update": "cyan",
+    "status": "yellow",
+    "lost": "magenta",
+    "note": "bold",
+}
+_MARKS: Final = {"join": "+", "leave": "-", "update": "~", "status": "=", "lost": "!", "note": "*"}
+#: Minimum column widths.
+_PERSON_WIDTH: Final = 9
+_ZONE_WIDTH: Final = 4
+_STATUS_WIDTH: Final = 11
+_COLUMNS: Final = {"devices": 14, "rooms": 12, "since": 14, "last event": 12}
+#: Terminal lines not available for users: the header, the table's heading and the log.
+_LOG_LINES: Final = 8
+_OTHER_LINES: Final = _LOG_LINES + 7
+_ROWS_MIN: Final = 4
+#: How often plain output prints the state of the zones.
+_SUMMARY_S: Final = 5.0
+
+
+class Screen(Protocol):
+    """The output of the demo."""
+
+    def start(self) -> None:
+        """Prepare the output."""
+        ...
+
+    def line(self, line: Line) -> None:
+        """Handle a new log line."""
+        ...
+
+    def draw(
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
+    ) -> None:
+        """Refresh the output. Called periodically."""
+        ...
+
+    def stop(self) -> None:
+        """Finish the output, and restore the terminal."""
+        ...
+
+
+class PlainScreen:
+    """Prints one line per event."""
+
+    def __init__(self, console: Console) -> None:
+        self._console = console
+        self._next_s = 0.0
+
+    def start(self) -> None:
+        """Do nothing: plain output needs no setup."""
+
+    def line(self, line: Line) -> None:
+        """Print the line."""
+        self._print(line)
+
+    def draw(
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
+    ) -> None:
+        """Print the state of the zones at intervals."""
+        if summaries and at_s >= self._next_s:
+            self._next_s = at_s + _SUMMARY_S
+            for zone, summary in summaries.items():
+                self._print(Line(at_s, f"zone {zone}: {summary}", "note"))
+            rate = scenes[0].events_per_second(at_s)
+            self._print(Line(at_s, f"{rate:.1f} events/s", "note"))
+
+    def stop(self) -> None:
+        """Do nothing: plain output needs no cleanup."""
+
+    def _print(self, line: Line) -> None:
+        self._console.print(_line_text(line), soft_wrap=True)
+
+
+class TableScreen:
+    """Draws a live table of users.
+
+    Args:
+        console: The terminal.
+        title: The text of the header, such as the URL of the web page.
+        homes: The zone of each user.
+        for_s: The duration of the demo, or None if it runs until interrupted.
+    """
+
+    def __init__(
+        self, console: Console, *, title: str, homes: Mapping[str, str], for_s: float | None
+    ) -> None:
+        self._console = console
+        self._title = title
+        self._homes = homes
+        self._for_s = for_s
+        self._live = Live(console=console, screen=True, auto_refresh=False, redirect_stdout=False)
+
+    def start(self) -> None:
+        """Switch to the terminal's alternate screen."""
+        self._live.start()
+
+    def line(self, line: Line) -> None:
+        """Do nothing: the next `draw` shows the log."""
+
+    def draw(
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
+    ) -> None:
+        """Redraw the whole screen."""
+        rows = max(_ROWS_MIN, self._console.size.height - _OTHER_LINES - len(scenes))
+        parts: list[RenderableType] = [
+            self._header(scenes, summaries, at_s),
+            people_table(scenes, self._homes, rows=rows),
+            Text(""),
+        ]
+        parts.extend(_line_text(line) for line in list(scenes[0].lines)[-_LOG_LINES:])
+        self._live.update(Group(*parts), refresh=True)
+
+    def stop(self) -> None:
+        """Restore the terminal."""
+        self._live.stop()
+
+    def _header(
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
+    ) -> Text:
+        end = "Ctrl-C to stop" if self._for_s is None else f"of {self._for_s:.0f} s"
+        text = Text(no_wrap=True, overflow="ellipsis")
+        text.append("presence", style="bold")
+        rate = scenes[0].events_per_second(at_s)
+        text.append(f"  {at_s:.0f} s, {end}, {rate:.1f} events/s  ")
+        text.append(f"{self._title}\n", style="bold cyan")
+        for scene in scenes:
+            text.append(f"zone {scene.zone}  ", style="bold")
+            text.append(f"{summaries.get(scene.zone, '...')}\n")
+        return text
+
+
+def people_table(
+    scenes: Sequence[Scene], homes: Mapping[str, str], *, rows: int | None = None
+) -> Table:
+    """Return a table of the users as each zone sees them.
+
+    Args:
+        scenes: The view from each zone. The first also supplies the columns after the statuses.
+        homes: The zone of each user.
+        rows: The maximum number of rows. With more users, the most recently changed are listed.
+    """
+    scene = scenes[0]
+    names = list(scene.people)
+    omitted = 0
+    if rows is not None and len(names) > rows:
+        omitted = len(names) - (rows - 1)
+        latest = sorted(names, key=lambda name: -scene.people[name].changed_s)[: rows - 1]
+        names = [name for name in names if name in set(latest)]
+    table = Table(box=None, pad_edge=False, header_style="bold", expand=False)
+    # A narrow terminal truncates the texts, but never a name or a status.
+    table.add_column("user", no_wrap=True, min_width=_PERSON_WIDTH)
+    several = len(scenes) > 1
+    if several:
+        table.add_column("zone", no_wrap=True, min_width=_ZONE_WIDTH)
+    for one in scenes:
+        head = f"seen in {one.zone}" if several else "status"
+        table.add_column(head, no_wrap=True, min_width=_STATUS_WIDTH)
+    for column, width in _COLUMNS.items():
+        table.add_column(column, no_wrap=True, min_width=width)
+    now_ms = time.time() * 1_000
+    for name in names:
+        person = scene.people[name]
+        table.add_row(
+            Text(name, style="" if person.status and person.status.devices else "bright_black"),
+            *([Text(homes.get(name, ""))] if several else []),
+            *(_status_text(one.people[name], with_text=one is scene) for one in scenes),
+            *_rest_of_row(person, now_ms),
+        )
+    if omitted:
+        table.add_row(Text(f"and {omitted} more", style="bright_black"))
+    return table
+
+
+def _status_text(person: Person, *, with_text: bool) -> Text:
+    status = person.status
+    if status is None:
+        return Text("")
+    text = Text(status.status.value, style=_STATUS_STYLES[status.status])
+    if status.status is UserStatus.OFFLINE and not status.certain:
+        text = Text("offline?", style=_STATUS_STYLES[UserStatus.UNREACHABLE])
+    if status.text and with_text and status.status is not UserStatus.OFFLINE:
+        text.append(f' "{status.text}"', style="italic")
+    return text
+
+
+def _rest_of_row(person: Person, now_ms: float) -> list[Text]:
+    devices = [] if person.status is None else person.status.devices
+    return [
+        Text(", ".join(devices)),
+        Text(", ".join(person.rooms)),
+        Text(_since(person, now_ms)),
+        Text(person.last, style=_KIND_STYLES.get(person.last_kind, "")),
+    ]
+
+
+def _since(person: Person, now_ms: float) -> str:
+    status = person.status
+    if status is None:
+        return ""
+    if status.as_of is not None:
+        return f"as of {_ago(status.as_of, now_ms)} ago"
+    if status.since is not None:
+        return _ago(status.since, now_ms)
+    if status.last_seen is not None:
+        return f"seen {_ago(status.last_seen, now_ms)} ago"
+    return ""
+
+
+def _ago(then_ms: float, now_ms: float) -> str:
+    seconds = max(0, round((now_ms - then_ms) / 1_000))
+    return f"{seconds} s" if seconds < 60 else f"{seconds // 60} min {seconds % 60} s"  # noqa: PLR2004
+
+
+def _line_text(line: Line) -> Text:
+    text = Text(f"{line.at_s:6.1f} ", style="bright_black", no_wrap=True, overflow="ellipsis")
+    text.append(f"{_MARKS[line.kind]} {line.text}", style=_KIND_STYLES[line.kind])
+    return text

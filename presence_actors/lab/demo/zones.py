@@ -1,0 +1,217 @@
+"""Runs the demo's clusters: the first from this process, each other one from its own process.
+
+They are recorded in the usual state folder, so that `presence status`, `cut` and `heal` find them
+from a second terminal. They take the first names that no cluster on this machine uses.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import string
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Self
+
+import msgspec
+
+from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.cluster_process import ClusterProcess
+from presence_actors.actors.directory import Inspection, Seat, actor_of, actors_of
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.state_folder import StateFolder
+from presence_actors.config import NO_DATA, ClusterConfig, Knobs
+from presence_actors.core.ids import ZoneId
+from presence_actors.core.views import GatewayView, WorkerView, zone_lags
+from presence_actors.errors import UsageError
+
+__all__ = ["ZoneSummary", "Zones", "free_names"]
+
+#: Fewer than the default, so that a small machine can run two zones.
+_SHARDS = 8
+
+
+class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The key figures of a zone, as its operator sees them."""
+
+    workers: int
+    workers_up: int
+    gateways: int
+    gateways_up: int
+    replicas: int
+    replicas_ready: int
+    sessions: int
+    #: {other zone: age of its newest message in ms, or None if none has arrived}
+    lags: Mapping[ZoneId, int | None] = {}
+
+    def __str__(self) -> str:
+        contacts = "".join(
+            f", no contact with {zone} yet"
+            if lag is None
+            else f", {zone} seen {lag / 1_000:.1f} s ago"
+            for zone, lag in self.lags.items()
+        )
+        return (
+            f"workers {self.workers_up}/{self.workers}, gateways {self.gateways_up}/"
+            f"{self.gateways}, replicas ready {self.replicas_ready}/{self.replicas}, "
+            f"{self.sessions} sessions{contacts}"
+        )
+
+
+class Zones:
+    """The zones of one demo, by name. Create them with `start`."""
+
+    def __init__(self, first: Cluster, others: Sequence[ClusterProcess]) -> None:
+        self._first = first
+        self._others = others
+        self._running = contextlib.ExitStack()
+        self._all: list[Cluster | ClusterProcess] = [first, *others]
+        self.names = [cluster.config.zone for cluster in self._all]
+        self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
+        #: The gateway that the demo kills: the last one of the first zone.
+        self._victim = Seat(first.config.zone, "gateway", first.config.gateways - 1)
+
+    @classmethod
+    def start(
+        cls,
+        count: int,
+        *,
+        states: Path,
+        port: int,
+        knobs: Knobs,
+        apart: bool = False,
+        progress: Callable[[str], None],
+    ) -> Self:
+        """Start the zones one after another. They all stop when this process exits.
+
+        Args:
+            count: The number of zones.
+            states: The folder in which this machine records its clusters.
+            port: The port of the first gateway; the others use the following ports.
+            knobs: The settings of all zones.
+            apart: Whether workers and gateways are separate processes instead of nodes.
+            progress: Called with the stage being waited for. If it raises, the start is aborted.
+
+        Raises:
+            PresenceError: A zone could not start. No zone is left running.
+        """
+        names = free_names(states, count)
+        # Simulated users must not mix with the records of a real cluster of the same name.
+        config_of = partial(
+            ClusterConfig,
+            nodes=0 if apart else 2,
+            shards=_SHARDS,
+            faults=True,
+            data=NO_DATA,
+            knobs=knobs,
+        )
+        with contextlib.ExitStack() as started:
+            logs = {
+                one: started.enter_context(StateFolder(states / one).borrowed()) for one in names
+            }
+            first = Cluster.start(
+                config_of(zone=names[0], port=port, logs=logs[names[0]]),
+                state_dir=states / names[0],
+                tied=True,
+                progress=progress,
+            )
+            started.callback(first.stop)
+            others: list[ClusterProcess] = []
+            for name in names[1:]:
+                config = config_of(
+                    zone=name,
+                    port=port + first.config.gateways * (1 + len(others)),
+                    join=first.link_addresses,
+                    logs=logs[name],
+                )
+                other = ClusterProcess.start(
+                    config,
+                    state_dir=states / name,
+                    progress=partial(progress, f"zone {name}"),
+                )
+                started.callback(other.stop)
+                others.append(other)
+            zones = cls(first, others)
+            zones._running = started.pop_all()
+        return zones
+
+    def stop(self) -> None:
+        """Stop all zones, and leave their state folders as they were."""
+        self._running.close()
+
+    @property
+    def victim(self) -> str:
+        """The name of the process that `kill_gateway` kills, with both seats if it is a node."""
+        actor = actor_of(self._first.config, self._victim)
+        names = [seat.actor_name for seat in actors_of(self._first.config)[actor]]
+        return actor if names == [actor] else f"{actor} ({' and '.join(names)})"
+
+    def kill_gateway(self) -> None:
+        """Kill a gateway's process with SIGKILL. Ray restarts it."""
+        self._first.kill_gateway(self._victim.index, hard=True)
+
+    def cut(self) -> None:
+        """Silently partition the first zone from the others."""
+        for other in self._others:
+            self._first.cut_zone(other.config.zone, other.config.workers, is_scripted=True)
+
+    def heal(self) -> None:
+        """Undo `cut`. A fault that the user has injected meanwhile stays."""
+        faults = self._first.directory().faults
+        self._first.set_faults([fault for fault in faults if not fault.is_scripted])
+
+    def has_manual_faults(self) -> bool:
+        """Return whether the user has injected a fault into any zone."""
+        seats = (one for cluster in self._all for one in cluster.inspect().values() if one)
+        return any(not fault.is_scripted for seat in seats for fault in seat.faults)
+
+    def summaries(self) -> dict[str, ZoneSummary]:
+        """Return the current figures of each zone."""
+        return {
+            cluster.config.zone: _summarise(cluster.config, cluster.inspect())
+            for cluster in self._all
+        }
+
+
+def free_names(states: Path, count: int) -> list[str]:
+    """Return the first `count` letters that no cluster on this machine uses as its name.
+
+    Raises:
+        UsageError: Too few letters are free.
+    """
+    names = [name for name in string.ascii_lowercase if not _is_taken(StateFolder(states / name))]
+    if len(names) < count:
+        raise UsageError(
+            "clusters on this machine use all names from a to z",
+            remedy="stop some with presence down --zone NAME",
+        )
+    return names[:count]
+
+
+def _is_taken(folder: StateFolder) -> bool:
+    try:
+        state = folder.read()
+    except UsageError:
+        # The state file exists but is unreadable, so its cluster may still be running.
+        return True
+    if state is None:
+        return False
+    return state.local_ray is None or local_ray.is_running(state.local_ray)
+
+
+def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | None]) -> ZoneSummary:
+    views = [inspection.view for inspection in inspections.values() if inspection is not None]
+    workers = [view for view in views if isinstance(view, WorkerView)]
+    gateways = [view for view in views if isinstance(view, GatewayView)]
+    return ZoneSummary(
+        workers=config.workers,
+        workers_up=len(workers),
+        gateways=config.gateways,
+        gateways_up=sum(view.ready for view in gateways),
+        replicas=config.shards * config.replicas,
+        replicas_ready=sum(replica.ready for view in workers for replica in view.replicas),
+        sessions=sum(view.sessions for view in gateways),
+        lags=zone_lags(
+            ZoneId(config.zone), (replica.peers for view in workers for replica in view.replicas)
+        ),
+    )

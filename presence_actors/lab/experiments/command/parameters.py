@@ -1,0 +1,257 @@
+"""The parameters of an experiment: one table for the flags, the file, and the line that repeats."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import shlex
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Final
+
+from presence_actors.cli.options.toml_file import KeyPath, plain_name, read_entries
+from presence_actors.cli.options.values import located
+from presence_actors.cli.quantities import parse_span, span_text
+from presence_actors.config import parse_knob
+from presence_actors.errors import ConfigError, UsageError
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+
+__all__ = ["DEFAULTS", "PARAMETERS", "Parameter", "command_line", "read_file", "read_flags"]
+
+#: {field of `Experiment`: value}.
+Fields = dict[str, Any]
+
+DEFAULTS: Final = Experiment(topology="")
+
+_DECIMAL: Final = r"(\d{1,12}(?:\.\d{1,12})?|\.\d{1,12})"
+_MULTIPLES: Final = {"": 1, "k": 1_000, "m": 1_000_000}
+_PER_MINUTE: Final = {"": 1, "min": 1, "m": 1, "s": 60, "h": 1 / 60}
+_SWITCHES: Final = {"true": True, "yes": True, "false": False, "no": False}
+_SETTINGS: Final = ("settings", "knobs")
+
+
+@dataclass(frozen=True, slots=True)
+class _Kind:
+    metavar: str
+    #: Takes the parameter's name and a text. Raises `ConfigError`.
+    read: Callable[[str, str], Any]
+    write: Callable[[Any], str] = str
+
+
+def _count(name: str, text: str) -> int:
+    digits = re.sub(r"(?<=\d)[,_ ](?=\d{3}\b)", "", text.replace("_", ","))
+    if found := re.fullmatch(rf"{_DECIMAL} ?([km]?)", digits):
+        count = Decimal(found[1]) * _MULTIPLES[found[2]]
+        if count == int(count):
+            return int(count)
+    raise ConfigError(name, text, "must be a whole number, such as 200 or 100k")
+
+
+def _seed(name: str, text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,18}", text):
+        raise ConfigError(name, text, "must be a whole number of at most 18 digits")
+    return int(text)
+
+
+def _share(name: str, text: str) -> float:
+    found = re.fullmatch(rf"{_DECIMAL} ?(%?)", text)
+    if found is None or (share := Decimal(found[1]) / (100 if found[2] else 1)) > 1:
+        raise ConfigError(name, text, "must be a share from 0 to 100%, such as 20% or 0.2")
+    return float(share)
+
+
+def _rate(name: str, text: str) -> float:
+    found = re.fullmatch(rf"{_DECIMAL}(?: ?/ ?(min|m|s|h))?", text)
+    if found is None:
+        raise ConfigError(name, text, "must be a rate, such as 2/min or 30/h")
+    return round(float(found[1]) * _PER_MINUTE[found[2] or ""], 6)
+
+
+def _span(name: str, text: str) -> int:
+    return 0 if re.fullmatch(r"0+ ?(ms|s)?", text) else parse_span(name, text)
+
+
+def _switch(name: str, text: str) -> bool:
+    if text not in _SWITCHES:
+        raise ConfigError(name, text, "must be true or false")
+    return _SWITCHES[text]
+
+
+def _choice(among: type[StrEnum]) -> _Kind:
+    def read(name: str, text: str) -> StrEnum:
+        if text not in list(among):
+            raise ConfigError(name, text, f"must be one of {', '.join(among)}")
+        return among(text)
+
+    return _Kind("|".join(among), read)
+
+
+def _several(kind: _Kind, metavar: str) -> _Kind:
+    def read(name: str, text: str) -> tuple[Any, ...]:
+        parts = [part.strip() for part in text.split(",")]
+        return tuple(dict.fromkeys(kind.read(name, part) for part in parts if part))
+
+    return _Kind(metavar, read, lambda values: ",".join(map(kind.write, values)))
+
+
+def _plain_number(number: float, *, times: int = 1) -> str:
+    return f"{(Decimal(str(number)) * times).normalize():f}"
+
+
+_COUNT: Final = _Kind("N", _count)
+_SPAN: Final = _Kind("TIME", _span, lambda span_ms: span_text(span_ms) if span_ms else "0")
+_SHARE: Final = _Kind("SHARE", _share, lambda share: f"{_plain_number(share, times=100)}%")
+_RATE: Final = _Kind("RATE", _rate, lambda rate: f"{_plain_number(rate)}/min")
+_SWITCH: Final = _Kind("", _switch)
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """One field of `Experiment` as users give it."""
+
+    field: str
+    kind: _Kind
+    panel: str
+    help: str
+    #: A second name, for the flag and for the file.
+    alias: str = ""
+
+    @property
+    def name(self) -> str:
+        """Its key in a file."""
+        return self.field.removesuffix("_ms")
+
+    @property
+    def flags(self) -> list[str]:
+        """Its flags, the usual one first."""
+        return [f"--{name.replace('_', '-')}" for name in (self.name, self.alias) if name]
+
+    @property
+    def is_switch(self) -> bool:
+        """Whether its flag takes no value."""
+        return self.kind is _SWITCH
+
+    @property
+    def is_list(self) -> bool:
+        """Whether it takes several values."""
+        return isinstance(getattr(DEFAULTS, self.field), tuple)
+
+    def text(self, experiment: Experiment) -> str:
+        """Return its value in an experiment, as a flag takes it."""
+        return self.kind.write(getattr(experiment, self.field))
+
+    def read(self, name: str, given: object) -> Any:  # noqa: ANN401  # by its kind
+        """Return the value of a text, a number or a list. An error uses `name`."""
+        parts = given if isinstance(given, list) and self.is_list else [given]
+        return self.kind.read(name, ",".join(str(part).strip().lower() for part in parts))
+
+
+_RUN, _FAULT, _LOAD, _COMPARE, _JUDGE = "Run", "Fault", "Workload", "Strategies", "Judge"
+
+PARAMETERS: Final = (
+    Parameter("on", _choice(Target), _RUN, "Virtual time, real actors, or network namespaces."),
+    Parameter("seed", _Kind("N", _seed), _RUN, "Determines the users' actions."),
+    Parameter("repeat", _COUNT, _RUN, "Runs, with consecutive seeds; gives medians."),
+    Parameter("sites", _COUNT, _FAULT, "Number of sites; 0 for the topology's least."),
+    Parameter("one_zone", _SWITCH, _FAULT, "Make the sites nodes of one zone, and not zones."),
+    Parameter("duration_ms", _SPAN, _FAULT, "Length of the fault.", alias="for"),
+    Parameter("warm_up_ms", _SPAN, _FAULT, "Time before the fault."),
+    Parameter("cool_down_ms", _SPAN, _FAULT, "Time after the heal."),
+    Parameter("skew_ms", _SPAN, _FAULT, "How far the first site's clock is ahead of the last's."),
+    Parameter("loss", _SHARE, _FAULT, "Frames that `lossy` drops."),
+    Parameter("delay_ms", _SPAN, _FAULT, "Delay of `slow`, in each direction."),
+    Parameter("period_ms", _SPAN, _FAULT, "One cut and heal of `flapping`."),
+    Parameter("users", _COUNT, _LOAD, "Users. Those beyond 1,000 are loaded in bulk."),
+    Parameter("actions", _RATE, _LOAD, "Actions of each user."),
+    Parameter("moves", _SHARE, _LOAD, "Actions that move a device to another site."),
+    Parameter("crashes", _SHARE, _LOAD, "Actions that end a session without a goodbye."),
+    Parameter(
+        "strategies",
+        _several(_choice(Strategy), "NAME,..."),
+        _COMPARE,
+        "Strategies to run.",
+        alias="strategy",
+    ),
+    Parameter("ttl_ms", _several(_SPAN, "TIME,..."), _COMPARE, "`ttl` runs once with each."),
+    Parameter("down_after_ms", _SPAN, _COMPARE, "Silence after which `gossip` drops a site."),
+    Parameter("fresh_ms", _SPAN, _JUDGE, "How old a shown status may be."),
+    Parameter("ghost_limit_ms", _SPAN, _JUDGE, "How long a ghost may last during a fault."),
+)
+
+_BY_NAME: Final = {name: one for one in PARAMETERS for name in (one.name, one.alias) if name}
+
+
+def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
+    """Return the fields that flags set, given by the parameters' names, and `--knob`.
+
+    Raises:
+        ConfigError: A value is invalid.
+    """
+    given = [(_BY_NAME[name], value) for name, value in flags.items() if value not in (None, False)]
+    fields = {one.field: one.read(one.flags[0], value) for one, value in given}
+    settings: dict[str, int] = {}
+    for text in knobs:
+        name, equals, value = text.partition("=")
+        if not equals:
+            raise ConfigError("--knob", text, "must be name=duration, such as grace_connection=5s")
+        settings.update([parse_knob(name, value)])
+    return fields | {"settings": settings}
+
+
+def read_file(path: Path) -> Fields:
+    """Return the fields that an experiment file sets.
+
+    Raises:
+        PresenceError: The file cannot be read, has an unknown key or an invalid value, or names no
+            topology.
+    """
+    fields: Fields = {}
+    settings: dict[str, int] = {}
+    remedy = "give a file, or a topology of `presence experiment list`"
+    for key_path, given, _, where in read_entries(path, "experiment file", remedy):
+        is_setting = len(key_path) > 1 and plain_name(key_path[0]) in _SETTINGS
+        into = settings if is_setting else fields
+        try:
+            field, value = (
+                parse_knob(plain_name(key_path[-1]), str(given).lower())
+                if is_setting
+                else _read_entry(key_path, given)
+            )
+        except (ConfigError, UsageError) as error:
+            raise located(where, error) from error
+        if field in into:
+            raise UsageError(f"{where}: {key_path[-1]} repeats an earlier key", remedy="remove one")
+        into[field] = value
+    if "topology" not in fields:
+        raise UsageError(f"{path} names no topology", remedy='begin with topology = "halves"')
+    return fields | {"settings": settings}
+
+
+def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
+    """Read a parameter. Tables such as `[workload]` only group keys."""
+    from presence_actors.lab.experiments.topologies import topology_named
+
+    name = plain_name(key_path[-1]).replace("_", "")
+    if name == "topology":
+        return "topology", topology_named(str(given)).name
+    for known, parameter in _BY_NAME.items():
+        if known.replace("_", "") == name:
+            return parameter.field, parameter.read(key_path[-1], given)
+    close = difflib.get_close_matches(name, ["topology", *_BY_NAME], n=1)
+    remedy = f"did you mean {close[0]}?" if close else "`presence experiment --help` lists them"
+    raise UsageError(f"{key_path[-1]} is not a parameter of an experiment", remedy=remedy)
+
+
+def command_line(experiment: Experiment) -> str:
+    """Return the command that runs an experiment again."""
+    words = ["presence", "experiment", experiment.topology]
+    for one in PARAMETERS:
+        is_default = getattr(experiment, one.field) == getattr(DEFAULTS, one.field)
+        if one.field in ("on", "seed") or not is_default:
+            words += [one.flags[0]] if one.is_switch else [one.flags[0], one.text(experiment)]
+    for name, span_ms in sorted(experiment.settings.items()):
+        words += ["--knob", f"{name}={span_text(span_ms)}"]
+    return shlex.join(words)

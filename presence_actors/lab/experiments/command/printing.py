@@ -1,0 +1,270 @@
+"""Prints the catalogue, the progress of trials, and the results of experiments."""
+
+from __future__ import annotations
+
+import shutil
+import textwrap
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final, Self
+
+from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+from rich.text import Text
+
+from presence_actors.cli.output import clean, console, table
+from presence_actors.lab.experiments import report as pages
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.history import PLAYING
+from presence_actors.lab.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Finding,
+    Outcome,
+    Report,
+    Rule,
+    Verdict,
+)
+from presence_actors.lab.experiments.runner import Trial, trials_of, why_left_out
+from presence_actors.lab.experiments.topologies import TOPOLOGIES
+
+__all__ = [
+    "TrialProgress",
+    "print_catalogue",
+    "print_comparison",
+    "print_matrix",
+    "print_report",
+    "steps_text",
+]
+
+# Prints what `presence experiment list` explains: topologies, strategies and targets.
+
+_TARGETS: Final = {
+    Target.SIM: "The real machines in virtual time. Equal seeds give equal results.",
+    Target.RAY: "Real actors on this machine, with the faults in their links.",
+    Target.HOSTS: "A network namespace and a Ray for each site, with the faults in the kernel.",
+}
+
+
+def print_catalogue() -> None:
+    """Print each topology, strategy and target, and what this machine cannot run."""
+    topologies = table(None, "Topology", "Sites", "Fault")
+    for topology in TOPOLOGIES.values():
+        topologies.add_row(topology.name, str(topology.sites), topology.description)
+
+    strategies = table(None, "Strategy", "With the default parameters")
+    for trial in trials_of(Experiment(topology="halves", ttl_ms=(30_000,))):
+        strategies.add_row(trial.contender.strategy, trial.contender.description)
+
+    targets = table(None, "--on", "Runs")
+    for target, description in _TARGETS.items():
+        targets.add_row(target, "\n".join([description, *_left_out(target)]))
+    console().print(topologies, strategies, targets, soft_wrap=False)
+
+
+def _left_out(target: Target) -> list[str]:
+    by_reason: dict[str, list[str]] = {}
+    for name in TOPOLOGIES:
+        if reason := why_left_out(Experiment(topology=name, on=target)):
+            by_reason.setdefault(reason, []).append(name)
+    return [
+        f"Left out here: {'all' if len(names) == len(TOPOLOGIES) else ', '.join(names)}: {reason}"
+        for reason, names in by_reason.items()
+    ]
+
+
+# Shows the progress of trials: a bar on a terminal, otherwise a line every ten seconds.
+
+_BAR_COLUMNS: Final = 20
+_LINE_SECONDS: Final = 10.0
+#: A trial of ours takes about as long as this many trials of a model.
+_WEIGHT_OF_OURS: Final = 20
+
+
+class TrialProgress:
+    """Shows the share of the work that is done, and the current step."""
+
+    def __init__(self, trials: Sequence[Trial]) -> None:
+        self._console = console(stderr=True)
+        self._bar = Progress(
+            BarColumn(bar_width=_BAR_COLUMNS),
+            TaskProgressColumn(),
+            TimeElapsedColumn(),
+            TextColumn("{task.description}", markup=False),
+            console=self._console,
+            transient=True,
+            refresh_per_second=4,
+            disable=not self._console.is_terminal,
+        )
+        self._total = sum(map(_weight, trials))
+        self._task = self._bar.add_task("starting", total=self._total)
+        self._finished = 0
+        self._printed = time.monotonic()
+
+    def __enter__(self) -> Self:
+        self._bar.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        if not self._bar.disable:
+            self._bar.stop()
+
+    def advance(self, trial: Trial, step: str, done: float) -> None:
+        """Show the step of a running trial."""
+        if step == PLAYING:
+            self.show(f"{_title(trial)}: {step}", done * _weight(trial))
+        else:
+            # The setup's share of a trial depends on the users and the target.
+            self.show(f"{_title(trial)}: {step}" + (f", {done:.0%}" if done else ""))
+
+    def finish(self, trial: Trial) -> None:
+        """Count a trial as done."""
+        self._finished += _weight(trial)
+        self.show(_title(trial))
+
+    def show(self, text: str, running: float = 0) -> None:
+        """Show a text, and the finished work plus this much."""
+        completed = self._finished + running
+        self._bar.update(self._task, description=text, completed=completed)
+        if self._bar.disable and time.monotonic() - self._printed >= _LINE_SECONDS:
+            self._printed = time.monotonic()
+            self._console.print(f"{completed / self._total:.0%} {text}")
+
+
+def _weight(trial: Trial) -> int:
+    return _WEIGHT_OF_OURS if trial.contender.strategy is Strategy.OURS else 1
+
+
+def _title(trial: Trial) -> str:
+    return f"{trial.experiment.topology}, {trial.contender.label}, seed {trial.seed}"
+
+
+# Prints the results of experiments.
+
+#: The measures beside the verdict, and those of a second table. The report has all.
+_BESIDE: Final = tuple(key for pair in OFFLINE_COUNTS for key in pair)
+_BELOW: Final = ("agree_s", "ghosts", "lost_updates", "doubt_share")
+_STYLES: Final = {Verdict.VALID: "green", Verdict.INVALID: "red", Verdict.UNKNOWN: "yellow"}
+_LETTERS: Final = {
+    Rule.FALSE_OFFLINE: "F",
+    Rule.GHOST: "G",
+    Rule.LOST_UPDATE: "L",
+    Rule.NO_AGREEMENT: "N",
+}
+_WIDTH_MAX: Final = 100
+
+#: The cells that name a row, and its outcome.
+_Row = tuple[list[str], Outcome]
+
+_out = console()
+
+
+def print_report(report: Report) -> None:
+    """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
+    experiment = report.experiment
+    _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
+    _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
+    if experiment.repeat > 1:
+        _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
+    if len({outcome.on for outcome in report.outcomes}) > 1:
+        _paragraph(f"Only ours ran on {experiment.on}. The others are models in virtual time.")
+    for outcome in report.outcomes:
+        for finding in _main_findings(outcome):
+            _paragraph(f"{outcome.label}, {finding.rule}: {finding.cause}. {finding.example}")
+        marked = (finding for run in outcome.runs for finding in run.marked_findings or ())
+        if first := next(marked, None):
+            _paragraph(f"{outcome.label}, marked {first.rule} (allowed): {first.cause}.")
+    _out.print(f"Repeat with: {report.provenance.command}")
+
+
+def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None:
+    """Print the verdict of each strategy in each topology."""
+    first = reports[0]
+    # With a long label on two lines, the default strategies fit 80 columns.
+    matrix = table(None, "Topology", *(one.label.replace("-", "-\n") for one in first.outcomes))
+    for report in reports:
+        matrix.add_row(report.experiment.topology, *map(_brief, report.outcomes))
+    _out.print(matrix, soft_wrap=False)
+    _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
+    _paragraph("Under each verdict: the false offlines of all runs, without a mark/with one.")
+    _out.print(pages.CAVEAT)
+    if first.experiment.on is not Target.SIM:
+        _paragraph(
+            f"Only ours ran on {first.experiment.on}. The others are models in virtual time."
+        )
+    for topology, reason in left_out.items():
+        _paragraph(f"Left out: {topology}: {reason}")
+
+
+def print_comparison(reports: Mapping[str, Report]) -> None:
+    """Print the parameters that differ, then the results of each strategy in each report."""
+    differing = pages.differing_parameters(dict(reports))
+    parameters = table(None, "Parameter", *map(clean, reports))
+    for title, texts in differing.items():
+        parameters.add_row(title, *map(clean, texts))
+    _out.print(parameters if differing else "The reports have the same parameters.")
+    by_label: dict[str, list[_Row]] = {}
+    for name, report in reports.items():
+        for one in report.outcomes:
+            by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
+    _print_results(["Strategy", "Report"], list(by_label.values()))
+
+
+def steps_text(timings: Mapping[str, float]) -> str:
+    """Return the steps with their seconds in brackets."""
+    return f" ({', '.join(f'{step} {seconds:.1f} s' for step, seconds in timings.items())})"
+
+
+def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
+    """Print the verdicts and the main measures, in two tables that each fit a terminal."""
+    verdicts = table(None, *heads, "Verdict", *(MEASURES[key].title for key in _BESIDE))
+    measures = table(None, *heads, *(MEASURES[key].title for key in _BELOW))
+    verdicts.columns[0].no_wrap = measures.columns[0].no_wrap = True
+    for rows in sections:
+        for names, outcome in rows:
+            verdicts.add_row(*names, _verdict(outcome), *(_cell(key, outcome) for key in _BESIDE))
+            measures.add_row(*names, *(_cell(key, outcome) for key in _BELOW))
+        verdicts.add_section()
+        measures.add_section()
+    _out.print(verdicts, measures, soft_wrap=False)
+    _paragraph(
+        "False offlines (invented leaves) and missed arrivals show a present user as offline."
+    )
+    _out.print(pages.CAVEAT)
+
+
+def _verdict(outcome: Outcome) -> Text:
+    verdict = Text(outcome.verdict, _STYLES[outcome.verdict])
+    if (
+        0
+        < (same := sum(run.verdict is outcome.verdict for run in outcome.runs))
+        < len(outcome.runs)
+    ):
+        verdict.append(f" in {same} of {len(outcome.runs)}")
+    return verdict
+
+
+def _cell(key: str, outcome: Outcome) -> str:
+    if key not in outcome.estimates:
+        return pages.NOT_RECORDED
+    return pages.format_estimate(key, outcome.estimates[key]).replace(" (", "\n(", 1)
+
+
+def _brief(outcome: Outcome) -> Text:
+    broken = {finding.rule for finding in _main_findings(outcome)}
+    letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
+    counts = "/".join(pages.format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
+    return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), "\n", counts)
+
+
+def _main_findings(outcome: Outcome) -> list[Finding]:
+    """Return for each broken rule its main cause in the first run that broke it."""
+    findings: dict[Rule, Finding] = {}
+    for run in outcome.runs:
+        for finding in run.findings:
+            findings.setdefault(finding.rule, finding)
+    return list(findings.values())
+
+
+def _paragraph(text: str) -> None:
+    width = min(shutil.get_terminal_size((_WIDTH_MAX, 0)).columns, _WIDTH_MAX)
+    _out.print(textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False))

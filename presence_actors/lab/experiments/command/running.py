@@ -1,0 +1,203 @@
+"""Runs the trials of experiments with a progress bar, and writes their reports."""
+
+from __future__ import annotations
+
+import gc
+import os
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from importlib import metadata
+from itertools import count, islice
+from pathlib import Path
+from typing import Final
+
+import typer
+
+from presence_actors.cli.output import say, warn
+from presence_actors.errors import ConfigError, UsageError
+from presence_actors.lab.bench.meters import commit_of, cores
+from presence_actors.lab.experiments import report as pages
+from presence_actors.lab.experiments.command import printing
+from presence_actors.lab.experiments.command.parameters import command_line
+from presence_actors.lab.experiments.command.printing import TrialProgress
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.results import Provenance, Report, Verdict
+from presence_actors.lab.experiments.runner import (
+    Finished,
+    Trial,
+    report_of,
+    run_trial,
+    trials_of,
+    why_left_out,
+)
+from presence_actors.lab.experiments.workload import draw_schedule
+from presence_actors.lab.process_pool import in_processes
+from presence_actors.runtime.gc_tuning import tune_collector
+
+__all__ = ["compare", "run_all", "run_one"]
+
+_PROJECT: Final = Path(__file__).parents[3]
+
+
+def run_one(
+    experiment: Experiment, name: str, out: Path | None, jobs: int | None, *, plots: bool
+) -> None:
+    """Run an experiment, write its report, and print its results."""
+    began = time.monotonic()
+    draw_schedule(experiment, experiment.seed)
+    if reason := why_left_out(experiment):
+        raise UsageError(f"{experiment.topology} is left out on {experiment.on}: {reason}")
+    with _folder(out, name) as folder:
+        ((report, timings),) = _run({folder: experiment}, jobs, plots=plots)
+    printing.print_report(report)
+    say(f"Made by {pages.code_of(report)}.")
+    say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
+    say(f"Report: {folder / 'report.html'}")
+    _exit_by_verdict([report])
+
+
+def run_all(
+    experiments: Sequence[Experiment], out: Path | None, jobs: int | None, *, plots: bool
+) -> None:
+    """Run one experiment per topology, and name those that cannot run."""
+    began = time.monotonic()
+    experiments[0].check()
+    reasons = {one.topology: _why_not(one) for one in experiments}
+    left_out = {topology: reason for topology, reason in reasons.items() if reason}
+    if len(left_out) == len(experiments):
+        raise UsageError(f"every topology is left out: {reasons[experiments[0].topology]}")
+    with _folder(out, "all") as folder:
+        chosen = {folder / one.topology: one for one in experiments if one.topology not in left_out}
+        reports = [report for report, _ in _run(chosen, jobs, plots=plots)]
+        pages.write_overview(reports, left_out, folder, plots=plots)
+    printing.print_matrix(reports, left_out)
+    say(f"Made by {pages.code_of(reports[0])}.")
+    say(f"Took {time.monotonic() - began:.0f} s.")
+    say(f"Reports: {folder / 'index.html'}")
+    _exit_by_verdict(reports)
+
+
+def compare(paths: Sequence[Path], out: Path | None) -> None:
+    """Print and draw reports side by side."""
+    places = [
+        path.resolve().parent if path.name == "report.json" else path.resolve() for path in paths
+    ]
+    if len(set(places)) < len(places):
+        raise UsageError("a report is given twice", remedy="compare different reports")
+    names = [place.name.removesuffix(".json") for place in places]
+    if len(set(names)) < len(names):
+        names = [os.path.relpath(place, os.path.commonpath(places)) for place in places]
+    reports = {name: pages.read_report(path) for name, path in zip(names, paths, strict=True)}
+    with _folder(out, "compare") as folder:
+        pages.write_comparison(reports, folder)
+    printing.print_comparison(reports)
+    say(f"Report: {folder / 'compare.html'}")
+
+
+def _why_not(experiment: Experiment) -> str | None:
+    try:
+        draw_schedule(experiment, experiment.seed)
+    except ConfigError as error:
+        return str(error)
+    return why_left_out(experiment)
+
+
+@contextmanager
+def _folder(out: Path | None, name: str) -> Iterator[Path]:
+    """Yield the folder for a report, checked before a run that may take long.
+
+    The default folder is always new, so that no earlier report is overwritten.
+    """
+    names = (f"report-{name}" + (f"-{number}" if number > 1 else "") for number in count(1))
+    folder = out or next(Path(one) for one in names if not os.path.lexists(one))
+    is_new = not folder.exists()
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=folder).close()
+    except OSError as error:
+        raise UsageError(
+            f"cannot write to {folder}: {error.strerror}", remedy="choose another folder with --out"
+        ) from error
+    try:
+        yield folder
+    finally:
+        if is_new and not any(folder.iterdir()):
+            folder.rmdir()
+
+
+def _run(
+    experiments: dict[Path, Experiment], jobs: int | None, *, plots: bool
+) -> list[tuple[Report, dict[str, float]]]:
+    """Run experiments, and write each report to its folder as soon as it is complete."""
+    release, commit = metadata.version("presence-actors"), commit_of(_PROJECT) or ""
+    trials = {folder: trials_of(experiment) for folder, experiment in experiments.items()}
+    every = [trial for some in trials.values() for trial in some]
+    results = []
+    with (
+        TrialProgress(every) as progress,
+        _finished(every, _jobs(list(experiments.values()), jobs), progress) as finished,
+    ):
+        for folder, experiment in experiments.items():
+            done = list(islice(finished, len(trials[folder])))
+            command = command_line(experiment)
+            report = report_of(done, Provenance(release=release, commit=commit, command=command))
+            progress.show(f"{experiment.topology}: drawing the report")
+            timings, began = _timings(done), time.monotonic()
+            pages.write_report(report, folder, timings, plots=plots)
+            results.append((report, timings | {"drawing": time.monotonic() - began}))
+    return results
+
+
+def _jobs(experiments: list[Experiment], jobs: int | None) -> int:
+    # Real runs would disturb each other's times.
+    if experiments[0].on is not Target.SIM:
+        return 1
+    is_long = len(experiments) > 1 or experiments[0].repeat > 1
+    return jobs or (cores() if is_long else 1)
+
+
+@contextmanager
+def _finished(
+    trials: list[Trial], jobs: int, progress: TrialProgress
+) -> Iterator[Iterator[Finished]]:
+    """Yield the trials' results in order."""
+    if jobs == 1:
+        yield (_run_collected(trial, progress) for trial in trials)
+        return
+    with in_processes(_run_collected, trials, jobs, tune_collector) as futures:
+        for trial, future in zip(trials, futures, strict=True):
+            future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
+        yield (future.result() for future in futures)
+
+
+def _run_collected(trial: Trial, progress: TrialProgress | None = None) -> Finished:
+    try:
+        if progress is None:
+            return run_trial(trial)
+        finished = run_trial(trial, lambda step, done: progress.advance(trial, step, done))
+        progress.finish(trial)
+        return finished
+    finally:
+        # A simulated world is one large cycle, which a tuned collector never reaches.
+        gc.collect()
+
+
+def _timings(finished: list[Finished]) -> dict[str, float]:
+    """Return the seconds of each step of ours, and of all other strategies together."""
+    timings: dict[str, float] = {}
+    for one in finished:
+        for step, seconds in one.timings.items():
+            key = step if one.trial.contender.strategy is Strategy.OURS else "the models"
+            timings[key] = timings.get(key, 0) + seconds
+    return timings
+
+
+def _exit_by_verdict(reports: list[Report]) -> None:
+    """Fail if ours was invalid or proved nothing. The others are expected to fail at times."""
+    ours = [one for report in reports for one in report.outcomes if one.strategy is Strategy.OURS]
+    if any(one.verdict is Verdict.UNKNOWN for one in ours):
+        warn("presence: nothing was proved where the verdict is unknown: no fault took effect")
+    if any(one.verdict is not Verdict.VALID for one in ours):
+        raise typer.Exit(1)

@@ -1,0 +1,649 @@
+"""Judges a history against its schedule, by the same rules for every strategy and target."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import groupby
+from typing import Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, Belief, History
+from presence_actors.lab.experiments.results import (
+    PHASES,
+    Finding,
+    Latency,
+    Rule,
+    Run,
+    Series,
+    Verdict,
+)
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    FaultKind,
+    Schedule,
+    Status,
+    Verb,
+    site_name,
+    user_name,
+)
+
+__all__ = [
+    "Kind",
+    "Mistake",
+    "Period",
+    "Span",
+    "Truth",
+    "View",
+    "agreement_of",
+    "bytes_until",
+    "findings_of",
+    "judge",
+    "latency_of",
+    "marked_findings_of",
+    "mistakes_in",
+    "overlap_ms",
+    "series_of",
+    "truths_of",
+    "views_of",
+    "without",
+]
+
+# Derives each user's true status over time from a schedule, and what a site may show instead.
+
+
+class Span(NamedTuple):
+    """The times from `start_ms` up to, but not including, `end_ms`."""
+
+    start_ms: int
+    end_ms: int
+
+
+class Period(NamedTuple):
+    """A span in which a user has one true status."""
+
+    start_ms: int
+    end_ms: int
+    status: Status
+    #: The action that began it; None for the initial status.
+    action: Action | None
+    #: From this time on a server could know the status. After a crash, the grace period runs first.
+    evident_ms: int
+    #: The sites at which the user acted in this period.
+    sites: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Truth:
+    """The true status of one user throughout a run."""
+
+    user: int
+    periods: list[Period]
+    #: The spans in which the device had no network. No server can tell whether such a user is
+    #: present, so any status is accepted.
+    cut_off: list[Span]
+    fresh_ms: int
+
+    def index_at(self, at_ms: int) -> int:
+        """Return the index of the period at a time."""
+        return bisect_right(self.periods, at_ms, key=lambda period: period.start_ms) - 1
+
+    def is_current(self, status: Status, at_ms: int) -> bool:
+        """Return whether a status is true, or its end is not evident yet."""
+        index = self.index_at(at_ms)
+        period = self.periods[index]
+        return status is period.status or (
+            at_ms < period.evident_ms and status is self.periods[index - 1].status
+        )
+
+    def accepted(self, status: Status) -> list[Span]:
+        """Return the spans in which a site may show a status."""
+        ends = [period.evident_ms for period in self.periods[1:]] + [self.periods[-1].end_ms]
+        return self.cut_off + [
+            Span(period.start_ms, end_ms + self.fresh_ms)
+            for period, end_ms in zip(self.periods, ends, strict=True)
+            if period.status is status
+        ]
+
+    def stayed(self, start_ms: int, last_ms: int) -> bool:
+        """Return whether the user was present at all times from `start_ms` to `last_ms`."""
+        periods = self.periods[self.index_at(start_ms) : self.index_at(last_ms) + 1]
+        return all(period.status is not Status.OFFLINE for period in periods)
+
+
+def truths_of(experiment: Experiment, schedule: Schedule) -> list[Truth]:
+    """Return the truth of each live user. The last period includes the run's last moment."""
+    actions: list[list[Action]] = [[] for _ in schedule.initial]
+    for action in schedule.actions:
+        actions[action.user].append(action)
+    grace_ms = experiment.knobs.grace_connection_ms
+    return [
+        Truth(
+            user,
+            _periods(site, actions[user], grace_ms, schedule.end_ms + 1),
+            _cut_off(site, actions[user], schedule, experiment.fresh_ms),
+            experiment.fresh_ms,
+        )
+        for user, site in enumerate(schedule.initial)
+    ]
+
+
+def _periods(site: int | None, actions: list[Action], grace_ms: int, end_ms: int) -> list[Period]:
+    periods = [Period(0, end_ms, Status.OFFLINE if site is None else Status.ONLINE, None, 0)]
+    for action in actions:
+        if action.status is not periods[-1].status:
+            periods[-1] = periods[-1]._replace(end_ms=action.at_ms)
+            evident_ms = action.at_ms + (grace_ms if action.verb is Verb.CRASH else 0)
+            periods.append(Period(action.at_ms, end_ms, action.status, action, evident_ms))
+        periods[-1] = periods[-1]._replace(sites=(*periods[-1].sites, action.site))
+    return periods
+
+
+def _cut_off(
+    initial: int | None, actions: list[Action], schedule: Schedule, fresh_ms: int
+) -> list[Span]:
+    def site_at(at_ms: int) -> int | None:
+        last = next((action for action in reversed(actions) if action.at_ms <= at_ms), None)
+        if last is None:
+            return initial
+        return None if last.status is Status.OFFLINE else last.site
+
+    return [
+        Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + fresh_ms)
+        for fault in schedule.faults
+        if fault.kind is FaultKind.CLIENT_CUT and site_at(fault.start_ms) == fault.site
+    ]
+
+
+def without(span: Span, others: list[Span]) -> list[Span]:
+    """Return the parts of a span that none of the others covers."""
+    parts, start_ms = [], span.start_ms
+    for other in sorted(others):
+        if other.start_ms >= span.end_ms:
+            break
+        if other.start_ms > start_ms:
+            parts.append(Span(start_ms, other.start_ms))
+        start_ms = max(start_ms, other.end_ms)
+    return [*parts, Span(start_ms, span.end_ms)] if start_ms < span.end_ms else parts
+
+
+def overlap_ms(one: Span, other: Span) -> int:
+    """Return the length of the time that two spans share."""
+    return max(0, min(one.end_ms, other.end_ms) - max(one.start_ms, other.start_ms))
+
+
+# Arranges a history by user and site.
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """All that one site showed for one user. The first belief is the one at time 0."""
+
+    beliefs: list[Belief]
+    end_ms: int
+
+    def index_at(self, at_ms: int) -> int:
+        """Return the index of the belief at a time."""
+        return bisect_right(self.beliefs, at_ms, key=lambda belief: belief.at_ms) - 1
+
+    def shown_at(self, at_ms: int) -> Status:
+        """Return the status that the site showed at a time."""
+        return self.beliefs[self.index_at(at_ms)].shown
+
+    def spans(self) -> Iterator[tuple[Belief, Span]]:
+        """Yield each belief with its span.
+
+        A belief that was replaced within its millisecond still lasts for one, because the watcher
+        got an event for it.
+        """
+        ends = [belief.at_ms for belief in self.beliefs[1:]] + [self.end_ms]
+        for belief, end_ms in zip(self.beliefs, ends, strict=True):
+            yield belief, Span(belief.at_ms, max(end_ms, belief.at_ms + 1))
+
+
+def views_of(schedule: Schedule, history: History) -> list[list[View]]:
+    """Return the views of each live user, by site."""
+
+    def initial(user: int, site: int) -> View:
+        shown = Status.OFFLINE if schedule.initial[user] is None else Status.ONLINE
+        why = "no change had arrived since the start"
+        return View([Belief(0, site, user, shown, why)], schedule.end_ms + 1)
+
+    sites = range(schedule.layout.sites)
+    views = [[initial(user, site) for site in sites] for user in range(len(schedule.initial))]
+    for belief in history.beliefs:
+        beliefs = views[belief.user][belief.site].beliefs
+        if belief.at_ms == 0:
+            beliefs[0] = belief
+        elif belief.at_ms <= schedule.end_ms and belief.shown is not beliefs[-1].shown:
+            beliefs.append(belief)
+    return views
+
+
+# Finds the spans in which a site showed a status that the truth does not accept.
+
+
+class Kind(Enum):
+    """The way in which a shown status is wrong."""
+
+    #: The site showed the user as present, then as offline, and the user had stayed all that time.
+    FALSE_OFFLINE = auto()
+    #: The site shows a user who is offline as present.
+    GHOST = auto()
+    #: The site shows a present user as offline in any other way, as after a sign-in behind a cut.
+    MISSED_ARRIVAL = auto()
+    #: The site has missed a change of status.
+    STALE = auto()
+
+
+class Mistake(NamedTuple):
+    """A span in which one belief was wrong in one way."""
+
+    kind: Kind
+    belief: Belief
+    span: Span
+    #: The truth at the start of the span.
+    period: Period
+
+    @property
+    def age_ms(self) -> int:
+        """The time from when the truth was evident until the mistake ended."""
+        return self.span.end_ms - self.period.evident_ms
+
+
+def mistakes_in(view: View, truth: Truth) -> Iterator[Mistake]:
+    """Yield the mistakes of a view in order of time.
+
+    An offline is tested in the same way with a mark and without one. No other doubt is a mistake.
+    """
+    # When the site last began to show the user as present. `DOUBT` does not end that.
+    present_ms: int | None = None
+    # The forms of offline shown since then. Each reports the leave once, so a marked leave does
+    # not excuse the unmarked one that follows it.
+    reported: set[Status] = set()
+    for belief, span in view.spans():
+        if belief.shown is Status.DOUBT:
+            continue
+        if belief.shown.is_offline:
+            since_ms = None if belief.shown in reported else present_ms
+            for wrong in without(span, truth.accepted(Status.OFFLINE)):
+                yield _of_offline(belief, wrong, truth, since_ms)
+            reported.add(belief.shown)
+            continue
+        for wrong in without(span, truth.accepted(belief.shown)):
+            yield from _of_present(belief, wrong, truth)
+        if present_ms is None or reported:
+            present_ms = belief.at_ms
+            reported.clear()
+
+
+def _of_offline(belief: Belief, wrong: Span, truth: Truth, present_ms: int | None) -> Mistake:
+    """Classify a wrong offline. `present_ms` is None unless the belief reports a leave."""
+    is_invented = present_ms is not None and truth.stayed(present_ms, wrong.start_ms)
+    # A leave during a client cut is right, so only its correction can be late.
+    is_excused = any(start <= belief.at_ms < end for start, end in truth.cut_off)
+    kind = Kind.FALSE_OFFLINE if is_invented and not is_excused else Kind.MISSED_ARRIVAL
+    return Mistake(kind, belief, wrong, truth.periods[truth.index_at(wrong.start_ms)])
+
+
+def _of_present(belief: Belief, wrong: Span, truth: Truth) -> Iterator[Mistake]:
+    """Split a wrong span by whether the user had evidently left."""
+    periods = truth.periods[truth.index_at(wrong.start_ms) : truth.index_at(wrong.end_ms - 1) + 1]
+    for is_gone, group in groupby(periods, lambda period: period.status is Status.OFFLINE):
+        same = list(group)
+        span = Span(max(wrong.start_ms, same[0].start_ms), min(wrong.end_ms, same[-1].end_ms))
+        # Until a leave is overdue, only the earlier status that the site missed is wrong.
+        overdue_ms = same[0].evident_ms + truth.fresh_ms
+        kind = Kind.GHOST if is_gone and span.end_ms > overdue_ms else Kind.STALE
+        yield Mistake(kind, belief, span, same[0])
+
+
+# Decides which mistakes make a run invalid, and groups them by rule and cause.
+#
+# No strategy can show the other side of a partition. So a site may be outdated during a fault, and
+# may say at any time that it cannot tell. It may not invent a leave, keep a ghost for long, or stay
+# wrong or in doubt once the network is whole. An invented leave with a mark is reported, and
+# allowed.
+
+_DID: Final = {
+    Verb.SIGN_IN: "signed in",
+    Verb.SIGN_OFF: "signed off",
+    Verb.CRASH: "crashed",
+    Verb.SET: "changed to {status}",
+}
+
+
+class _Violation(NamedTuple):
+    rule: Rule
+    belief: Belief
+    #: None for a doubt.
+    mistake: Mistake | None
+
+
+def findings_of(
+    experiment: Experiment,
+    schedule: Schedule,
+    views: list[list[View]],
+    mistakes: list[Mistake],
+    bulk_lost: int,
+) -> list[Finding]:
+    """Return the broken rules, the most frequent cause first."""
+    findings = _by_cause(_violations(experiment, schedule, views, mistakes), schedule)
+    if bulk_lost and schedule.heal_ms is not None:
+        findings.append(
+            Finding(
+                rule=Rule.LOST_UPDATE,
+                count=bulk_lost,
+                cause="users who were loaded in bulk were missing at the end",
+                example=f"A site lacked {bulk_lost:,} of these {schedule.bulk_users:,} users.",
+            )
+        )
+    return sorted(findings, key=lambda finding: -finding.count)
+
+
+def marked_findings_of(schedule: Schedule, marked: list[Mistake]) -> list[Finding]:
+    """Return the false offlines that only their mark excuses, the most frequent cause first."""
+    excused = (
+        _Violation(Rule.FALSE_OFFLINE, mistake.belief, mistake)
+        for mistake in marked
+        if mistake.kind is Kind.FALSE_OFFLINE
+    )
+    return sorted(_by_cause(excused, schedule), key=lambda finding: -finding.count)
+
+
+def _by_cause(violations: Iterable[_Violation], schedule: Schedule) -> list[Finding]:
+    groups: dict[tuple[Rule, str], list[_Violation]] = {}
+    for violation in violations:
+        groups.setdefault((violation.rule, violation.belief.why), []).append(violation)
+    return [
+        Finding(rule=rule, count=len(group), cause=cause, example=_example(group, schedule))
+        for (rule, cause), group in groups.items()
+    ]
+
+
+def _violations(
+    experiment: Experiment, schedule: Schedule, views: list[list[View]], mistakes: list[Mistake]
+) -> Iterator[_Violation]:
+    # A fault excuses an outdated status until the repair and the freshness have both had time.
+    excused = [
+        Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + 2 * experiment.fresh_ms)
+        for fault in schedule.faults
+    ]
+    for mistake in sorted(mistakes, key=lambda mistake: mistake.span):
+        if mistake.kind is Kind.FALSE_OFFLINE:
+            yield _Violation(Rule.FALSE_OFFLINE, mistake.belief, mistake)
+            continue
+        if mistake.kind is Kind.GHOST and mistake.age_ms > experiment.ghost_limit_ms:
+            yield _Violation(Rule.GHOST, mistake.belief, mistake)
+        if without(mistake.span, excused):
+            yield _Violation(Rule.LOST_UPDATE, mistake.belief, mistake)
+    if schedule.heal_ms is not None:
+        last = [view.beliefs[-1] for sites in views for view in sites]
+        for belief in last:
+            if belief.shown.is_doubt:
+                yield _Violation(Rule.NO_AGREEMENT, belief, None)
+
+
+def _example(group: list[_Violation], schedule: Schedule) -> str:
+    def length_ms(violation: _Violation) -> int:
+        span = Span(0, 0) if violation.mistake is None else violation.mistake.span
+        return span.end_ms - span.start_ms
+
+    _, belief, mistake = max(group, key=length_ms)
+    site, user = f"Site {site_name(belief.site)}", user_name(belief.user)
+    if mistake is None:
+        return f"{site} doubted {user} from {_time(belief.at_ms)} until the end."
+    end_ms = mistake.span.end_ms
+    until = "the end" if end_ms > schedule.end_ms else _time(end_ms)
+    shown = (
+        f"{site} showed {user} as {_word(belief.shown)} from {_time(belief.at_ms)} until {until}"
+    )
+    return f"{shown}. {_fact(user, mistake.period)}."
+
+
+def _fact(user: str, period: Period) -> str:
+    action = period.action
+    if action is None:
+        return f"In truth, {user} had been {_word(period.status)} since the start"
+    did = _DID[action.verb].format(status=_word(action.status))
+    return f"In truth, {user} {did} at site {site_name(action.site)} at {_time(action.at_ms)}"
+
+
+def _word(status: Status) -> str:
+    return "offline with a mark" if status is Status.MARKED_OFFLINE else status.name.lower()
+
+
+def _time(at_ms: int) -> str:
+    return f"{at_ms / 1_000:.1f} s"
+
+
+# Measures agreement, latency and traffic.
+
+
+def agreement_of(heal_ms: int, truths: list[Truth], views: list[list[View]]) -> list[int]:
+    """Return the time from the heal until the sites agreed on 0, 1, ... 100 % of the users.
+
+    The sites agree on a user at the first moment at which all show the true status. Later changes
+    do not undo that, so the workload can continue. The list ends where agreement was never reached.
+    """
+    times = (_agreed_ms(heal_ms, truth, sites) for truth, sites in zip(truths, views, strict=True))
+    waits = [0, *sorted(at_ms - heal_ms for at_ms in times if at_ms is not None)]
+    ranks = (-(-percent * len(truths) // 100) for percent in range(101))
+    return [waits[rank] for rank in ranks if rank < len(waits)]
+
+
+def _agreed_ms(heal_ms: int, truth: Truth, sites: list[View]) -> int | None:
+    moments = {belief.at_ms for view in sites for belief in view.beliefs}
+    moments.update(period.start_ms for period in truth.periods)
+    for at_ms in [heal_ms, *sorted(at_ms for at_ms in moments if at_ms > heal_ms)]:
+        first, *others = (view.shown_at(at_ms) for view in sites)
+        if all(other is first for other in others) and truth.is_current(first, at_ms):
+            return at_ms
+    return None
+
+
+def latency_of(
+    schedule: Schedule, truths: list[Truth], views: list[list[View]]
+) -> dict[str, Latency]:
+    """Return, by phase, the time from a change until each other site showed it.
+
+    A crash is left out, since the grace period decides when it shows. So is a site to which the
+    device moves, since the device brings its status along.
+    """
+    starts = (schedule.fault_ms, schedule.heal_ms or math.inf)
+    waits: dict[str, list[int | None]] = {phase: [] for phase in PHASES}
+    for truth, sites in zip(truths, views, strict=True):
+        for period in truth.periods:
+            action = period.action
+            if action is None or action.verb is Verb.CRASH:
+                continue
+            phase = PHASES[sum(action.at_ms >= start for start in starts)]
+            waits[phase] += [
+                _wait_ms(period, view)
+                for site, view in enumerate(sites)
+                # A site that shows the new status beforehand has missed an earlier change.
+                if site not in period.sites
+                and view.shown_at(max(0, action.at_ms - 1)) != period.status
+            ]
+    return {phase: _latency(found) for phase, found in waits.items()}
+
+
+def _wait_ms(period: Period, view: View) -> int | None:
+    later = view.beliefs[view.index_at(period.start_ms) : view.index_at(period.end_ms - 1) + 1]
+    shown = next((belief for belief in later if belief.shown is period.status), None)
+    return None if shown is None else shown.at_ms - period.start_ms
+
+
+def _latency(waits: list[int | None]) -> Latency:
+    shown = sorted(wait for wait in waits if wait is not None)
+
+    def quantile(share: float) -> int | None:
+        return shown[math.ceil(share * len(shown)) - 1] if shown else None
+
+    missed = len(waits) - len(shown)
+    return Latency(shown=len(shown), missed=missed, p50_ms=quantile(0.5), p99_ms=quantile(0.99))
+
+
+def bytes_until(history: History, times_ms: Sequence[int]) -> npt.NDArray[np.int64]:
+    """Return the bytes that sites had sent at each time, by the first sample at or after it."""
+    sampled_ms, totals = np.array([(0, 0), *history.traffic], dtype=np.int64).T
+    found = np.searchsorted(sampled_ms, times_ms).clip(max=len(totals) - 1)
+    return np.asarray(totals[found])
+
+
+# Samples a run at equal intervals, for the plots.
+
+_STEPS_MAX: Final = 500
+_PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
+_DOUBTS: Final = tuple(status for status in Status if status.is_doubt)
+
+
+def series_of(
+    schedule: Schedule,
+    history: History,
+    truths: list[Truth],
+    views: list[list[View]],
+    mistakes: list[Mistake],
+) -> Series:
+    """Return the run over time."""
+    step_ms = TRAFFIC_STEP_MS * -(-schedule.end_ms // (_STEPS_MAX * TRAFFIC_STEP_MS))
+    times = range(0, schedule.end_ms + 1, step_ms)
+    sites = range(schedule.layout.sites)
+
+    def until(moments: Iterable[int]) -> np.ndarray:
+        return np.searchsorted(sorted(moments), times, side="right")
+
+    def covering(spans: list[Span]) -> list[int]:
+        begun, ended = until(span.start_ms for span in spans), until(span.end_ms for span in spans)
+        return [int(count) for count in begun - ended]
+
+    def showing(site: int, statuses: tuple[Status, ...]) -> list[int]:
+        spans = (pair for user in views for pair in user[site].spans())
+        return covering([span for belief, span in spans if belief.shown in statuses])
+
+    def wrong(*kinds: Kind) -> list[int]:
+        return covering([mistake.span for mistake in mistakes if mistake.kind in kinds])
+
+    def steps(totals: np.ndarray) -> list[int]:
+        return [int(count) for count in np.diff(totals, prepend=0)]
+
+    periods = [period for truth in truths for period in truth.periods]
+    events = (belief.at_ms for user in views for view in user for belief in view.beliefs[1:])
+    return Series(
+        step_ms=step_ms,
+        truth=covering(
+            [Span(one.start_ms, one.end_ms) for one in periods if one.status in _PRESENT]
+        ),
+        present=[showing(site, _PRESENT) for site in sites],
+        doubted=[showing(site, _DOUBTS) for site in sites],
+        false_offline=wrong(Kind.FALSE_OFFLINE),
+        ghosts=wrong(Kind.GHOST),
+        stale=wrong(Kind.MISSED_ARRIVAL, Kind.STALE),
+        changes=steps(until(period.start_ms for period in periods if period.action is not None)),
+        events=[round(count / len(sites), 2) for count in steps(until(events))],
+        traffic=steps(bytes_until(history, times)),
+    )
+
+
+# Combines the findings and measures of one run.
+
+_Measures = dict[str, float | None]
+
+
+def judge(experiment: Experiment, schedule: Schedule, history: History) -> Run:
+    """Return the verdict and the measures of a run."""
+    truths, views = truths_of(experiment, schedule), views_of(schedule, history)
+    every = [
+        mistake
+        for truth, sites in zip(truths, views, strict=True)
+        for view in sites
+        for mistake in mistakes_in(view, truth)
+    ]
+    # A marked mistake is counted. It breaks no rule, and its time is that of a doubt.
+    marked = [mistake for mistake in every if mistake.belief.shown.is_doubt]
+    mistakes = [mistake for mistake in every if not mistake.belief.shown.is_doubt]
+    findings = findings_of(experiment, schedule, views, mistakes, history.bulk_lost)
+    heal_ms = schedule.heal_ms
+    agreement = [] if heal_ms is None else agreement_of(heal_ms, truths, views)
+    during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
+    measures = (
+        _repair(schedule, history, agreement)
+        | _offlines(mistakes, marked)
+        | _errors(mistakes, findings)
+        | _shown(during, truths, views, mistakes)
+    )
+    unbroken = Verdict.VALID if history.fault_hits else Verdict.UNKNOWN
+    acted = {one.user for one in schedule.actions if during.start_ms <= one.at_ms < during.end_ms}
+    return Run(
+        seed=schedule.seed,
+        verdict=Verdict.INVALID if findings else unbroken,
+        findings=findings,
+        marked_findings=marked_findings_of(schedule, marked),
+        fault_hits=history.fault_hits,
+        measures={key: value and round(value, 3) for key, value in measures.items()},
+        changed_users=len(acted),
+        agreement_ms=agreement,
+        latency=latency_of(schedule, truths, views),
+        series=series_of(schedule, history, truths, views, mistakes),
+    )
+
+
+def _repair(schedule: Schedule, history: History, agreement_ms: list[int]) -> _Measures:
+    (before,) = bytes_until(history, [schedule.fault_ms])
+    measures: _Measures = {
+        "agree_s": None,
+        "repair_bytes": None,
+        "steady_bytes_per_s": 1_000 * int(before) / schedule.fault_ms,
+    }
+    if schedule.heal_ms is not None and len(agreement_ms) > 100:  # noqa: PLR2004  # percent
+        start, end = bytes_until(history, [schedule.heal_ms, schedule.heal_ms + agreement_ms[-1]])
+        measures |= {"agree_s": agreement_ms[-1] / 1_000, "repair_bytes": int(end - start)}
+    return measures
+
+
+def _offlines(unmarked: list[Mistake], marked: list[Mistake]) -> _Measures:
+    return {
+        prefix + key: sum(mistake.kind is kind for mistake in mistakes)
+        for key, kind in (
+            ("false_offlines", Kind.FALSE_OFFLINE),
+            ("missed_arrivals", Kind.MISSED_ARRIVAL),
+        )
+        for prefix, mistakes in (("", unmarked), ("marked_", marked))
+    }
+
+
+def _errors(mistakes: list[Mistake], findings: list[Finding]) -> _Measures:
+    ghosts = [mistake.age_ms for mistake in mistakes if mistake.kind is Kind.GHOST]
+    return {
+        "ghosts": len(ghosts),
+        "longest_ghost_s": max(ghosts, default=0) / 1_000,
+        "lost_updates": sum(one.count for one in findings if one.rule is Rule.LOST_UPDATE),
+    }
+
+
+def _shown(
+    during: Span, truths: list[Truth], views: list[list[View]], mistakes: list[Mistake]
+) -> _Measures:
+    every = [view for sites in views for view in sites]
+    doubts = [span for view in every for one, span in view.spans() if one.shown.is_doubt]
+    total_ms = len(every) * (during.end_ms - during.start_ms)
+    events = sum(len(view.beliefs) - 1 for view in every) / len(views[0])
+    changes = sum(len(truth.periods) - 1 for truth in truths)
+    return {
+        "wrong_share": 100 * sum(overlap_ms(one.span, during) for one in mistakes) / total_ms,
+        "doubt_share": 100 * sum(overlap_ms(span, during) for span in doubts) / total_ms,
+        "events_per_change": events / changes if changes else None,
+    }
+
+
+# Judges a history against its schedule, by the same rules for every strategy and target.
+#
+# `truth` derives from the schedule what a site may show and when. `mistakes` finds the spans in
+# which a site showed something else, `rules` decides which of those make a run invalid, and
+# `measures` and `series` summarise the run.

@@ -1,0 +1,163 @@
+"""Translates between a schedule and our service, for the simulated and the real drivers alike.
+
+It maps sites to processes and faults to pairs of processes, and reads status frames as beliefs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import product
+from typing import Final
+
+from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.core.ids import NodeName, ZoneId
+from presence_actors.core.values import LeaveReason
+from presence_actors.core.vocabulary import StatusFrame, UserStatus
+from presence_actors.lab.experiments.history import Belief
+from presence_actors.lab.experiments.schedule import (
+    Fault,
+    FaultKind,
+    Form,
+    Layout,
+    Schedule,
+    Status,
+    site_name,
+    user_name,
+)
+
+__all__ = [
+    "Recorder",
+    "cluster_config",
+    "gateway_of",
+    "impaired_pairs",
+    "processes_of",
+    "read_status",
+    "watcher_name",
+    "zones_of",
+]
+
+_PRESENT: Final = {
+    UserStatus.ONLINE: Status.ONLINE,
+    UserStatus.AWAY: Status.AWAY,
+    UserStatus.DND: Status.DND,
+}
+_WHY_OFFLINE: Final[dict[str | None, str]] = {
+    None: "the replica stored no entry of the user",
+    LeaveReason.LEFT: "the newest record that had reached the replica was a sign-off",
+    LeaveReason.TIMEOUT: (
+        "a gateway ended the session after its grace period, and no newer entry had reached the "
+        "replica"
+    ),
+    LeaveReason.GATEWAY_LOST: "a replica ended the sessions of a gateway that stayed silent",
+}
+
+
+def zones_of(layout: Layout) -> tuple[ZoneId, ...]:
+    """Return the zones of a layout. The others join the first."""
+    count = layout.sites if layout.form is Form.ZONES else 1
+    return tuple(ZoneId(site_name(site)) for site in range(count))
+
+
+def cluster_config(layout: Layout, knobs: Knobs, zone: str = "a") -> ClusterConfig:
+    """Return the shape and settings of one zone. Every worker has a replica of every shard."""
+    count = layout.nodes if layout.form is Form.ZONES else layout.sites
+    if layout.form is Form.GATEWAYS:
+        return ClusterConfig(zone=zone, workers=count, gateways=count, replicas=count, knobs=knobs)
+    return ClusterConfig(zone=zone, nodes=count, replicas=count, knobs=knobs)
+
+
+def processes_of(layout: Layout, site: int) -> list[NodeName]:
+    """Return the gateways and workers of a site. A separate worker N counts to site N."""
+    if layout.form is Form.ZONES:
+        zone, indices = site_name(site), range(layout.nodes)
+    else:
+        zone, indices = site_name(0), range(site, site + 1)
+    return [NodeName(f"{zone}/{role}{index}") for index in indices for role in "gw"]
+
+
+def gateway_of(layout: Layout, site: int, user: int = 0) -> NodeName:
+    """Return the gateway that serves a user at a site. The watcher has the gateway of user 0.
+
+    >>> gateway_of(Layout(sites=2, form=Form.ZONES, nodes=2), 1, 7)
+    'b/g1'
+    """
+    gateways = processes_of(layout, site)[::2]
+    return gateways[user % len(gateways)]
+
+
+def impaired_pairs(layout: Layout, fault: Fault) -> list[tuple[NodeName, NodeName]]:
+    """Return the (sender, receiver) pairs of processes that a fault affects."""
+    if fault.kind is FaultKind.GATEWAY_CUT and fault.site is not None:
+        gateway = gateway_of(layout, fault.site)
+        workers = [processes_of(layout, site)[1] for site in range(layout.sites)]
+        return [pair for worker in workers for pair in ((gateway, worker), (worker, gateway))]
+    return [
+        pair
+        for sender, receiver in fault.links
+        for pair in product(processes_of(layout, sender), processes_of(layout, receiver))
+    ]
+
+
+def watcher_name(site: int) -> str:
+    """Return the user id of a site's watcher."""
+    return f"watcher-{site_name(site)}"
+
+
+def read_status(frame: StatusFrame) -> tuple[Status, str]:
+    """Return the status that a frame shows, and the mechanism behind it."""
+    if frame.status is UserStatus.UNREACHABLE:
+        return Status.DOUBT, "the replica or the gateway of the user's entry was silent"
+    if frame.status is UserStatus.UNKNOWN:
+        return Status.DOUBT, "no synced replica had answered the gateway"
+    if frame.status is UserStatus.OFFLINE:
+        other = f"the session had ended with the reason {frame.reason}"
+        why = _WHY_OFFLINE.get(frame.reason, other)
+        if frame.as_of is None:
+            return Status.OFFLINE, why
+        return Status.MARKED_OFFLINE, f"{why}, while a part of the cluster was silent"
+    if frame.as_of is not None:
+        return Status.DOUBT, "a silent part of the cluster might have had a newer entry"
+    return _PRESENT[frame.status], "the newest entry that had reached the replica had this status"
+
+
+class Recorder:
+    """Collects the changes in what the sites' watchers show.
+
+    Before `start`, it only tracks the watchers' state.
+    """
+
+    def __init__(self, schedule: Schedule) -> None:
+        self.beliefs: list[Belief] = []
+        self._numbers = {user_name(user): user for user in range(len(schedule.initial))}
+        self._initial = [Status.OFFLINE if at is None else Status.ONLINE for at in schedule.initial]
+        #: By site and user.
+        self._shown = [[Status.DOUBT] * len(self._initial) for _ in range(schedule.layout.sites)]
+        self._is_started = False
+
+    @property
+    def users(self) -> list[str]:
+        """The ids of the users to watch."""
+        return list(self._numbers)
+
+    @property
+    def shows_initial(self) -> bool:
+        """Whether every site shows the schedule's initial state."""
+        return all(shown == self._initial for shown in self._shown)
+
+    def start(self) -> None:
+        """Begin to record. The caller has waited for `shows_initial`."""
+        self._is_started = True
+
+    def note(self, at_ms: int, site: int, frame: StatusFrame) -> None:
+        """Record a status that a site's watcher shows, if it is a change."""
+        user = self._numbers[frame.user]
+        shown, why = read_status(frame)
+        if shown is not self._shown[site][user]:
+            self._shown[site][user] = shown
+            if self._is_started:
+                self.beliefs.append(Belief(at_ms, site, user, shown, why))
+
+    def note_all(self, at_ms: int, site: int, statuses: Mapping[str, StatusFrame]) -> None:
+        """Record a watcher's whole state, as after a change of its connection."""
+        for frame in statuses.values():
+            self.note(at_ms, site, frame)

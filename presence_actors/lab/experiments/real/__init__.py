@@ -1,0 +1,64 @@
+"""Plays a schedule on real processes and in real time, for `--on ray` and `--on hosts`.
+
+A testbed provides the sites and their faults: `loopback` for `ray`, and `hosts`. Both run their
+`zones` on Ray. The `player` connects a `device` for each user and each watcher.
+"""
+
+from __future__ import annotations
+
+import resource
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from presence_actors.actors.local.local_ray import raise_descriptor_limit
+from presence_actors.errors import UsageError
+from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Target
+from presence_actors.lab.experiments.history import History, Progress
+from presence_actors.lab.experiments.real import hosts, loopback
+from presence_actors.lab.experiments.real.player import Player
+from presence_actors.lab.experiments.schedule import Schedule
+from presence_actors.lab.experiments.topologies import layout_of
+
+__all__ = ["play", "why_left_out"]
+
+#: A device behind a client cut needs three sockets, and as many again while it tries to reconnect.
+_DESCRIPTORS_PER_USER: Final = 6
+_DESCRIPTORS_SPARE: Final = 200
+
+
+def why_left_out(experiment: Experiment) -> str | None:
+    """Return why an experiment cannot run on its target here, with the remedy, or None if it can.
+
+    Raises:
+        ConfigError: The sites do not fit the topology.
+        UsageError: The topology is unknown.
+    """
+    if experiment.users > LIVE_USERS_MAX:
+        return (
+            f"only the simulator loads users in bulk; use --users {LIVE_USERS_MAX} or fewer, "
+            "or --on sim"
+        )
+    needed = _DESCRIPTORS_PER_USER * experiment.users + _DESCRIPTORS_SPARE
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit != resource.RLIM_INFINITY and limit < needed:
+        return f"needs {needed} open files, and the limit is {limit}; raise it, or use fewer users"
+    return hosts.why_left_out(layout_of(experiment)) if experiment.on is Target.HOSTS else None
+
+
+def play(experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
+    """Start the sites, play the schedule, and stop all that was started, also after an error.
+
+    Raises:
+        UsageError: The experiment cannot run on its target.
+        Unavailable: A process died or could not start, or the player fell behind the schedule.
+    """
+    if (reason := why_left_out(experiment)) is not None:
+        raise UsageError(f"{experiment.topology} cannot run on {experiment.on}: {reason}")
+    raise_descriptor_limit()
+    running = hosts.running if experiment.on is Target.HOSTS else loopback.running
+    with (
+        tempfile.TemporaryDirectory(prefix="presence-experiment-") as folder,
+        running(schedule, experiment.knobs, Path(folder), progress) as testbed,
+    ):
+        return Player(schedule, experiment.knobs, testbed, progress).play()

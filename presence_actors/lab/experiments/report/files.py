@@ -1,0 +1,102 @@
+"""Reads `report.json`, and writes the files of a report."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sized
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from presence_actors.errors import UsageError
+from presence_actors.lab.experiments.results import REPORT_VERSION, Outcome, Report
+from presence_actors.runtime.operator_files import plain_pem
+
+__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
+
+JSON_NAME: Final = "report.json"
+
+_NAME_A_REPORT: Final = "name a folder that `presence experiment --out` wrote, or its report.json"
+_RUN_AGAIN: Final = "run the experiment again"
+#: An indented list of numbers. A JSON string has no raw line break, so no text matches.
+_NUMBERS: Final = re.compile(rb"\[\n[-+\d.eE,\s]+\]")
+
+
+class _Header(msgspec.Struct):
+    """The fields that every version of a report has."""
+
+    version: int
+    experiment: msgspec.Raw
+
+
+def encode_report(report: Report) -> bytes:
+    """Return a report as indented JSON, with each list of numbers on one line."""
+    indented = msgspec.json.format(msgspec.json.encode(report), indent=2)
+    return _NUMBERS.sub(lambda found: b"".join(found[0].split()), indented) + b"\n"
+
+
+def read_report(path: Path) -> Report:
+    """Read a report from its folder or from its JSON file.
+
+    Raises:
+        UsageError: The file is missing, damaged, no report, or from a newer release.
+    """
+    try:
+        path = path / JSON_NAME if path.is_dir() else path
+        data = plain_pem(path.read_bytes())
+    except OSError as error:
+        raise UsageError(f"cannot read {path}: {error.strerror}", remedy=_NAME_A_REPORT) from error
+    foreign = UsageError(f"{path} is not the JSON of a report", remedy=_NAME_A_REPORT)
+    if not data.lstrip().startswith(b"{"):
+        raise foreign
+    version = None
+    try:
+        version = msgspec.json.decode(data, type=_Header).version
+        if version > REPORT_VERSION:
+            raise UsageError(
+                f"{path} has version {version}, and this release reads up to {REPORT_VERSION}",
+                remedy="upgrade presence-actors",
+            )
+        report = msgspec.json.decode(data, type=Report)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if version is None and isinstance(error, msgspec.ValidationError):
+            raise foreign from error
+        raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error
+    are_whole = all(_is_whole(outcome, report.layout.sites) for outcome in report.outcomes)
+    if not (report.faults and report.outcomes and are_whole):
+        raise UsageError(
+            f"{path} is damaged (its faults or runs are incomplete)", remedy=_RUN_AGAIN
+        )
+    return report
+
+
+def _is_whole(outcome: Outcome, sites: int) -> bool:
+    """Return whether an outcome has a first run with series that can be drawn."""
+    series = outcome.runs[0].series if outcome.runs else None
+    if series is None or not len(series.present) == len(series.doubted) == sites:
+        return False
+    wrong = (series.false_offline, series.ghosts, series.stale)
+    steps = (series.changes, series.events, series.traffic)
+    lists: list[Sized] = [*series.present, *series.doubted, *wrong, *steps]
+    lengths = set(map(len, lists))
+    return series.step_ms > 0 and bool(series.truth) and lengths == {len(series.truth)}
+
+
+def write_file(path: Path, data: bytes) -> None:
+    """Write a file, and create its folder. A failed write leaves the earlier file intact.
+
+    Raises:
+        UsageError: The file cannot be written.
+    """
+    partial = path.with_name(f".{path.name}.partial")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            partial.write_bytes(data)
+            partial.replace(path)
+        finally:
+            partial.unlink(missing_ok=True)
+    except OSError as error:
+        reason = f"cannot write {path}: {error.strerror}"
+        raise UsageError(reason, remedy="choose another folder with --out") from error

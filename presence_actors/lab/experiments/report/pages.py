@@ -1,0 +1,587 @@
+"""Writes the pages: the report of one experiment, a comparison, and the overview."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from presence_actors.lab.experiments.definition import Target
+from presence_actors.lab.experiments.report.figures import Style, publish, styles_of
+from presence_actors.lab.experiments.report.files import JSON_NAME, encode_report, write_file
+from presence_actors.lab.experiments.report.markup import (
+    Html,
+    definitions,
+    document,
+    note,
+    section,
+    table,
+    tag,
+)
+from presence_actors.lab.experiments.report.plots import (
+    comparison_plots,
+    overview_plot,
+    plots_of,
+    schedule_plot,
+)
+from presence_actors.lab.experiments.report.wording import (
+    CAVEAT,
+    LIMITS,
+    NO_VALUE,
+    PLACES,
+    RULE_TITLES,
+    broken_rules,
+    code_of,
+    counted,
+    differing_parameters,
+    format_amount,
+    format_interval,
+    format_measure,
+    format_median,
+    format_span,
+    format_total,
+    listed,
+    parameters_of,
+    place_of,
+    runs_with,
+    seeds_of,
+    setting_of,
+    source_of,
+    verdict_counts,
+)
+from presence_actors.lab.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Finding,
+    Outcome,
+    Report,
+    Rule,
+    Run,
+    Verdict,
+)
+from presence_actors.lab.experiments.schedule import Form, site_name
+
+__all__ = [
+    "badge",
+    "estimate_cell",
+    "header",
+    "judge_rules",
+    "limits",
+    "measure_name",
+    "provenance",
+    "strategy_name",
+    "verdict_cell",
+    "verdicts_lead",
+    "write_comparison",
+    "write_overview",
+    "write_report",
+]
+
+# Builds the parts that several pages share.
+
+
+def header(
+    kind: str, title: str, lead: str, facts: Iterable[str], links: Mapping[str, str]
+) -> Html:
+    """Return the top of a page. `links` is {anchor: text}."""
+    return tag(
+        "header",
+        tag("p", kind, class_="kind"),
+        tag("h1", title),
+        tag("p", lead, class_="lead"),
+        tag("ul", *(tag("li", fact) for fact in facts), class_="facts"),
+        tag("nav", *(tag("a", text, href=f"#{anchor}") for anchor, text in links.items())),
+    )
+
+
+def badge(verdict: Verdict) -> Html:
+    """Return a verdict as a word with a sign."""
+    return tag("span", verdict, class_=f"badge {verdict}")
+
+
+def strategy_name(label: str, style: Style) -> Html:
+    """Return a strategy's label with its colour."""
+    return tag("span", tag("i", style=f"background:{style.colour}"), label, class_="strategy")
+
+
+def verdicts_lead(reports: Iterable[Report]) -> list[Html]:
+    """Return what a reader must know before any verdict."""
+    is_repeated = any(report.experiment.repeat > 1 for report in reports)
+    return [
+        tag("p", f"{CAVEAT} ", tag("a", "All limits", href="#limits"), class_="caveat"),
+        tag(
+            "p",
+            "A false offline is the leave of a user who had stayed. It makes a run invalid, unless "
+            "the site marked it as uncertain. A missed arrival is any other time that a present "
+            "user was shown offline. Each is counted once for each site that showed it"
+            + (", in total over the runs." if is_repeated else "."),
+        ),
+    ]
+
+
+def verdict_cell(verdict: Verdict, runs: Sequence[Run]) -> Html:
+    """Return the verdict of some runs, with their counts under it."""
+    counts = verdict_counts(runs).items()
+    lines = (note(f"{title}:\N{NO-BREAK SPACE}{count}") for title, count in counts)
+    return tag("div", badge(verdict), *lines)
+
+
+def measure_name(key: str) -> Html:
+    """Return the title of a measure, with its meaning under it."""
+    return tag("div", MEASURES[key].title, note(MEASURES[key].meaning))
+
+
+def estimate_cell(key: str, outcome: Outcome) -> Html:
+    """Return the median of a measure, with its interval under it."""
+    interval = format_interval(key, outcome.estimates.get(key))
+    return tag("div", format_median(key, outcome), note(interval), note(runs_with(key, outcome)))
+
+
+def judge_rules(report: Report) -> Html:
+    """Return the rules of the judge, with the limits of one experiment."""
+    experiment = report.experiment
+    rules = {
+        Rule.FALSE_OFFLINE: "A site reported the leave of a user who had not left, without a mark.",
+        Rule.GHOST: "A site showed a user who had left as present for more than "
+        f"{format_span(experiment.ghost_limit_ms)}.",
+        Rule.LOST_UPDATE: "A site showed a wrong status although the network had been whole for "
+        f"{format_span(2 * experiment.fresh_ms)}.",
+        Rule.NO_AGREEMENT: "The network was healed, and a site still doubted a user at the end.",
+    }
+    return tag(
+        "div",
+        tag(
+            "p",
+            "The truth comes from the schedule alone, and the rules are the same for all "
+            "strategies. What a site shows is right if it was true within the last "
+            f"{format_span(experiment.fresh_ms)}, plus the grace period after a crash. A mark of "
+            "doubt breaks no rule, and neither does any status of a device that has lost its "
+            "network. A run is invalid with any of these:",
+        ),
+        definitions({RULE_TITLES[rule].capitalize(): text for rule, text in rules.items()}),
+        tag("p", "A run is unknown if it broke no rule and the fault hit nothing."),
+    )
+
+
+def limits() -> tuple[str, list[Html]]:
+    """Return the title and the body of the section `limits`, to which `verdicts_lead` links."""
+    return "Limits", [definitions(LIMITS)]
+
+
+def provenance(report: Report) -> Html:
+    """Return the line that repeats an experiment, and the code that ran it."""
+    words = report.provenance.command.split(" ")
+    return tag(
+        "div",
+        tag("pre", *(tag("span", f"{word} ") for word in words)),
+        note(code_of(report)),
+    )
+
+
+# Writes the report of one experiment.
+
+#: A longer table of runs starts folded.
+_OPEN_RUNS_MAX: Final = 10
+
+
+def write_report(
+    report: Report, folder: Path, timings: Mapping[str, float], *, plots: bool = True
+) -> Path:
+    """Write `report.json`, `report.html` and a PNG of each plot, and return the page's path.
+
+    `timings` is {step: wall seconds}. Only the page has them, so equal reports give equal JSON.
+    Without `plots`, nothing is drawn.
+
+    Raises:
+        UsageError: The folder cannot be written.
+    """
+    # First, so that a failure in drawing cannot lose the results.
+    write_file(folder / JSON_NAME, encode_report(report))
+    styles = styles_of(report.outcomes)
+    sources = [source_of(report)]
+    figures = [publish(plot, folder, sources) for plot in plots_of(report)] if plots else []
+    schedule = [publish(schedule_plot(report), folder, sources)] if plots else []
+    sections = {
+        "verdicts": ("Verdicts", _verdicts(report, styles)),
+        "causes": ("What went wrong", _causes(report, styles)),
+        "plots": ("Plots", figures),
+        "measures": ("Measures", _measures(report, styles)),
+        "schedule": ("Schedule", [*schedule, _schedule(report)]),
+        "rules": ("Rules of the judge", [judge_rules(report)]),
+        "limits": limits(),
+        "repeat": ("Repeat it", _repetition(report, timings)),
+    }
+    sections = {anchor: part for anchor, part in sections.items() if part[1]}
+    topology = report.experiment.topology
+    links = {anchor: title for anchor, (title, _) in sections.items()}
+    page = document(
+        f"Partition experiment: {topology}",
+        header("Partition experiment", topology, report.description, setting_of(report), links),
+        *(section(anchor, title, *body) for anchor, (title, body) in sections.items()),
+    )
+    write_file(folder / "report.html", page)
+    return folder / "report.html"
+
+
+def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
+    cards = (
+        tag(
+            "article",
+            tag("h3", strategy_name(one.label, styles[one.label]), badge(one.verdict)),
+            tag("p", _summary(one), *_doubt(one), class_="summary"),
+            _offline_counts(one),
+            note(one.description),
+            tag("small", f"Ran {PLACES[one.on]}", class_="place"),
+            class_="card",
+        )
+        for one in report.outcomes
+    )
+    return [*verdicts_lead([report]), tag("div", *cards, class_="cards")]
+
+
+def _offline_counts(outcome: Outcome) -> Html:
+    rows = (
+        [MEASURES[keys[0]].title, *(format_total(key, outcome.runs) for key in keys)]
+        for keys in OFFLINE_COUNTS
+    )
+    return table(["Present, shown offline", "Unmarked", "Marked"], rows, "narrow")
+
+
+def _summary(outcome: Outcome) -> str:
+    runs = len(outcome.runs)
+    if outcome.verdict is not Verdict.INVALID:
+        text = "No rule broken" + (f" in {runs:,} runs" if runs > 1 else "")
+        return text if outcome.verdict is Verdict.VALID else f"{text}, but the fault hit nothing"
+    broken = broken_rules(outcome.runs)
+    counts = [f"{RULE_TITLES[rule]}: {count:,}" for rule, count in broken.items()]
+    invalid = sum(run.verdict is Verdict.INVALID for run in outcome.runs)
+    if runs > 1:
+        return f"Invalid in {invalid:,} of {runs:,} runs. In total, {', '.join(counts)}"
+    return ", ".join(counts).capitalize()
+
+
+def _doubt(outcome: Outcome) -> list[str]:
+    """Return a line on the share of doubt. A strategy could be valid by doubting everything."""
+    share = outcome.estimates.get("doubt_share")
+    if not (share and share.median):
+        return []
+    return [tag("br"), f"In doubt during the fault: {format_median('doubt_share', outcome)}"]
+
+
+def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
+    rows = [
+        tag(
+            "article",
+            tag("h3", strategy_name(outcome.label, styles[outcome.label])),
+            tag("ul", *findings),
+        )
+        for outcome in report.outcomes
+        if (findings := _findings(outcome))
+    ]
+    return [tag("div", *rows, class_="sheet causes")] if rows else []
+
+
+def _findings(outcome: Outcome) -> list[Html]:
+    """Return one item for each rule and cause, with the example of the first run that has one."""
+    groups: dict[tuple[str, str], list[tuple[int, Finding]]] = {}
+    for run in outcome.runs:
+        named = [(RULE_TITLES[finding.rule], finding) for finding in run.findings]
+        named += [("marked false offlines (allowed)", one) for one in run.marked_findings or ()]
+        for name, finding in named:
+            groups.setdefault((name, finding.cause), []).append((run.seed, finding))
+    items = []
+    is_repeated = len(outcome.runs) > 1
+    for (name, cause), group in groups.items():
+        seed, first = group[0]
+        count = sum(finding.count for _, finding in group)
+        runs = f", in {len(group):,} of {len(outcome.runs):,} runs" if is_repeated else ""
+        title = tag("strong", f"{name.capitalize()}: {count:,}{runs}.")
+        example = f"Example{f' from seed {seed}' if is_repeated else ''}: {first.example}"
+        items.append(tag("li", title, f" Cause: {cause}.", note(example)))
+    return items
+
+
+def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
+    outcomes = report.outcomes
+    names = [strategy_name(one.label, styles[one.label]) for one in outcomes]
+    rows = ([measure_name(key), *(estimate_cell(key, one) for one in outcomes)] for key in MEASURES)
+    text = f"Less is better. A dash ({NO_VALUE}) means that there was nothing to measure."
+    measures = table(["Measure", *names], rows, "numbers")
+    runs = len(outcomes[0].runs)
+    if runs == 1:
+        return [tag("p", text), measures]
+    estimates = (estimate for one in outcomes for estimate in one.estimates.values() if estimate)
+    confidence = max((one.confidence for one in estimates if one.runs == runs), default=0)
+    text += (
+        f" Each value is the median of {runs:,} runs. If the runs differ, the interval under the "
+        f"value holds the true median with a probability of {format_amount(100 * confidence, '%')}."
+    )
+    by_seed = (
+        [
+            f"Seed {same_seed[0].seed}",
+            *(
+                tag(
+                    "div",
+                    verdict_cell(run.verdict, [run]),
+                    note(f"to agree: {format_measure('agree_s', run.measures.get('agree_s'))}"),
+                )
+                for run in same_seed
+            ),
+        ]
+        for same_seed in zip(*(one.runs for one in outcomes), strict=True)
+    )
+    each_run = tag(
+        "details",
+        tag("summary", "The verdict and the time to agree of each run"),
+        table(["Run", *names], by_seed, "words"),
+        **({"open": ""} if runs <= _OPEN_RUNS_MAX else {}),
+    )
+    return [tag("p", text), measures, each_run]
+
+
+def _schedule(report: Report) -> Html:
+    experiment, layout = report.experiment, report.layout
+    forms = {
+        Form.ZONES: f"a zone of {counted(layout.nodes, 'node')}",
+        Form.NODES: "a node of one zone",
+        Form.GATEWAYS: "a gateway of one zone, which has as many separate workers",
+    }
+    heal = "never ends" if report.heal_ms is None else f"ends at {format_span(report.heal_ms)}"
+    clocks = (
+        f"{site_name(site)} is {format_span(abs(ms))} {'ahead' if ms > 0 else 'behind'}"
+        if ms
+        else f"{site_name(site)} is exact"
+        for site, ms in enumerate(report.clocks_ms)
+    )
+    bulk = experiment.users - experiment.live_users
+    return definitions(
+        {
+            "Sites": f"{counted(layout.sites, 'site')}, each with a watcher of all live users. "
+            f"In our service, a site is {forms[layout.form]}.",
+            "Time": f"The fault starts at {format_span(report.fault_ms)} and {heal}. "
+            f"The run ends at {format_span(report.end_ms)}.",
+            "Clocks": f"Site {listed(clocks)}." if any(report.clocks_ms) else "All are exact.",
+            "Workload": f"{counted(experiment.live_users, 'live user')}, with "
+            f"{counted(sum(report.actions.values()), 'action')} under seed {experiment.seed}."
+            + (f" Loaded in bulk and online throughout: {counted(bulk, 'user')}." if bulk else ""),
+        }
+    )
+
+
+def _repetition(report: Report, timings: Mapping[str, float]) -> list[Html]:
+    is_virtual = all(outcome.on is Target.SIM for outcome in report.outcomes)
+    promise = "the same results" if is_virtual else "the same schedule; real times vary"
+    parts = [
+        tag("p", f"This line uses {seeds_of([report])} again, and gives {promise}."),
+        provenance(report),
+        tag("h3", "Parameters"),
+        definitions(parameters_of(report), "pairs"),
+    ]
+    if timings:
+        steps = {step: format_amount(seconds, "s") for step, seconds in timings.items()}
+        parts += [tag("h3", "Wall time by step"), definitions(steps, "pairs")]
+    return parts
+
+
+# Writes the comparison of several reports.
+
+_LEGEND_LENGTH_MAX: Final = 36
+#: The parameters that `source_of` states.
+_IN_SOURCE: Final = ("Topology", "Sites", "Users", "Clock skew", "Runs on", "Seed", "Runs")
+
+
+def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
+    """Write `compare.html` and a PNG of each plot for {name: report}, and return the page's path.
+
+    Raises:
+        UsageError: The folder cannot be written.
+    """
+    numbers = [f"#{number}" for number in range(1, len(reports) + 1)]
+    names = [f"{number} {name}" for number, name in zip(numbers, reports, strict=True)]
+    styles = styles_of(outcome for report in reports.values() for outcome in report.outcomes)
+    by_label = [{one.label: one for one in report.outcomes} for report in reports.values()]
+    outcomes = {label: [column.get(label) for column in by_label] for label in styles}
+    differences = differing_parameters(reports)
+    verdicts = (
+        [
+            strategy_name(label, styles[label]),
+            *(verdict_cell(one.verdict, one.runs) if one else "not run" for one in row),
+        ]
+        for label, row in outcomes.items()
+    )
+    commands = (
+        tag("div", tag("h3", name), provenance(report))
+        for name, report in zip(names, reports.values(), strict=True)
+    )
+    legends = _legends(numbers, differences)
+    plots = comparison_plots(dict(zip(legends, reports.values(), strict=True)), styles)
+    sources = [
+        _source(number, report, differences)
+        for number, report in zip(numbers, reports.values(), strict=True)
+    ]
+    sections = {
+        "parameters": ("What differs", [_differences(names, differences)]),
+        "verdicts": (
+            "Verdicts",
+            [
+                *verdicts_lead(reports.values()),
+                table(["Strategy", *names], verdicts, "words"),
+            ],
+        ),
+        "measures": ("Measures", _compared_measures(numbers, outcomes, styles)),
+        "plots": ("Plots", [publish(plot, folder, sources) for plot in plots]),
+        "limits": limits(),
+        "repeat": ("Repeat them", list(commands)),
+    }
+    topologies = listed(dict.fromkeys(one.experiment.topology for one in reports.values()))
+    lead = f"{counted(len(reports), 'report')}, side by side."
+    links = {anchor: title for anchor, (title, _) in sections.items()}
+    page = document(
+        f"Comparison of experiments: {topologies}",
+        header("Comparison of experiments", topologies, lead, names, links),
+        *(section(anchor, title, *body) for anchor, (title, body) in sections.items()),
+    )
+    write_file(folder / "compare.html", page)
+    return folder / "compare.html"
+
+
+def _differences(names: Sequence[str], differences: Mapping[str, list[str]]) -> Html:
+    if not differences:
+        return tag("p", "Nothing: the parameters and the code are the same.")
+    rows = ([title, *values] for title, values in differences.items())
+    return table(["Parameter", *names], rows, "words")
+
+
+def _legends(numbers: Sequence[str], differences: Mapping[str, list[str]]) -> list[str]:
+    """Name each report by its number and the first short parameter that tells all apart."""
+    for title, values in differences.items():
+        legends = [
+            f"{number} {title.lower()} {value}"
+            for number, value in zip(numbers, values, strict=True)
+        ]
+        if len(set(values)) == len(values) and max(map(len, legends)) <= _LEGEND_LENGTH_MAX:
+            return legends
+    return list(numbers)
+
+
+def _source(number: str, report: Report, differences: Mapping[str, list[str]]) -> str:
+    """Return a report's line at the foot of a PNG, with its value of each differing parameter."""
+    own = [
+        f"{title.lower()} {value}"
+        for title, value in parameters_of(report).items()
+        if title in differences and title not in _IN_SOURCE
+    ]
+    return " · ".join([f"{number}: {source_of(report)}", *own])
+
+
+def _compared_measures(
+    numbers: Sequence[str],
+    outcomes: Mapping[str, list[Outcome | None]],
+    styles: Mapping[str, Style],
+) -> list[Html]:
+    tables = (
+        table(
+            [strategy_name(label, styles[label]), *numbers],
+            (
+                [measure.title, *(estimate_cell(key, one) if one else "" for one in row)]
+                for key, measure in MEASURES.items()
+            ),
+            "narrow",
+        )
+        for label, row in outcomes.items()
+    )
+    meanings = {measure.title: f"{measure.meaning}." for measure in MEASURES.values()}
+    # Each table has a column of titles, and one for each report.
+    width = f"--card:{140 + 100 * len(numbers)}px"
+    return [
+        tag("p", "Less is better. Repeated runs give a median, with its interval under it."),
+        tag("div", *tables, class_="cards", style=width),
+        tag("details", tag("summary", "What the measures mean"), definitions(meanings)),
+    ]
+
+
+# Writes the overview of one experiment for each topology.
+
+_LEAD: Final = "In each topology, all strategies play the same schedule."
+
+
+def write_overview(
+    reports: Sequence[Report], left_out: Mapping[str, str], folder: Path, *, plots: bool = True
+) -> Path:
+    """Write `index.html` and, with `plots`, `overview.png`, and return the page's path.
+
+    The page links to `TOPOLOGY/report.html`. `left_out` is {topology: reason}.
+
+    Raises:
+        UsageError: The folder cannot be written.
+    """
+    sections = {}
+    facts = []
+    if reports:
+        first = reports[0]
+        facts = [counted(first.experiment.users, "user"), place_of(first), seeds_of(reports)]
+        if first.experiment.skew_ms:
+            facts.insert(1, f"clock skew of {format_span(first.experiment.skew_ms)}")
+        sections["verdicts"] = ("Verdicts", _matrix(reports, left_out, folder, facts, plots=plots))
+    if left_out:
+        sections["left-out"] = ("Left out", [definitions(left_out)])
+    if reports:
+        sections["strategies"] = ("Strategies", [_strategies(reports)])
+        sections["rules"] = ("Rules of the judge", [judge_rules(reports[0])])
+        sections["limits"] = limits()
+    title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
+    links = {anchor: heading for anchor, (heading, _) in sections.items()}
+    page = document(
+        f"Partition experiments: {title}",
+        header("Partition experiments", title, _LEAD, facts, links),
+        *(section(anchor, heading, *body) for anchor, (heading, body) in sections.items()),
+    )
+    write_file(folder / "index.html", page)
+    return folder / "index.html"
+
+
+def _matrix(
+    reports: Sequence[Report],
+    left_out: Mapping[str, str],
+    folder: Path,
+    facts: Sequence[str],
+    *,
+    plots: bool,
+) -> list[Html]:
+    styles = styles_of(outcome for report in reports for outcome in report.outcomes)
+    columns = {
+        label: [
+            next((one for one in report.outcomes if one.label == label), None) for report in reports
+        ]
+        for label in styles
+    }
+    verdicts = ([one.verdict for one in column if one] for column in columns.values())
+    totals = [f"{some.count(Verdict.VALID)} of {len(some)}" for some in verdicts]
+    rows: list[list[str]] = [["Valid in", *(tag("strong", total) for total in totals)]]
+    for report, *outcomes in zip(reports, *columns.values(), strict=True):
+        topology = report.experiment.topology
+        link = tag("a", topology, href=f"{quote(topology)}/report.html")
+        cells = (verdict_cell(one.verdict, one.runs) if one else "not run" for one in outcomes)
+        rows.append([tag("div", link, note(report.description)), *cells])
+    names = [strategy_name(label, style) for label, style in styles.items()]
+    matrix = table(["Topology", *names], rows, "words")
+    if not plots:
+        return [*verdicts_lead(reports), matrix]
+    caption = f"{_LEAD} {CAVEAT}" + (f" Left out: {listed(left_out)}." if left_out else "")
+    plot = overview_plot([report.experiment.topology for report in reports], columns, caption)
+    publish(plot, folder, [" · ".join([*facts, code_of(reports[0])])])
+    advice = (
+        "Open a topology for its missed arrivals, causes and plots, and the line that repeats it. "
+    )
+    return [
+        *verdicts_lead(reports),
+        tag("p", advice, tag("a", "This table as PNG", href=f"{plot.name}.png")),
+        matrix,
+    ]
+
+
+def _strategies(reports: Sequence[Report]) -> Html:
+    return definitions(
+        {outcome.label: outcome.description for report in reports for outcome in report.outcomes}
+    )

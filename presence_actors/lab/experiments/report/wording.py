@@ -1,0 +1,334 @@
+"""Puts numbers, findings, faults and parameters into words."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from presence_actors.lab.experiments.definition import Strategy, Target
+from presence_actors.lab.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Estimate,
+    Outcome,
+    Report,
+    Rule,
+    Run,
+)
+from presence_actors.lab.experiments.schedule import Fault, FaultKind
+
+__all__ = [
+    "CAVEAT",
+    "LIMITS",
+    "NEED_AGREEMENT",
+    "NOT_RECORDED",
+    "NO_VALUE",
+    "PLACES",
+    "RULE_TITLES",
+    "broken_rules",
+    "code_of",
+    "counted",
+    "differing_parameters",
+    "fault_name",
+    "format_amount",
+    "format_estimate",
+    "format_interval",
+    "format_measure",
+    "format_median",
+    "format_range",
+    "format_span",
+    "format_total",
+    "listed",
+    "parameters_of",
+    "place_of",
+    "runs_with",
+    "seeds_of",
+    "setting_of",
+    "source_of",
+    "verdict_counts",
+]
+
+# Puts numbers, findings and faults into words.
+
+NO_VALUE: Final = "–"
+#: Stands for a measure that the version of a stored report lacks.
+NOT_RECORDED: Final = "not recorded"
+#: The measures that a run has only if the network healed and the sites agreed.
+NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
+
+PLACES: Final = {
+    Target.SIM: "in virtual time",
+    Target.RAY: "on Ray",
+    Target.HOSTS: "on separate hosts",
+}
+RULE_TITLES: Final = {
+    Rule.FALSE_OFFLINE: "false offlines",
+    Rule.GHOST: "ghosts over the limit",
+    Rule.LOST_UPDATE: "lost updates",
+    Rule.NO_AGREEMENT: "doubt at the end",
+}
+
+#: The `LIMITS` in one line, for the terminal and the plots.
+CAVEAT: Final = (
+    "All but ours are models, not products. "
+    "The judge sees only statuses, and accepts any marked one."
+)
+LIMITS: Final = {
+    "The rivals are models": "Only ours is the real service. The others are short models of ideas, "
+    "and come from the same project as the service, the workload and the rules. No "
+    "result is a measurement of Phoenix, Redis or any other product. A model takes no time to "
+    "compute, and its frames carry less than ours.",
+    "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
+    "service was designed around such marks. An app that ignores the mark shows each marked "
+    "false offline as a real leave.",
+    "Doubt costs no verdict": "A site that doubted every user until the heal would be valid, and "
+    "would show nobody as offline. Read the counts together with the share in doubt.",
+    "Valid does not mean right": "During a fault, a missed arrival, an outdated status and a "
+    "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
+    "choices, and their defaults suit our settings.",
+    "The judge sees statuses only": "Each site has one watcher, and each user one device. There "
+    "are no rooms, intents or crashes of servers. A leave from one of our rooms has no mark.",
+    "A run is a sample": "A verdict holds for these faults, this workload and these seeds. It "
+    "proves nothing about others.",
+}
+
+_DIGITS: Final = 3
+_BYTES: Final = ((1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
+_SPANS: Final = ((3_600_000, "h"), (60_000, "min"))
+
+
+def format_amount(value: float, unit: str = "") -> str:
+    """Format a value with three significant digits, or with all its whole digits.
+
+    Seconds below one become milliseconds, and bytes get a decimal prefix.
+    """
+    rounded = float(f"{value:.{_DIGITS}g}")
+    if unit == "s" and 0 < abs(rounded) < 1:
+        value, unit = value * 1000, "ms"
+    elif unit.startswith("B"):
+        size, name = next((pair for pair in _BYTES if rounded >= pair[0]), (1, "B"))
+        value, unit = value / size, name + unit[1:]
+    places = max(0, _DIGITS - 1 - math.floor(math.log10(abs(value)))) if value else 0
+    digits = f"{value:,.{places}f}"
+    return f"{digits.rstrip('0').rstrip('.') if places else digits} {unit}".rstrip()
+
+
+def format_measure(key: str, value: float | None) -> str:
+    """Format the value of one of `MEASURES`, with its unit."""
+    if value is None:
+        return NO_VALUE
+    return format_amount(value, MEASURES[key].unit + ("/s" if key.endswith("_per_s") else ""))
+
+
+def format_interval(key: str, estimate: Estimate | None) -> str:
+    """Format the interval of an estimate. Return "" if the interval is a single value."""
+    if estimate is None:
+        return ""
+    low, high = format_measure(key, estimate.low), format_measure(key, estimate.high)
+    return "" if low == high else format_range(low, high)
+
+
+def format_range(low: str, high: str) -> str:
+    """Join two formatted amounts, and name a common unit once."""
+    if low == high:
+        return low
+    number, _, unit = low.partition(" ")
+    return f"{number if unit == high.partition(' ')[2] else low} to {high}"
+
+
+def format_estimate(key: str, estimate: Estimate | None) -> str:
+    """Format a median and its interval, as in "1.2 s (1.1 to 1.4 s)"."""
+    median = format_measure(key, estimate.median if estimate else None)
+    interval = format_interval(key, estimate)
+    return f"{median} ({interval})" if interval else median
+
+
+def format_median(key: str, outcome: Outcome) -> str:
+    """Format the median of a measure, or say why there is none."""
+    if key not in outcome.estimates:
+        return NOT_RECORDED
+    if estimate := outcome.estimates[key]:
+        return format_measure(key, estimate.median)
+    is_healed = bool(outcome.runs[0].agreement_ms)
+    return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
+
+
+def format_total(key: str, runs: Sequence[Run]) -> str:
+    """Format the sum of a count over some runs, or say that the report lacks the count."""
+    counts = [count for run in runs if (count := run.measures.get(key)) is not None]
+    return f"{sum(counts):,.0f}" if len(counts) == len(runs) else NOT_RECORDED
+
+
+def runs_with(key: str, outcome: Outcome) -> str:
+    """Say how many runs a median is from. Return "" if it is from all, or if there is none."""
+    estimate, runs = outcome.estimates.get(key), len(outcome.runs)
+    return f"{estimate.runs} of {runs} runs" if estimate and estimate.runs < runs else ""
+
+
+def format_span(span_ms: int) -> str:
+    """Format a duration without rounding it."""
+    for size, unit in _SPANS:
+        if span_ms > 2 * size and span_ms % size == 0:
+            return f"{span_ms // size:,} {unit}"
+    if 0 < abs(span_ms) < 1000:  # noqa: PLR2004 - one second
+        return f"{span_ms} ms"
+    return f"{span_ms / 1000:,.3f}".rstrip("0").rstrip(".") + " s"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, as in "1 site" and "2 sites"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def listed(items: Iterable[str]) -> str:
+    """Join words as in "a, b and c"."""
+    *most, last = items
+    return f"{', '.join(most)} and {last}" if most else last
+
+
+def broken_rules(runs: Sequence[Run]) -> dict[Rule, int]:
+    """Return the violations of each broken rule, summed over some runs."""
+    counts: Counter[Rule] = Counter()
+    for run in runs:
+        for finding in run.findings:
+            counts[finding.rule] += finding.count
+    return {rule: counts[rule] for rule in Rule if rule in counts}
+
+
+def verdict_counts(runs: Sequence[Run]) -> dict[str, str]:
+    """Return {title: total} for a verdict: both kinds of false offline, and other broken rules."""
+    unmarked, marked = (format_total(key, runs) for key in OFFLINE_COUNTS[0])
+    broken = {RULE_TITLES[rule]: f"{count:,}" for rule, count in broken_rules(runs).items()}
+    return {RULE_TITLES[Rule.FALSE_OFFLINE]: unmarked, "plus marked": marked} | broken
+
+
+def fault_name(fault: Fault) -> str:
+    """Name a fault in a few words."""
+    match fault.kind:
+        case FaultKind.LOSS:
+            return f"{format_amount(100 * fault.amount, '%')} loss"
+        case FaultKind.DELAY:
+            return f"{format_span(round(fault.amount))} delay"
+        case _:
+            return fault.kind.replace("-", " ")
+
+
+def seeds_of(reports: Sequence[Report]) -> str:
+    """Name the seeds of some reports, as in "seed 7" or "seeds 7 to 11"."""
+    spans = sorted({(one.experiment.seed, one.experiment.repeat) for one in reports})
+    names = [f"{seed} to {seed + runs - 1}" if runs > 1 else str(seed) for seed, runs in spans]
+    return f"{'seeds' if len(spans) > 1 or spans[0][1] > 1 else 'seed'} {listed(names)}"
+
+
+def place_of(report: Report) -> str:
+    """Say where the strategies of a report ran."""
+    if len({outcome.on for outcome in report.outcomes}) == 1:
+        return PLACES[report.outcomes[0].on]
+    return f"ours {PLACES[report.experiment.on]}, the others {PLACES[Target.SIM]}"
+
+
+def setting_of(report: Report) -> list[str]:
+    """Return the facts that a reader needs beside any result of a report."""
+    experiment = report.experiment
+    fault = fault_name(report.faults[0])
+    span = "good" if report.heal_ms is None else format_span(experiment.duration_ms)
+    return [
+        counted(report.layout.sites, "site"),
+        counted(experiment.users, "user"),
+        f"{'cuts' if len(report.faults) > 1 else fault} for {span}",
+        *([f"clock skew of {format_span(experiment.skew_ms)}"] if experiment.skew_ms else []),
+        place_of(report),
+        seeds_of([report]),
+    ]
+
+
+def code_of(report: Report) -> str:
+    """Name the release and the commit that made a report."""
+    release, commit = report.provenance.release, report.provenance.commit
+    return f"presence-actors {release}" + (f", commit {commit}" if commit else "")
+
+
+def source_of(report: Report) -> str:
+    """Return a line that identifies the experiment and the code behind a plot."""
+    return " · ".join([report.experiment.topology, *setting_of(report), code_of(report)])
+
+
+# Lists the parameters of experiments as text.
+
+#: The titles that do not follow from a field's name.
+_TITLES: Final = {
+    "on": "Runs on",
+    "repeat": "Runs",
+    "warm_up_ms": "Warm-up",
+    "cool_down_ms": "Cool-down",
+    "skew_ms": "Clock skew",
+    "actions": "Actions per user and minute",
+    "ttl_ms": "TTL",
+    "down_after_ms": "Gossip drops a site after",
+    "fresh_ms": "Freshness limit",
+}
+_SETTING: Final = "Setting "
+_SHARES: Final = ("loss", "moves", "crashes")
+
+
+def parameters_of(report: Report) -> dict[str, str]:
+    """Return {title: value} for the parameters that had an effect on a report."""
+    experiment = report.experiment
+    applies = {
+        "loss": experiment.topology == "lossy",
+        "delay_ms": experiment.topology == "slow",
+        "period_ms": experiment.topology == "flapping",
+        "ttl_ms": Strategy.TTL in experiment.strategies,
+        "down_after_ms": Strategy.GOSSIP in experiment.strategies,
+        "settings": False,
+    }
+    fields = msgspec.structs.asdict(experiment) | {"sites": report.layout.sites}
+    return {
+        _title(name): _text(name, value)
+        for name, value in fields.items()
+        if applies.get(name, True)
+    } | {_SETTING + name: _text(name, value) for name, value in sorted(experiment.settings.items())}
+
+
+def differing_parameters(reports: Mapping[str, Report]) -> dict[str, list[str]]:
+    """Return {title: the value in each report} for the parameters and the code that differ."""
+    columns = [
+        parameters_of(report)
+        | {"Release": report.provenance.release, "Commit": report.provenance.commit or "unknown"}
+        for report in reports.values()
+    ]
+    rows = {
+        title: [
+            other.get(title, "default" if title.startswith(_SETTING) else NO_VALUE)
+            for other in columns
+        ]
+        for column in columns
+        for title in column
+    }
+    return {title: values for title, values in rows.items() if len(set(values)) > 1}
+
+
+def _title(name: str) -> str:
+    return _TITLES.get(name, name.removesuffix("_ms").replace("_", " ").capitalize())
+
+
+def _text(name: str, value: object) -> str:
+    match value:
+        case bool():
+            return "yes" if value else "no"
+        case tuple():
+            return ", ".join(_text(name, item) for item in value) or "none"
+        case int() if "_ms" in name:
+            return format_span(value)
+        case int() | float() if name in _SHARES:
+            return f"{100 * value:g} %"
+        case int() if name != "seed":
+            return format_amount(value)
+        case float():
+            return f"{value:g}"
+        case _:
+            return str(value)

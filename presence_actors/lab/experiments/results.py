@@ -1,0 +1,276 @@
+"""Describes the results of an experiment. `report.json` is a `Report`."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Iterable
+from enum import StrEnum
+from math import comb
+from typing import Final
+
+import msgspec
+
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.schedule import Fault, Layout
+
+__all__ = [
+    "MEASURES",
+    "OFFLINE_COUNTS",
+    "PHASES",
+    "REPORT_VERSION",
+    "Estimate",
+    "Finding",
+    "Latency",
+    "Measure",
+    "Outcome",
+    "Provenance",
+    "Report",
+    "Rule",
+    "Run",
+    "Series",
+    "Verdict",
+    "estimate",
+]
+
+# Describes the results of an experiment. `report.json` is a `Report`.
+#
+# A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
+# all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked
+# findings, and of `OFFLINE_COUNTS` only `false_offlines`.
+
+REPORT_VERSION: Final = 2
+
+#: The phases of a run, by the time of an action.
+PHASES: Final = ("before", "during", "after")
+
+
+class Verdict(StrEnum):
+    """The judgement of a run. It is `unknown` if no rule was broken and no fault took effect."""
+
+    VALID = "valid"
+    INVALID = "invalid"
+    UNKNOWN = "unknown"
+
+
+class Rule(StrEnum):
+    """A way to be invalid. The rules are the same for all strategies."""
+
+    #: A site reported the leave of a user who had not left, without a mark.
+    FALSE_OFFLINE = "false offline"
+    #: A site showed a user who had left as present, for longer than the limit.
+    GHOST = "ghost"
+    #: A site showed an outdated status although the network had been whole for a while.
+    LOST_UPDATE = "lost update"
+    #: The network was healed, and a site still doubted a user at the end.
+    NO_AGREEMENT = "no agreement"
+
+
+class Measure(msgspec.Struct, frozen=True):
+    """Explains one of a run's measures. Less is better for all of them."""
+
+    title: str
+    #: "s", "B", "%" or "" for a count.
+    unit: str
+    meaning: str
+
+
+MEASURES: Final = {
+    "agree_s": Measure(
+        "Time to agree", "s", "From the heal until every site has shown every user's true status"
+    ),
+    "false_offlines": Measure(
+        "False offlines",
+        "",
+        "Leaves that a site reported without a mark, for a user who had stayed",
+    ),
+    "marked_false_offlines": Measure(
+        "Marked false offlines", "", "Such leaves with a mark of doubt, which break no rule"
+    ),
+    "missed_arrivals": Measure(
+        "Missed arrivals",
+        "",
+        "Other times that a site showed a present user as offline without a mark, as after a "
+        "sign-in behind a cut",
+    ),
+    "marked_missed_arrivals": Measure(
+        "Marked missed arrivals", "", "Such times with a mark of doubt"
+    ),
+    "ghosts": Measure("Ghosts", "", "Times that a site kept showing a user who had left"),
+    "longest_ghost_s": Measure("Longest ghost", "s", "The longest of those times"),
+    "lost_updates": Measure(
+        "Lost updates", "", "Outdated statuses that a site showed while the network was whole"
+    ),
+    "wrong_share": Measure(
+        "Wrong", "%", "Of what sites showed during the fault, the share that was wrong and unmarked"
+    ),
+    "doubt_share": Measure(
+        "In doubt", "%", "Of what sites showed during the fault, the share marked as uncertain"
+    ),
+    "events_per_change": Measure(
+        "Events per change", "", "Changes at a watcher, marks of doubt included, per true change"
+    ),
+    "repair_bytes": Measure("Repair", "B", "Bytes between sites from the heal until they agree"),
+    "steady_bytes_per_s": Measure("Steady traffic", "B", "Bytes per second before the fault"),
+}
+
+#: The measures that count how often a present user was shown offline, as (unmarked, marked).
+OFFLINE_COUNTS: Final = (
+    ("false_offlines", "marked_false_offlines"),
+    ("missed_arrivals", "marked_missed_arrivals"),
+)
+
+
+class Finding(msgspec.Struct, frozen=True, kw_only=True):
+    """All violations of one rule with one cause."""
+
+    rule: Rule
+    count: int
+    #: The strategy's own account, as a clause.
+    cause: str
+    #: The longest violation, as sentences with its user, sites and times.
+    example: str
+
+
+class Latency(msgspec.Struct, frozen=True, kw_only=True):
+    """The time from a change until another site shows it, for the changes of one phase."""
+
+    #: Pairs of a change and another site that showed it, and pairs in which it never did because
+    #: the user changed again or the run ended.
+    shown: int
+    missed: int
+    p50_ms: int | None
+    p99_ms: int | None
+
+
+class Series(msgspec.Struct, frozen=True, kw_only=True):
+    """A run over time. Item N of a list is for the time N x `step_ms`."""
+
+    step_ms: int
+    #: The live users who are present in truth.
+    truth: list[int]
+    #: For each site, the users that it shows as present, and those that it shows in doubt.
+    present: list[list[int]]
+    doubted: list[list[int]]
+    #: Pairs of a site and a user that are wrong in this way. Stale is any other wrong status.
+    false_offline: list[int]
+    ghosts: list[int]
+    stale: list[int]
+    #: In the step that ends at this time: true changes, the mean of the changes at a watcher, and
+    #: bytes between sites.
+    changes: list[int]
+    events: list[float]
+    traffic: list[int]
+
+
+class Run(msgspec.Struct, frozen=True, kw_only=True):
+    """The judgement and the measures of one strategy under one seed."""
+
+    seed: int
+    verdict: Verdict
+    findings: list[Finding]
+    #: The false offlines with a mark, which leave the verdict alone. None in version 1.
+    marked_findings: list[Finding] | None = None
+    fault_hits: int
+    #: By the keys of `MEASURES`. None if there is nothing to measure, as with no heal. A key is
+    #: absent if the report's version did not record it.
+    measures: dict[str, float | None]
+    #: The difference to repair: the users who acted during the fault.
+    changed_users: int
+    #: Milliseconds from the heal until the sites agreed on 0, 1, ... 100 % of the users. It ends
+    #: early if they never agreed on all, and is empty if there was no heal.
+    agreement_ms: list[int]
+    #: By `PHASES`.
+    latency: dict[str, Latency]
+    #: Only in an outcome's first run.
+    series: Series | None = None
+
+
+class Estimate(msgspec.Struct, frozen=True, kw_only=True):
+    """The median of a measure over runs, and a distribution-free interval for that median."""
+
+    median: float
+    low: float
+    high: float
+    #: The probability that such an interval holds the true median; 0 for a single run.
+    confidence: float
+    #: The runs that had a value.
+    runs: int
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """All runs of one strategy with one set of parameters."""
+
+    #: Unique in a report, such as "ours" or "ttl 30s".
+    label: str
+    strategy: Strategy
+    #: One sentence with the strategy's parameters.
+    description: str
+    #: The other strategies run in virtual time, wherever ours runs.
+    on: Target
+    #: Invalid if any run is; otherwise unknown if all are.
+    verdict: Verdict
+    #: By the keys of `MEASURES`. None if no run had a value.
+    estimates: dict[str, Estimate | None]
+    runs: list[Run]
+
+
+class Provenance(msgspec.Struct, frozen=True, kw_only=True):
+    """Identifies the code that made a report."""
+
+    release: str
+    #: Ends in "-dirty" with uncommitted changes. Empty if built without a git checkout.
+    commit: str
+    #: The line that repeats the experiment.
+    command: str
+
+
+class Report(msgspec.Struct, frozen=True, kw_only=True):
+    """The results of one experiment. On the simulator, equal experiments give equal reports."""
+
+    version: int = REPORT_VERSION
+    experiment: Experiment
+    provenance: Provenance
+    #: One sentence on the topology.
+    description: str
+    #: The schedule. Only the users' actions differ between seeds.
+    layout: Layout
+    clocks_ms: tuple[int, ...]
+    faults: tuple[Fault, ...]
+    fault_ms: int
+    heal_ms: int | None
+    end_ms: int
+    #: {verb: count} in the first run.
+    actions: dict[str, int]
+    outcomes: list[Outcome]
+
+
+# Estimates a median from repeated runs, assuming nothing about their distribution.
+
+_CONFIDENCE: Final = 0.95
+
+
+def estimate(values: Iterable[float | None]) -> Estimate | None:
+    """Return the median of the values that exist, or None if there are none.
+
+    The interval runs from the k-th smallest to the k-th largest value, for the largest k that gives
+    95 % confidence. Below six values no k does, and it is the whole range: 94 % for five.
+    """
+    ordered = sorted(value for value in values if value is not None)
+    count = len(ordered)
+    if not count:
+        return None
+
+    def confidence(rank: int) -> float:
+        # The interval misses if fewer than `rank` values fall on one side of the true median.
+        return 1 - 2 * sum(comb(count, fewer) for fewer in range(rank)) / (1 << count)
+
+    rank = 1
+    while confidence(rank + 1) >= _CONFIDENCE:
+        rank += 1
+    return Estimate(
+        median=round(statistics.median(ordered), 3),
+        low=ordered[rank - 1],
+        high=ordered[-rank],
+        confidence=round(confidence(rank), 3),
+        runs=count,
+    )

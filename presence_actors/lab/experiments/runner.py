@@ -1,0 +1,150 @@
+"""Splits an experiment into trials, runs one trial, and combines the runs into a report.
+
+Trials are independent and can be pickled, so a caller may run them in any order and process.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+import msgspec
+
+from presence_actors.lab.experiments import simulated
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.history import History, Progress
+from presence_actors.lab.experiments.judge import judge
+from presence_actors.lab.experiments.results import (
+    MEASURES,
+    Outcome,
+    Provenance,
+    Report,
+    Run,
+    Verdict,
+    estimate,
+)
+from presence_actors.lab.experiments.schedule import Schedule, Verb
+from presence_actors.lab.experiments.strategies import variants
+from presence_actors.lab.experiments.topologies import topology_named
+from presence_actors.lab.experiments.workload import draw_schedule
+
+__all__ = ["Finished", "Trial", "report_of", "run_trial", "trials_of", "why_left_out"]
+
+
+@dataclass(frozen=True, slots=True)
+class _Contender:
+    """A strategy with its parameters, and the driver that plays it."""
+
+    label: str
+    strategy: Strategy
+    description: str
+    on: Target
+    play: Callable[[Experiment, Schedule, Progress], History]
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """One run of one strategy."""
+
+    experiment: Experiment
+    contender: _Contender
+    seed: int
+
+
+class Finished(NamedTuple):
+    """A trial's judgement, and the wall time that its driver took in seconds, by step."""
+
+    trial: Trial
+    run: Run
+    timings: dict[str, float]
+
+
+def why_left_out(experiment: Experiment) -> str | None:
+    """Return why this machine cannot run an experiment on its target, or None if it can."""
+    if experiment.on is Target.SIM or Strategy.OURS not in experiment.strategies:
+        return None
+    from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
+
+    return real.why_left_out(experiment)
+
+
+def trials_of(experiment: Experiment) -> list[Trial]:
+    """Return the trials of an experiment, by strategy and then by seed."""
+    contenders = [_ours(experiment.on)] if Strategy.OURS in experiment.strategies else []
+    contenders += [
+        _Contender(one.label, one.strategy, one.description, Target.SIM, one.play)
+        for one in variants(experiment)
+    ]
+    seeds = range(experiment.seed, experiment.seed + experiment.repeat)
+    return [Trial(experiment, contender, seed) for contender in contenders for seed in seeds]
+
+
+def _ours(on: Target) -> _Contender:
+    description = (
+        "presence-actors: replicas gossip deltas, a resumed session has a greater epoch, "
+        "and the users of a silent server are marked as uncertain."
+    )
+    if on is Target.SIM:
+        return _Contender("ours", Strategy.OURS, description, on, simulated.play)
+    from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
+
+    return _Contender("ours", Strategy.OURS, description, on, real.play)
+
+
+def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> Finished:
+    """Play and judge a trial."""
+    began: list[tuple[str, float]] = []
+
+    def note(step: str, done: float) -> None:
+        if not began or began[-1][0] != step:
+            began.append((step, time.monotonic()))
+        progress(step, done)
+
+    schedule = draw_schedule(trial.experiment, trial.seed)
+    history = trial.contender.play(trial.experiment, schedule, note)
+    timings: dict[str, float] = {}
+    for (step, start), (_, end) in pairwise([*began, ("", time.monotonic())]):
+        timings[step] = timings.get(step, 0) + end - start
+    run = judge(trial.experiment, schedule, history)
+    is_first = trial.seed == trial.experiment.seed
+    return Finished(trial, run if is_first else msgspec.structs.replace(run, series=None), timings)
+
+
+def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
+    """Combine all trials of one experiment, given in the order of `trials_of`."""
+    experiment = finished[0].trial.experiment
+    schedule = draw_schedule(experiment, experiment.seed)
+    verbs = Counter(action.verb for action in schedule.actions)
+    by_label = groupby(finished, lambda one: one.trial.contender.label)
+    return Report(
+        experiment=experiment,
+        provenance=provenance,
+        description=topology_named(experiment.topology).description,
+        layout=schedule.layout,
+        clocks_ms=schedule.clocks_ms,
+        faults=schedule.faults,
+        fault_ms=schedule.fault_ms,
+        heal_ms=schedule.heal_ms,
+        end_ms=schedule.end_ms,
+        actions={verb.value: verbs[verb] for verb in Verb},
+        outcomes=[_outcome(list(group)) for _, group in by_label],
+    )
+
+
+def _outcome(finished: list[Finished]) -> Outcome:
+    contender, runs = finished[0].trial.contender, [one.run for one in finished]
+    verdicts = {run.verdict for run in runs}
+    by_priority = (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN)
+    return Outcome(
+        label=contender.label,
+        strategy=contender.strategy,
+        description=contender.description,
+        on=contender.on,
+        verdict=next(verdict for verdict in by_priority if verdict in verdicts),
+        estimates={key: estimate(run.measures[key] for run in runs) for key in MEASURES},
+        runs=runs,
+    )

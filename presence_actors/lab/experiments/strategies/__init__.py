@@ -1,0 +1,89 @@
+"""Models three other ways to keep presence at several sites, for comparison with our service.
+
+Each of `gossip`, `ttl` and `lww` defines a site, and `gossip` also one that marks. The `world`
+gives the sites virtual time and a network, and `devices` gives all of them the same `sessions`, so
+only the replication differs.
+`docs/internals/strategies.md` states the rules, and what the models leave out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from presence_actors.lab.experiments.definition import Experiment, Strategy
+from presence_actors.lab.experiments.history import PLAYING, History, Progress
+from presence_actors.lab.experiments.schedule import Schedule
+from presence_actors.lab.experiments.strategies import gossip, lww, ttl
+from presence_actors.lab.experiments.strategies.model import Devices, Site, World, seconds
+
+__all__ = ["Variant", "variants"]
+
+
+@dataclass(frozen=True, slots=True)
+class Variant:
+    """One strategy with one set of parameters. It can be pickled."""
+
+    label: str
+    strategy: Strategy
+    description: str
+    #: Returns the sites in their order, connected and in the schedule's initial state.
+    start: Callable[[World], Sequence[Site]]
+
+    def play(self, experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
+        """Play a schedule in virtual time."""
+        world = World(schedule, experiment.knobs)
+        sites = self.start(world)
+        for site in sites:
+            # An initial belief can become a ghost, so it needs its cause too.
+            site.publish(site.users)
+        devices = Devices(world, sites)
+        traffic = world.run(partial(progress, PLAYING))
+        return History(
+            beliefs=world.beliefs,
+            traffic=traffic,
+            fault_hits=world.fault_hits + devices.heartbeats_lost,
+            bulk_lost=len({user for site in sites for user in site.missing_bulk_users()}),
+        )
+
+
+def variants(experiment: Experiment) -> list[Variant]:
+    """Return the variants of the experiment's strategies other than ours, in its order."""
+    down_after_ms = experiment.down_after_ms
+    every = [
+        Variant(
+            "gossip",
+            Strategy.GOSSIP,
+            f"Each site sends its whole state every {seconds(gossip.ROUND_MS)}, and drops the "
+            f"users of a site that is silent for {seconds(down_after_ms)}.",
+            partial(gossip.start, down_after_ms=down_after_ms),
+        ),
+        Variant(
+            "gossip-marked",
+            Strategy.GOSSIP_MARKED,
+            f"Each site sends its whole state every {seconds(gossip.ROUND_MS)}. While a site is "
+            f"silent for over {seconds(experiment.knobs.unreachable_after_ms)}, its users and all "
+            "offline users are marked as uncertain, and nobody is dropped.",
+            gossip.start_marking,
+        ),
+        *(
+            Variant(
+                f"ttl {seconds(ttl_ms).replace(' ', '')}",
+                Strategy.TTL,
+                f"One store at the first site has a key per session, which expires after "
+                f"{seconds(ttl_ms)} and is refreshed at a third of that time.",
+                partial(ttl.start, ttl_ms=ttl_ms),
+            )
+            for ttl_ms in dict.fromkeys(experiment.ttl_ms)
+        ),
+        Variant(
+            "lww",
+            Strategy.LWW,
+            "Sites exchange changes and mark a silent site's users as uncertain. Of two writes "
+            "to a session, the later by the sites' wall clocks wins.",
+            lww.start,
+        ),
+    ]
+    chosen = dict.fromkeys(experiment.strategies)
+    return [variant for strategy in chosen for variant in every if variant.strategy is strategy]

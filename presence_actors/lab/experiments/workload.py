@@ -1,0 +1,147 @@
+"""Draws the schedule of a run from an experiment and a seed.
+
+The load is an open loop: actions have fixed times, whatever a strategy does with them. Each user
+has a generator of its own, so more users or a longer run leave the earlier actions unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Final
+
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    Fault,
+    FaultKind,
+    Schedule,
+    Status,
+    Verb,
+)
+from presence_actors.lab.experiments.topologies import layout_of, topology_named
+
+__all__ = ["draw_schedule"]
+
+_PRESENT_AT_START: Final = 0.8
+#: Of the actions that are neither moves nor crashes, the share of sign-offs. The rest set a status.
+_SIGN_OFFS: Final = 0.3
+#: A move has a change of status this long before and after it, so that two sites write one user in
+#: quick succession.
+_AROUND_MOVE_MS: Final = 400
+#: The least time between two draws of a user's action.
+_PAUSE_MS: Final = 2_000
+_PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
+
+
+def draw_schedule(experiment: Experiment, seed: int) -> Schedule:
+    """Return the schedule of one run.
+
+    Raises:
+        ConfigError: A parameter is invalid.
+        UsageError: The topology is unknown.
+    """
+    layout = layout_of(experiment.check())
+    sites = range(layout.sites)
+    faults = topology_named(experiment.topology).faults(experiment, sites)
+    end_ms = experiment.warm_up_ms + experiment.duration_ms + experiment.cool_down_ms
+    users = [
+        _User(experiment, Random(f"{seed}/{user}"), user, sites, faults)
+        for user in range(experiment.live_users)
+    ]
+    initial = tuple(user.site if user.status is Status.ONLINE else None for user in users)
+    actions = [action for user in users for action in user.act(end_ms)]
+    skew_ms = experiment.skew_ms
+    return Schedule(
+        seed=seed,
+        layout=layout,
+        clocks_ms=tuple(skew_ms // 2 - skew_ms * site // sites[-1] for site in sites),
+        faults=tuple(faults),
+        end_ms=end_ms,
+        initial=initial,
+        bulk_users=experiment.users - experiment.live_users,
+        actions=tuple(sorted(actions, key=lambda action: (action.at_ms, action.user))),
+    )
+
+
+class _User:
+    """Draws the actions of one user."""
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        random: Random,
+        user: int,
+        sites: range,
+        faults: Sequence[Fault],
+    ) -> None:
+        self._experiment = experiment
+        self._random = random
+        self._user = user
+        self._sites = sites
+        self._client_cuts = [fault for fault in faults if fault.kind is FaultKind.CLIENT_CUT]
+        self.site = user % len(sites)
+        self.status = Status.ONLINE if random.random() < _PRESENT_AT_START else Status.OFFLINE
+
+    def act(self, end_ms: int) -> Iterator[Action]:
+        """Yield the actions. The last one leaves every site time to show it before `end_ms`."""
+        experiment, random = self._experiment, self._random
+        if not experiment.actions:
+            return
+        last_ms = end_ms - experiment.fresh_ms - _PAUSE_MS
+        grace_ms = experiment.knobs.grace_connection_ms
+        gap_ms = 60_000 / experiment.actions - _PAUSE_MS
+        at_ms = int(random.random() * _PAUSE_MS)
+        while (at_ms := at_ms + int(random.expovariate(1) * gap_ms)) < last_ms:
+            verb, site = self._choose()
+            is_late_crash = verb is Verb.CRASH and at_ms + grace_ms > last_ms
+            if not (is_late_crash or self._is_cut_off(site, at_ms)):
+                yield from self._do(verb, site, at_ms)
+                if verb is Verb.CRASH:
+                    # Otherwise the old session and a new one would count as two devices.
+                    at_ms += grace_ms + experiment.fresh_ms
+            at_ms += _PAUSE_MS
+
+    def _choose(self) -> tuple[Verb, int]:
+        experiment, random = self._experiment, self._random
+        if self.status is Status.OFFLINE:
+            return Verb.SIGN_IN, random.choice(self._sites)
+        draw = random.random()
+        if draw < experiment.moves:
+            return Verb.MOVE, random.choice([site for site in self._sites if site != self.site])
+        if draw < experiment.moves + experiment.crashes:
+            return Verb.CRASH, self.site
+        return Verb.SIGN_OFF if random.random() < _SIGN_OFFS else Verb.SET, self.site
+
+    def _is_cut_off(self, target: int, at_ms: int) -> bool:
+        """Return whether an action needs a site whose devices have no network around that time."""
+        sites = (target,) if self.status is Status.OFFLINE else (target, self.site)
+        return any(
+            cut.site in sites
+            and cut.start_ms - _PAUSE_MS <= at_ms
+            and (cut.end_ms is None or at_ms < cut.end_ms + self._experiment.fresh_ms)
+            for cut in self._client_cuts
+        )
+
+    def _do(self, verb: Verb, site: int, at_ms: int) -> list[Action]:
+        match verb:
+            case Verb.SIGN_IN:
+                return [self._step(at_ms, verb, site, Status.ONLINE)]
+            case Verb.SIGN_OFF | Verb.CRASH:
+                return [self._step(at_ms, verb, site, Status.OFFLINE)]
+            case Verb.SET:
+                return [self._set(at_ms)]
+            case Verb.MOVE:
+                return [
+                    self._set(at_ms),
+                    self._step(at_ms + _AROUND_MOVE_MS, verb, site, self.status),
+                    self._set(at_ms + 2 * _AROUND_MOVE_MS),
+                ]
+
+    def _set(self, at_ms: int) -> Action:
+        status = self._random.choice([other for other in _PRESENT if other is not self.status])
+        return self._step(at_ms, Verb.SET, self.site, status)
+
+    def _step(self, at_ms: int, verb: Verb, site: int, status: Status) -> Action:
+        self.site, self.status = site, status
+        return Action(at_ms, self._user, verb, site, status)

@@ -1,0 +1,1 @@
+"""The simulated cluster. Start with `world`, which connects the other parts."""

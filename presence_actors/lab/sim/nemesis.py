@@ -1,0 +1,584 @@
+"""Injects the faults of a plan and records whether each took effect."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import Final
+
+from crdt import Origin, Row, Stamp, VersionVector
+from crdt.hlc import STAMP_MAX, pack_stamp
+from presence_actors.core.gateway import GatewayMachine
+from presence_actors.core.ids import NodeId, NodeName, ShardId, zone_of
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.messages import PRESENCE, GossipDelta
+from presence_actors.core.shared.cursors import write_cursor
+from presence_actors.core.values import EntryStatus, EntryValue, encode_value
+from presence_actors.lab.sim.cluster.disks import File
+from presence_actors.lab.sim.cluster.network import (
+    Clog,
+    Cut,
+    Disturbed,
+    Faults,
+    Impairment,
+    Pair,
+    Throttle,
+)
+from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.plan import Fault, FaultKind, is_worker
+
+__all__ = ["Injected", "Nemesis", "malicious_frames"]
+
+# Generates frames of a malicious or broken client. None of them may affect another client.
+#
+# A client supplies no stamps, but it does supply names, counts, times and cursors. Some frames are
+# malformed, some make forbidden requests, and some are well formed but carry extreme values.
+
+_WALL_MAX: Final = (1 << 48) - 1
+_PLAIN: Final = (
+    "",
+    "null",
+    "{",
+    "[" * 2_000,
+    '{"type":"set","topic":"room:a","meta":' + '{"a":' * 500,
+    '{"type":"no such thing"}',
+    '{"type":"hello","resume":-1}',
+    '{"type":"set","topic":"user:user1","meta":{}}',
+    '{"type":"set","topic":"room:a","meta":{"n":1e999}}',
+    '{"type":"unset","topic":"room:never"}',
+    '{"type":"patch","topic":"room:never","meta":{"n":1}}',
+)
+
+
+def malicious_frames(
+    random: Random, *, victim: str | None, workers: list[NodeId], shards: int
+) -> list[str]:
+    """Return a random, non-empty sample of the bad frames in random order.
+
+    Args:
+        random: The source of randomness.
+        victim: Another client's session id, which an attacker may have intercepted.
+        workers: The worker incarnations to name in a forged cursor.
+        shards: The number of shards.
+    """
+    future = VersionVector({Origin(node): Stamp(STAMP_MAX) for node in sorted(workers)})
+    cursor = write_cursor({ShardId(index): future for index in range(shards)})
+    builders: list[Callable[[], dict[str, object]]] = [
+        lambda: {"type": "sub", "topics": ["room:a", "room:b"], "users": ["user1"]},
+        lambda: {"type": "sub", "topics": ["room:a", "room:big"], "cursor": cursor},
+        lambda: {"type": "sub", "topics": ["room:a"], "cursor": "~" * 40},
+        lambda: {"type": "set", "topic": "room:a", "meta": {"n": 1}, "since": _WALL_MAX},
+        lambda: {"type": "set", "topic": "room:b", "meta": {"n": _WALL_MAX}},
+        lambda: {"type": "intent", "status": "invisible", "until": _WALL_MAX},
+        lambda: {"type": "intent", "status": "dnd", "until": -_WALL_MAX},
+        lambda: {"type": "hello", "session": victim, "resume": RESUME_MAX},
+    ]
+    texts = [*_PLAIN, *(json.dumps(make()) for make in builders)]
+    return random.sample(texts, random.randint(1, len(texts)))
+
+
+# Injects the faults of a plan and records whether each took effect.
+#
+# Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
+# have no effect, such as a crash of a dead process or a partition of idle links. A run with only
+# such faults proves nothing.
+
+#: The share of frames that a reorder fault delays.
+_REORDER_SHARE: Final = 0.4
+_ROLLING_GAP_MS: Final = 1_500
+_DRAIN_MS: Final = 3_000
+#: Malicious clients: the interval between arrivals, the time allowed for the hello before the bad
+#: frames follow, and the maximum number per fault.
+_ATTACK_INTERVAL_MS: Final = 700
+_HELLO_MS: Final = 10
+_ATTACKERS_MAX: Final = 20
+
+
+@dataclass(slots=True, eq=False)
+class Injected:
+    """The record of an injected fault."""
+
+    fault: Fault
+    began_ms: int
+    ended_ms: int | None = None
+    #: The number of frames, processes or clients affected.
+    hits: int = 0
+    impairments: list[Impairment] = field(default_factory=list)
+
+    @property
+    def took_effect(self) -> bool:
+        """Whether the fault affected anything."""
+        return self.hits + sum(impairment.hits for impairment in self.impairments) > 0
+
+
+class Nemesis:
+    """Starts and ends the faults of one run."""
+
+    def __init__(self, world: World, log: Callable[[str], None]) -> None:
+        self._world = world
+        self._log = log
+        #: In order of start time.
+        self.injected: list[Injected] = []
+        self._ends: dict[int, tuple[Injected, Callable[[], None]]] = {}
+        self._healed = False
+        #: {start of a fault: the copy of a file that it will put back}.
+        self._old_files: dict[int, File] = {}
+
+    def schedule(self, faults: list[Fault]) -> None:
+        """Schedule each fault, with `at_ms` counted from the current time."""
+        for number, fault in enumerate(faults):
+            at = Instant(self._world.instant + fault.at_ms)
+            self._world.at(at, partial(self._begin, number, fault))
+            if fault.kind is FaultKind.OLD_DISK:
+                self._world.at(Instant(at - int(fault.amount)), partial(self._copy_file, fault))
+
+    @property
+    def active(self) -> list[Injected]:
+        """The faults that have started and not ended."""
+        return [injected for injected, _ in self._ends.values()]
+
+    def heal(self) -> None:
+        """End all active faults and cancel those that have not started."""
+        self._healed = True
+        for number in list(self._ends):
+            self._end(number)
+
+    def _begin(self, number: int, fault: Fault) -> None:
+        if self._healed:
+            return
+        injected = Injected(fault, self._world.elapsed_ms)
+        self.injected.append(injected)
+        self._log(f"! {fault}")
+        self._ends[number] = (injected, self._inject(injected))
+        self._world.at(Instant(self._world.instant + fault.span_ms), lambda: self._end(number))
+
+    def _end(self, number: int) -> None:
+        if number not in self._ends:
+            return
+        injected, end = self._ends.pop(number)
+        end()
+        if injected.impairments:
+            self._world.relink(*self._world.processes)
+        injected.ended_ms = self._world.elapsed_ms
+        effect = "" if injected.took_effect else ", which did nothing"
+        self._log(f"! the end of {injected.fault.kind}{effect}")
+
+    def _inject(self, injected: Injected) -> Callable[[], None]:
+        """Start a fault and return the function that ends it."""
+        kinds: dict[FaultKind, Callable[[Injected], Callable[[], None]]] = {
+            FaultKind.CUT: self._cut,
+            FaultKind.FLAP: self._flap,
+            FaultKind.STAGED: self._cut_in_steps,
+            FaultKind.LOSS: self._disturb,
+            FaultKind.DUPLICATE: self._disturb,
+            FaultKind.REORDER: self._disturb,
+            FaultKind.CORRUPT: self._disturb,
+            FaultKind.DELAY: self._disturb,
+            FaultKind.RATE: self._throttle,
+            FaultKind.CLOG: self._clog,
+            FaultKind.SWIZZLE: self._swizzle,
+            FaultKind.CRASH: self._crash_and_wipe,
+            FaultKind.RESTART: self._crash,
+            FaultKind.OLD_DISK: self._crash_and_roll_back,
+            FaultKind.ZOMBIE: self._zombie,
+            FaultKind.GATEWAY_CRASH: self._crash,
+            FaultKind.DRAIN: self._drain,
+            FaultKind.ROLLING: self._roll,
+            FaultKind.PAUSE: self._pause,
+            FaultKind.LATE: self._start_late,
+            FaultKind.MOVE: self._move,
+            FaultKind.CLOCK: self._clock,
+            FaultKind.DRIFT: self._clock,
+            FaultKind.POISON: self._poison,
+            FaultKind.STORM: self._storm,
+            FaultKind.CLIENT_CUT: self._unplug,
+            FaultKind.GARBAGE: self._send_garbage,
+        }
+        return kinds[injected.fault.kind](injected)
+
+    # Links.
+
+    def _impair(self, injected: Injected, impairment: Impairment) -> Callable[[], None]:
+        injected.impairments.append(impairment)
+        self._world.network.impair(impairment, self._pairs(injected.fault))
+        return lambda: self._world.network.repair(impairment)
+
+    def _pairs(self, fault: Fault) -> list[Pair]:
+        if fault.pairs:
+            return fault.pairs
+        world = self._world
+        return [
+            pair
+            for one in fault.where
+            for other in world.processes
+            if other not in world.seats(one)
+            for pair in ((one, other), (other, one))
+        ]
+
+    def _cut(self, injected: Injected) -> Callable[[], None]:
+        return self._impair(injected, Cut())
+
+    def _flap(self, injected: Injected) -> Callable[[], None]:
+        """Partition and heal repeatedly; `amount` is the period."""
+        half = Instant(max(1, int(injected.fault.amount) // 2))
+        cut = Cut()
+        injected.impairments.append(cut)
+        pairs = self._pairs(injected.fault)
+        over = False
+
+        def turn(*, on: bool) -> None:
+            if over:
+                return
+            self._world.network.repair(cut)
+            if on:
+                self._world.network.impair(cut, pairs)
+            self._world.at(Instant(self._world.instant + half), lambda: turn(on=not on))
+
+        def end() -> None:
+            nonlocal over
+            over = True
+            self._world.network.repair(cut)
+
+        turn(on=True)
+        return end
+
+    def _cut_in_steps(self, injected: Injected) -> Callable[[], None]:
+        """Partition all pairs at once, then heal them one by one in the span's second half."""
+        edges: dict[Pair, list[Pair]] = {}
+        for pair in self._pairs(injected.fault):
+            edges.setdefault((min(pair), max(pair)), []).append(pair)
+        order = self._world.random.sample(list(edges), len(edges))
+        half = injected.fault.span_ms // 2
+        for place, edge in enumerate(order):
+            cut = Cut()
+            injected.impairments.append(cut)
+            self._world.network.impair(cut, edges[edge])
+            at = Instant(self._world.instant + half + place * half // len(order))
+            self._world.at(at, partial(self._world.network.repair, cut))
+
+        def end() -> None:
+            for cut in injected.impairments:
+                self._world.network.repair(cut)
+
+        return end
+
+    def _disturb(self, injected: Injected) -> Callable[[], None]:
+        amount = injected.fault.amount
+        match injected.fault.kind:
+            case FaultKind.LOSS:
+                faults = Faults(loss=amount)
+            case FaultKind.DUPLICATE:
+                faults = Faults(duplication=amount)
+            case FaultKind.CORRUPT:
+                faults = Faults(corruption=amount)
+            case FaultKind.REORDER:
+                faults = Faults(delay=_REORDER_SHARE, delay_ms=int(amount))
+            case _:
+                faults = Faults(delay=1.0, delay_ms=int(amount))
+        return self._impair(injected, Disturbed(faults))
+
+    def _throttle(self, injected: Injected) -> Callable[[], None]:
+        throttle = Throttle(int(injected.fault.amount))
+        self._impair(injected, throttle)
+        return lambda: self._release(throttle)
+
+    def _clog(self, injected: Injected) -> Callable[[], None]:
+        clog = Clog()
+        self._impair(injected, clog)
+        return lambda: self._release(clog)
+
+    def _release(self, impairment: Clog | Throttle) -> None:
+        """Remove the impairment and deliver its queued frames in order."""
+        self._world.network.repair(impairment)
+        for arrive in impairment.held:
+            self._world.at(Instant(self._world.instant + 1), arrive)
+
+    def _swizzle(self, injected: Injected) -> Callable[[], None]:
+        """Clog links one by one, and release them in random order."""
+        clogs: list[Clog] = []
+        pairs = self._pairs(injected.fault)
+        step = max(1, injected.fault.span_ms // (2 * len(pairs) or 1))
+        for place, pair in enumerate(pairs):
+            clog = Clog()
+            clogs.append(clog)
+            injected.impairments.append(clog)
+            at = Instant(self._world.instant + place * step)
+            self._world.at(at, partial(self._stall, injected, clog, pair))
+
+        def end() -> None:
+            order = self._world.random.sample(clogs, len(clogs))
+            for clog in order:
+                self._release(clog)
+
+        return end
+
+    def _stall(self, injected: Injected, clog: Clog, pair: Pair) -> None:
+        if injected in self.active:
+            self._world.network.impair(clog, [pair])
+
+    # Processes.
+
+    def _crash(self, injected: Injected) -> Callable[[], None]:
+        """Kill the processes, and restart them with empty memory when the fault ends."""
+        killed = [name for name in injected.fault.where if self._kill(name)]
+        injected.hits += len(killed)
+        return lambda: self._start(killed)
+
+    def _crash_and_wipe(self, injected: Injected) -> Callable[[], None]:
+        end = self._crash(injected)
+        for name in injected.fault.where:
+            self._world.disks.replace(name, File())
+        return end
+
+    def _copy_file(self, fault: Fault) -> None:
+        for name in [*filter(is_worker, fault.where)][:1]:
+            self._old_files[fault.at_ms] = self._world.disks.files.get(name, File()).copy()
+
+    def _crash_and_roll_back(self, injected: Injected) -> Callable[[], None]:
+        """Kill the processes, and give the first worker among them an older copy of its file."""
+        end = self._crash(injected)
+        for name in [*filter(is_worker, injected.fault.where)][:1]:
+            self._world.disks.replace(name, self._old_files[injected.fault.at_ms])
+        return end
+
+    def _kill(self, name: NodeName) -> bool:
+        process = self._world.processes[name]
+        if not process.alive:
+            return False
+        self._world.kill(name, restart_after_ms=None)
+        return True
+
+    def _start_late(self, injected: Injected) -> Callable[[], None]:
+        """Start the workers when the fault ends. `Run` creates the world without them."""
+        injected.hits += len(injected.fault.where)
+        return lambda: self._start(injected.fault.where)
+
+    def _move(self, injected: Injected) -> Callable[[], None]:
+        """Kill a worker, and restart it on another worker's machine."""
+        ((mover, other),) = injected.fault.pairs
+        if not self._kill(mover):
+            return lambda: None
+        injected.hits += 1
+        self._world.disks.replace(mover, File())
+        left = self._world.supervisors.machine_of(mover)
+
+        def end() -> None:
+            self._world.start(mover, beside=other)
+            self._world.clear_machine(left)
+
+        return end
+
+    def _stop(self, injected: Injected, name: NodeName) -> None:
+        if injected in self.active:
+            self._kill(name)
+
+    def _start(self, names: list[NodeName]) -> None:
+        for name in names:
+            self._world.start(name)
+
+    def _roll(self, injected: Injected) -> Callable[[], None]:
+        """Restart the processes one at a time."""
+        names = list({self._world.seats(name)[-1]: None for name in injected.fault.where})
+        share = injected.fault.span_ms // len(names)
+        down: list[NodeName] = []
+
+        def turn(name: NodeName) -> None:
+            if injected in self.active and self._kill(name):
+                injected.hits += 1
+                down.append(name)
+                span = max(1, share - _ROLLING_GAP_MS)
+                self._world.at(Instant(self._world.instant + span), lambda: self._start([name]))
+
+        for place, name in enumerate(names):
+            at = Instant(self._world.instant + place * share)
+            self._world.at(at, partial(turn, name))
+        return lambda: self._start(down)
+
+    def _zombie(self, injected: Injected) -> Callable[[], None]:
+        name = injected.fault.where[0]
+        if not self._world.processes[name].alive:
+            return lambda: None
+        self._world.split_life(name)
+        injected.hits += 1
+        return lambda: self._world.end_zombie(name)
+
+    def _drain(self, injected: Injected) -> Callable[[], None]:
+        """Drain a gateway, then stop and restart its process, as an operator would."""
+        (name,) = injected.fault.where
+        process = self._world.processes[name]
+        if not process.alive:
+            return lambda: None
+        injected.hits += len(process.clients)
+        self._world.drain(name)
+        at = Instant(self._world.instant + min(_DRAIN_MS, injected.fault.span_ms // 2))
+        self._world.at(at, partial(self._stop, injected, name))
+
+        def end() -> None:
+            # A drained gateway accepts no clients, so it must restart.
+            self._kill(name)
+            self._start([name])
+
+        return end
+
+    def _pause(self, injected: Injected) -> Callable[[], None]:
+        paused = []
+        for name in injected.fault.where:
+            process = self._world.processes[name]
+            if process.alive and process.inbox is None:
+                self._world.pause(name)
+                paused.append(process)
+
+        def end() -> None:
+            for process in paused:
+                injected.hits += sum(len(seat.inbox or ()) for seat in process.ticker.seats)
+                if process.alive and process.inbox is not None:
+                    self._world.resume(process.name)
+
+        return end
+
+    # Clocks.
+
+    def _clock(self, injected: Injected) -> Callable[[], None]:
+        """Shift the wall clock by `amount` ms, or make it drift by `amount` ppm."""
+        fault = injected.fault
+        drifts = fault.kind is FaultKind.DRIFT
+        for name in fault.where:
+            self._world.set_clock(
+                name,
+                ahead_ms=0 if drifts else int(fault.amount),
+                drift_ppm=int(fault.amount) if drifts else 0,
+            )
+            injected.hits += self._world.processes[name].alive
+
+        def end() -> None:
+            for name in fault.where:
+                self._world.set_clock(name, ahead_ms=0)
+
+        return end
+
+    def _poison(self, injected: Injected) -> Callable[[], None]:
+        """Inject a delta stamped `amount` ms in the future; -1 means the maximum stamp.
+
+        Paused receivers are skipped: the stamp could be valid by the time that they read it.
+        """
+        fault = injected.fault
+        for sender, receiver in fault.pairs:
+            if not is_worker(sender) or not is_worker(receiver):
+                continue
+            if self._world.processes[receiver].inbox is not None:
+                continue
+            for index in range(self._world.config.shards):
+                message = self._poisoned(sender, receiver, ShardId(index), int(fault.amount))
+                if message is not None:
+                    before = self._refused(receiver)
+                    self._world.inject(sender, receiver, [message])
+                    injected.hits += self._refused(receiver) - before
+        return lambda: None
+
+    def _poisoned(
+        self, sender: NodeName, receiver: NodeName, shard: ShardId, ahead_ms: int
+    ) -> GossipDelta | None:
+        source, target = self._world.processes[sender], self._world.processes[receiver]
+        if isinstance(source.machine, GatewayMachine):
+            return None
+        replica = source.machine.replica(shard)
+        if replica is None:
+            return None
+        wall = self._world.now_at(receiver).wall + ahead_ms
+        stamp = STAMP_MAX if ahead_ms < 0 else pack_stamp(wall, 0)
+        origin = Origin(source.node)
+        value = encode_value(EntryValue(self._world.now.wall, "desktop", {}))
+        row = Row(
+            ("default/room:a", "poison", "poison"), Stamp(stamp), origin, 1 << 40,
+            int(EntryStatus.ONLINE), f"{zone_of(sender)}/g0/0", value,
+        )  # fmt: skip
+        return GossipDelta(
+            shard=shard,
+            receiver=target.node,
+            map=PRESENCE,
+            base=VersionVector(),
+            # A false vector would rightly make the receiver resend all of its rows.
+            seen=replica.believed(PRESENCE, self._world.now_at(sender)),
+            clock=Stamp(stamp),
+            stretch=(0, 0),
+            ready=True,
+            rows=[row],
+            more=True,
+        )
+
+    def _refused(self, name: NodeName) -> int:
+        machine = self._world.processes[name].machine
+        if isinstance(machine, GatewayMachine):
+            return 0
+        return sum(replica.deltas_refused for replica in machine.inspect().replicas)
+
+    # Devices.
+
+    def _clients(self, where: list[NodeName]) -> list[Client]:
+        return [
+            client
+            for name in where
+            for client in self._world.processes[name].clients.values()
+            if not client.closed
+        ]
+
+    def _storm(self, injected: Injected) -> Callable[[], None]:
+        """Break all client connections of the gateways at once."""
+        for client in self._clients(injected.fault.where):
+            injected.hits += 1
+            self._world.drop(client)
+        return lambda: None
+
+    def _unplug(self, injected: Injected) -> Callable[[], None]:
+        """Cut a share (`amount`) of the gateways' clients off from every gateway."""
+        clients = self._clients(injected.fault.where)
+        share = injected.fault.amount
+        random = Random(injected.began_ms)
+        chosen = [client for client in clients if random.random() < share]
+        injected.hits += len(chosen)
+        for client in chosen:
+            client.reachable = False
+            self._world.drop(client)
+
+        def end() -> None:
+            for client in chosen:
+                client.reachable = True
+
+        return end
+
+    def _send_garbage(self, injected: Injected) -> Callable[[], None]:
+        """Repeatedly connect a malicious client to the gateways and send bad frames."""
+        world, where = self._world, injected.fault.where
+        random = Random(injected.began_ms)
+        attackers: list[Client] = []
+
+        def connect() -> None:
+            if injected not in self.active or len(attackers) >= _ATTACKERS_MAX:
+                return
+            victims = [client.machine.session for client in self._clients(where)]
+            victim = random.choice(victims) if victims else None
+            client = world.newcomer("mallory", gateways=where, device="web")
+            attackers.append(client)
+            nodes = [one.node for name, one in world.processes.items() if is_worker(name)]
+            frames = malicious_frames(
+                random, victim=victim, workers=nodes, shards=world.config.shards
+            )
+            at = Instant(world.instant + _HELLO_MS)
+            world.at(at, partial(self._send_all, injected, client, frames))
+            world.at(Instant(world.instant + _ATTACK_INTERVAL_MS), connect)
+
+        def end() -> None:
+            for client in attackers:
+                client.vanish()
+
+        world.at(world.instant, connect)
+        return end
+
+    def _send_all(self, injected: Injected, client: Client, frames: list[str]) -> None:
+        injected.hits += len(frames) if client.link is not None else 0
+        for frame in frames:
+            self._world.say(client, frame, bye=False)

@@ -1,0 +1,172 @@
+"""Executes a plan of the scenario `promise`, and has its record judged."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+from typing import Final
+
+from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.lab.sim.history import History
+from presence_actors.lab.sim.nemesis import Injected
+from presence_actors.lab.sim.plan import Fault, FaultKind, Plan, is_gateway
+from presence_actors.lab.sim.promise.judge import (
+    FRESH_MS,
+    NEVER,
+    SETTLED_MS,
+    Cut,
+    Device,
+    Hiding,
+    Judge,
+    Record,
+)
+from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.workload import (
+    Native,
+    Person,
+    Poller,
+    Receiver,
+    Stock,
+    Stream,
+    Watcher,
+)
+from presence_actors.lab.sim.swarm.scenario import Violation
+from presence_actors.lab.sim.verdict import Verdict, first_violation, verdict_of
+
+__all__ = ["PromiseRun"]
+
+_STEP_MS: Final = 250
+#: Each interface with a connection is watched at this many gateways.
+_WATCHED_GATEWAYS: Final = 3
+#: Ray gives up no machine during a shorter cut.
+_HARMLESS_MS: Final = 12_000
+_BREACHES_SHOWN: Final = 5
+
+
+class PromiseRun:
+    """Connects the machines, the people and the watchers."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.history = History()
+        self.world = world = Machines(plan, self._log)
+        self.record = Record(plan.knobs.client_lease_ms, plan.knobs.grace_connection_ms)
+        self._injected: list[Injected] = []
+        self._cases: dict[str, int] = {}
+        self._people = [
+            Person(world, persona, self.record, may_unhide=self._may_unhide, log=self._log)
+            for persona in plan.people
+        ]
+        users = [*dict.fromkeys(persona.user for persona in plan.people), "nobody"]
+        watcher, random = (world, self.record, users), Random(f"{plan.seed}/watchers")
+        gateways = [*filter(is_gateway, plan.hosts)]
+        self._watchers: list[Watcher] = [
+            kind(*watcher, gateway)
+            for kind in (Native, Stream, Stock)
+            for gateway in random.sample(gateways, min(len(gateways), _WATCHED_GATEWAYS))
+        ]
+        self._watchers.append(Poller(*watcher, gateways[0]))
+        receivers = {zone: Receiver(*watcher, NodeName(zone)) for zone in plan.zones}
+        world.notified = lambda node, notify, answer: receivers[zone_of(node)].take(notify, answer)
+        world.on_death = self._note_death
+
+    def execute(self) -> Verdict:
+        """Run the faults and two more minutes, and return the verdict."""
+        violation = first_violation(self.world, self._phases)
+        if violation is not None:
+            # The lines after a breach do not explain it.
+            lines = [one for one in self.history.lines if int(one.split()[0]) <= violation.at_ms]
+            self.history.lines.clear()
+            self.history.lines.extend(lines)
+            self.history.log(violation.at_ms, f"* {violation}")
+        return verdict_of(self.plan, self.world, self._injected, violation, self._cases)
+
+    def _phases(self) -> Violation | None:
+        world, record = self.world, self.record
+        for fault in self.plan.faults:
+            world.after(fault.at_ms, partial(self._begin, fault))
+        last_ms = max((one.at_ms + one.span_ms for one in self.plan.faults), default=SETTLED_MS)
+        while world.elapsed_ms <= last_ms or self._is_faulty:
+            world.run(_STEP_MS)
+            is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
+            if self._is_faulty and is_over:
+                self._log("! all machines are back, or removed")
+                record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
+        for person in self._people:
+            person.rests = True
+        world.run(SETTLED_MS + FRESH_MS)
+        record.end = world.elapsed_ms
+        record.cuts += [cut for _, cut in world.replaced]
+        judge = Judge(record)
+        breaches = judge.breaches()
+        self._cases = dict(judge.cases)
+        if not breaches:
+            return None
+        what = [f"{one.at} ms, {one.rule}: {one.text}" for one in breaches[:_BREACHES_SHOWN]]
+        return Violation(invariant=breaches[0].rule, at_ms=breaches[0].at, what=what)
+
+    @property
+    def _is_faulty(self) -> bool:
+        return bool(self.record.faults) and self.record.faults[-1][1] == NEVER
+
+    def _begin(self, fault: Fault) -> None:
+        world, injected = self.world, Injected(fault, self.world.elapsed_ms, hits=1)
+        self._injected.append(injected)
+        if not self._is_faulty:
+            self.record.faults.append((world.elapsed_ms, NEVER))
+        side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
+        cut = Cut(side, other, world.elapsed_ms)
+        if fault.kind is FaultKind.CUT:
+            what = f"the cut of {' '.join(cut.side)} from {' '.join(cut.other)}"
+            self.record.cuts.append(cut)
+            world.begin_cut(cut)
+        elif fault.kind is FaultKind.MOVE:
+            what = f"the loss of power of machine {fault.where[0]}"
+            world.power_off(fault.where[0])
+        else:
+            what = f"the crash of {fault.where[0]}"
+            world.crash(fault.where[0], fault.span_ms)
+
+        def end() -> None:
+            self._log(f"! {what} ends")
+            injected.ended_ms = world.elapsed_ms
+            if fault.kind is FaultKind.CUT:
+                cut.end = world.elapsed_ms + world.end_cut(cut)
+            elif fault.kind is FaultKind.MOVE:
+                world.power_on(fault.where[0], may_remove=bool(fault.amount))
+
+        self._log(f"! {what} begins")
+        world.after(fault.span_ms, end)
+
+    def _note_death(self) -> None:
+        for person in self._people:
+            person.note_connection()
+        for watcher in self._watchers:
+            watcher.note_death()
+
+    def _may_unhide(self, hiding: Hiding, device: Device) -> bool:
+        """Return whether the end of an `invisible` would be certain to count.
+
+        It does not if it is concurrent with that choice, or dies with a node. The user then stays
+        hidden, which no watcher can tell from a false `offline`.
+        """
+        now = self.world.elapsed_ms
+        since_ms = self.record.faults[-1][0] if self._is_faulty else now
+        stays = hiding.device.stays
+        is_known = any(
+            max(stay.begin, hiding.begin, calm) + FRESH_MS < min(stay.end, since_ms)
+            for stay in stays
+            for calm in [max((end for _, end in self.record.faults if end <= since_ms), default=0)]
+        ) or (device is hiding.device and stays[-1].begin < hiding.begin and not self._is_faulty)
+        coming = [one for one in self.plan.faults if one.at_ms + one.span_ms >= since_ms]
+        until_ms, is_harmless = now + FRESH_MS, True
+        for one in coming:
+            if one.at_ms <= until_ms:
+                until_ms = max(until_ms, one.at_ms + one.span_ms + 2 * FRESH_MS)
+                is_between_zones = one.topology.startswith("zone")
+                is_short = one.kind is FaultKind.CUT and one.span_ms < _HARMLESS_MS
+                is_harmless &= is_between_zones or is_short
+        return is_known and is_harmless
+
+    def _log(self, what: str) -> None:
+        self.history.log(self.world.elapsed_ms, what)

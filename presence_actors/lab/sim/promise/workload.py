@@ -1,0 +1,472 @@
+"""The users of the scenario `promise`, and a watcher for each interface."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.effects import Answer, Notify
+from presence_actors.core.events import (
+    ClientConnected,
+    ClientSent,
+    GatewayEvent,
+    GuestConnected,
+    NoticeAnswered,
+    QueryReceived,
+    SessionEvent,
+)
+from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
+from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.presence_state import PresenceState
+from presence_actors.core.vocabulary import (
+    Bye,
+    Diff,
+    Identity,
+    Intent,
+    Ping,
+    Quality,
+    ServerMessage,
+    Set,
+    Snap,
+    StatusFrame,
+    Sub,
+    ViewFrame,
+)
+from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.plan import Behaviour, Persona, is_gateway
+from presence_actors.lab.sim.promise.judge import (
+    NEVER,
+    STATUS,
+    Device,
+    Hiding,
+    Interface,
+    Look,
+    Record,
+    Screen,
+    Stay,
+    look_of,
+)
+from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.plans import ROOMS
+from presence_actors.wire.stock.channels import Turn
+from presence_actors.wire.stock.frames import Version
+from presence_actors.wire.stock.phoenix import PhoenixDialog
+from presence_actors.wire.stock.presence import Rooms
+
+__all__ = [
+    "Native",
+    "Person",
+    "Poller",
+    "Receiver",
+    "Stock",
+    "StockMembers",
+    "Stream",
+    "Watcher",
+    "gateway_of",
+    "show_client",
+    "show_frame",
+]
+
+# Users who sign in, roam, vanish and hide, whatever happens to the machines meanwhile.
+
+#: A request reaches a gateway in less than this, so the next action does not undo it.
+_PAUSE_MS_MIN: Final = 100
+
+
+def gateway_of(world: Machines, client: Client) -> Process | None:
+    """Return the gateway with which a client has an established session, if it is alive."""
+    if client.closed or client.link is None or client.machine.phase is not Phase.STANDING:
+        return None
+    gateway = world.gateway_of(client.link[1])
+    return gateway if gateway.alive and client.link[1] in gateway.clients else None
+
+
+class Person:
+    """Uses one device, in one session after the other.
+
+    Args:
+        world: The cluster.
+        persona: The user, and the pattern of actions.
+        record: Gets what the device does.
+        may_unhide: Says whether an `invisible` can be ended now, without a risk that this is lost.
+        log: Adds a line to the time line.
+    """
+
+    def __init__(
+        self,
+        world: Machines,
+        persona: Persona,
+        record: Record,
+        *,
+        may_unhide: Callable[[Hiding, Device], bool],
+        log: Callable[[str], None],
+    ) -> None:
+        self._world, self._persona, self._record = world, persona, record
+        self._may_unhide = may_unhide
+        self._log: Callable[[str], None] = lambda what: log(
+            f"{persona.user}/{persona.index} {what}"
+        )
+        self._random = Random(f"{world.seed}/{persona.index}")
+        self._client: Client | None = None
+        self._device = Device(persona.user)
+        self._gateway: Process | None = None
+        #: Set once the person is to do nothing more.
+        self.rests = False
+        world.after(persona.arrives_ms, self._act)
+
+    def note_connection(self, _event: SessionEvent | None = None) -> None:
+        """Record that the device has got or lost its gateway, if so."""
+        client, now, stays = self._client, self._world.elapsed_ms, self._device.stays
+        gateway = None if client is None else gateway_of(self._world, client)
+        if gateway is self._gateway:
+            return
+        if self._gateway is not None:
+            stays[-1].end, stays[-1].has_died = now, not self._gateway.alive
+        if gateway is not None and client is not None:
+            client.route = None
+            stays.append(Stay(self._world.place_of(gateway), now))
+            self._log(f"is at {gateway.name} on machine {stays[-1].machine}")
+        self._gateway = gateway
+
+    def _act(self) -> None:
+        if self.rests:
+            return
+        persona, random = self._persona, self._random
+        if self._client is None:
+            self._sign_in()
+        elif persona.behaviour is Behaviour.CHURNER:
+            self._go(self._client, says_bye=random.random() < 0.75)  # noqa: PLR2004
+        elif persona.behaviour is Behaviour.HOPPER:
+            random.choice([self._roam, self._roam, self._join])(self._client)
+        elif persona.behaviour is Behaviour.CHOOSER:
+            random.choice([self._choose, self._choose, self._roam, self._join])(self._client)
+        elif persona.behaviour is Behaviour.FUGITIVE:
+            self._flee(self._client)
+        self._world.after(_PAUSE_MS_MIN + int(random.expovariate(1 / persona.pace_ms)), self._act)
+
+    def _sign_in(self) -> None:
+        persona = self._persona
+        gateways = self._random.sample(persona.gateways, len(persona.gateways))
+        self._device = Device(persona.user)
+        self._record.devices.append(self._device)
+        self._client = self._world.newcomer(persona.user, gateways=gateways, device=persona.device)
+        self._client.observer = self.note_connection
+        self._join(self._client)
+        if persona.behaviour is Behaviour.FUGITIVE and not self._hidings():
+            self._client.ask(Intent(status="away"))
+
+    def _join(self, client: Client) -> None:
+        for room in self._persona.rooms[len(self._device.rooms) :][:1]:
+            self._log(f"joins {room}")
+            self._device.rooms[room] = self._world.elapsed_ms
+            client.ask(Set(topic=room, meta={}))
+
+    def _go(self, client: Client, *, says_bye: bool) -> None:
+        self._log("signs off" if says_bye else "vanishes")
+        if says_bye and self._gateway is not None:
+            self._device.stays[-1].has_left = True
+            client.ask(Bye())
+        elif self._random.random() < 0.5:  # noqa: PLR2004
+            client.vanish()
+        else:
+            client.unplug()
+            client.closed = True
+        self._client = None
+        self.note_connection()
+
+    def _roam(self, client: Client) -> None:
+        client.route = self._random.choice(self._persona.gateways)
+        self._log(f"roams to {client.route}")
+        self._world.tear(client, noticed_after_ms=self._random.choice([1, 1, 30_000]))
+        # A load balancer leads to the next gateway if this one is down.
+        self._world.after(2_000, lambda: setattr(client, "route", None))
+
+    def _flee(self, client: Client) -> None:
+        """During a fault, turn invisible, move on at once, and join a room there."""
+        faults = self._record.faults
+        is_faulty = bool(faults) and faults[-1][1] == NEVER
+        if is_faulty != bool(self._hidings()):
+            self._choose(client)
+        if is_faulty:
+            self._world.after(self._random.randrange(2_000), lambda: self._roam(client))
+            self._world.after(3_000, lambda: self._join(client))
+
+    def _hidings(self) -> list[Hiding]:
+        user = self._persona.user
+        return [h for h in self._record.hidings if h.device.user == user and h.end == NEVER]
+
+    def _choose(self, client: Client) -> None:
+        now, hidings = self._world.elapsed_ms, self._hidings()
+        if not hidings:
+            self._log("turns invisible")
+            self._record.hidings.append(Hiding(self._device, now))
+            client.ask(Intent(status="invisible"))
+        elif self._gateway is not None and self._may_unhide(hidings[0], self._device):
+            self._log("ends invisible")
+            hidings[0].end = now
+            client.ask(Intent(status=self._random.choice(["", "away"])))
+
+
+# Turns the state of each kind of client into looks, in the simulator and on real machines.
+
+
+def show_client(screen: Screen, at: int, state: SessionMachine, users: Sequence[str]) -> None:
+    """Record what our own client has. In a `starting` room, that is its state from before."""
+    rooms = [r for r in ROOMS if state.is_synced(r) and state.view(r).quality != Quality.STARTING]
+    _show(screen, at, state, rooms, users)
+
+
+def show_frame(
+    screen: Screen, at: int, state: PresenceState, frame: ServerMessage, users: Sequence[str]
+) -> None:
+    """Apply a frame of an event stream to its reader's state, and record the result."""
+    if isinstance(frame, Snap | Diff | StatusFrame | ViewFrame):
+        state.take(frame)
+        _show(screen, at, state, [*filter(state.is_synced, ROOMS)], users)
+
+
+def _show(
+    screen: Screen,
+    at: int,
+    state: PresenceState | SessionMachine,
+    rooms: Sequence[str],
+    users: Sequence[str],
+) -> None:
+    screen.show(at, STATUS, {u: look_of(s.status, s.as_of) for u, s in state.statuses.items()})
+    for room in ROOMS:
+        if room in rooms:
+            is_marked = state.view(room).quality != Quality.COMPLETE
+            screen.show_room(at, room, users, state.who(room), is_marked=is_marked)
+        else:
+            screen.show(at, room, dict.fromkeys(users, Look.NOTHING))
+
+
+class StockMembers:
+    """The rooms of a Phoenix client, which have no marks."""
+
+    def __init__(self, screen: Screen, users: Sequence[str]) -> None:
+        self._screen, self._users = screen, users
+        #: {room: {ref: user}}.
+        self._members: dict[str, dict[str, str]] = {}
+
+    def take(self, at: int, frame: str | bytes) -> None:
+        """Apply a frame, and record its room."""
+        _, _, room, event, payload = msgspec.json.decode(frame)
+        if event == "presence_state":
+            self._members[room] = _by_ref(payload)
+        elif event == "presence_diff" and room in self._members:
+            members, leaves = self._members[room] | _by_ref(payload["joins"]), payload["leaves"]
+            self._members[room] = {r: u for r, u in members.items() if r not in _by_ref(leaves)}
+        if room in self._members:
+            listed = {*self._members[room].values()}
+            self._screen.show_room(at, room, self._users, listed, is_marked=False)
+
+
+def _by_ref(presences: dict[str, dict[str, list[dict[str, str]]]]) -> dict[str, str]:
+    return {meta["phx_ref"]: user for user, found in presences.items() for meta in found["metas"]}
+
+
+# One watcher for each interface. Each records what it is told on a screen.
+
+_NAMESPACE: Final = Namespace("default")
+#: By then the cluster has started, and its zones have met.
+_BEGIN_MS: Final = (5_000, 8_000)
+_RECONNECT_MS: Final = 1_000
+_POLL_MS_MAX: Final = 4_000
+_HEARTBEAT_MS: Final = 25_000
+#: The share of webhooks that the receiver refuses.
+_REFUSED: Final = 0.1
+
+
+class Watcher:
+    """Watches all users and rooms, preferably at one gateway."""
+
+    interface = Interface.NATIVE
+
+    def __init__(
+        self, world: Machines, record: Record, users: Sequence[str], gateway: NodeName
+    ) -> None:
+        self._world, self._record, self._users, self._preferred = world, record, users, gateway
+        self._name = f"the {self.interface} watcher of {gateway}"
+        self._identity = Identity(
+            _NAMESPACE, UserId(f"{self.interface}-{gateway}".replace("/", ""))
+        )
+        self._random = Random(f"{world.seed}/{self._name}")
+        self._screen = self._new_screen()
+        world.after(self._random.randrange(*_BEGIN_MS), self._begin)
+
+    def note_death(self) -> None:
+        """Notice that the watcher's gateway has died, if so."""
+
+    def _begin(self) -> None:
+        """Begin to watch."""
+
+    def _new_screen(self) -> Screen:
+        self._record.screens.append(Screen(self._name, self.interface))
+        return self._record.screens[-1]
+
+    def _any_gateway(self) -> Process | None:
+        """Return the oldest live incarnation of the preferred gateway, or else another gateway."""
+        live = [one for one in self._world.running if is_gateway(one.name)]
+        preferred = [one for one in live if one.name == self._preferred]
+        return self._random.choice(preferred[:1] or live) if live else None
+
+
+class Native(Watcher):
+    """Our own client, which keeps its state when it reconnects."""
+
+    def _begin(self) -> None:
+        self._client = self._world.newcomer(
+            self._identity.user, gateways=[self._preferred], device="web"
+        )
+        self._client.ask(Sub(topics=[*ROOMS], users=[*self._users]))
+        self._client.observer = self._note
+
+    def note_death(self) -> None:
+        """Darken the screen, even if the client has yet to notice."""
+        self._note(None)
+
+    def _note(self, _event: SessionEvent | None) -> None:
+        client = self._client
+        if gateway_of(self._world, client) is None:
+            self._screen.darken(self._world.elapsed_ms)
+        else:
+            show_client(self._screen, self._world.elapsed_ms, client.machine, self._users)
+
+
+class _Tapped(Watcher):
+    """A watcher that starts afresh with each connection."""
+
+    _gateway: Process | None = None
+    _connection = ConnectionId(0)
+
+    def note_death(self) -> None:
+        """Connect again if the gateway has died."""
+        if self._gateway is not None and not self._gateway.alive:
+            self._receive(self._screen, None)
+
+    def _begin(self) -> None:
+        self._gateway = self._any_gateway()
+        if self._gateway is None:
+            self._world.after(_RECONNECT_MS, self._begin)
+        else:
+            self._screen = self._new_screen()
+            self._connection = self._world.tap(partial(self._receive, self._screen))
+            self._open()
+
+    def _receive(self, screen: Screen, message: ServerMessage | None) -> None:
+        if screen.is_closed:
+            return
+        if message is not None:
+            self._take(message)
+            return
+        screen.darken(self._world.elapsed_ms)
+        screen.is_closed, self._gateway = True, None
+        self._world.after(_RECONNECT_MS, self._begin)
+
+    def _submit(self, event: GatewayEvent) -> None:
+        if self._gateway is not None:
+            self._world.submit(self._gateway, event)
+
+    def _open(self) -> None:
+        raise NotImplementedError
+
+    def _take(self, message: ServerMessage) -> None:
+        raise NotImplementedError
+
+
+class Stream(_Tapped):
+    """An event stream. Like a released client, it gets the mark in each status."""
+
+    interface = Interface.STREAM
+
+    def _open(self) -> None:
+        self._state = PresenceState()
+        self._state.add([*ROOMS], [*self._users])
+        sub = Sub(topics=[*ROOMS], users=[*self._users])
+        self._submit(ClientConnected(self._connection, self._identity, watches_only=True))
+        self._submit(ClientSent(self._connection, sub))
+
+    def _take(self, message: ServerMessage) -> None:
+        show_frame(self._screen, self._world.elapsed_ms, self._state, message, self._users)
+
+
+class Stock(_Tapped):
+    """A Phoenix client, which has only rooms, and no marks."""
+
+    interface = Interface.STOCK
+
+    def _open(self) -> None:
+        self._dialog = PhoenixDialog(
+            version=Version.V2, namespace=_NAMESPACE, params={}, rooms=Rooms()
+        )
+        self._members = StockMembers(self._screen, self._users)
+        for room in ROOMS:
+            self._say([room, room, room, "phx_join", {"track": False}])
+        self._beat(self._screen)
+
+    def _beat(self, screen: Screen) -> None:
+        if not screen.is_closed:
+            self._submit(ClientSent(self._connection, Ping(quiet=True)))
+            self._world.after(_HEARTBEAT_MS, partial(self._beat, screen))
+
+    def _say(self, frame: list[object]) -> None:
+        self._converse(self._dialog.receive(msgspec.json.encode(frame).decode()))
+
+    def _take(self, message: ServerMessage) -> None:
+        self._converse(self._dialog.on_message(message))
+
+    def _converse(self, turn: Turn) -> None:
+        if (one := turn.introduction) is not None:
+            guest = (one.family, one.device, one.topic, one.meta)
+            self._submit(GuestConnected(self._connection, self._identity, *guest))
+        for message in turn.messages:
+            self._submit(ClientSent(self._connection, message))
+        for frame in turn.frames:
+            self._members.take(self._world.elapsed_ms, frame)
+
+
+class Poller(Watcher):
+    """Asks any gateway over HTTP, for all statuses and one room."""
+
+    interface = Interface.HTTP
+
+    def _begin(self) -> None:
+        if live := [one for one in self._world.running if is_gateway(one.name)]:
+            request, users = self._world.tap_request(self._take), [*map(UserId, self._users)]
+            query = QueryReceived(request, _NAMESPACE, [self._random.choice(ROOMS)], users)
+            self._world.submit(self._random.choice(live), query)
+        self._world.after(self._random.randrange(_POLL_MS_MAX), self._begin)
+
+    def _take(self, answer: Answer) -> None:
+        now, screen = self._world.elapsed_ms, self._screen
+        screen.show(now, STATUS, {one.user: look_of(one.status, one.as_of) for one in answer.users})
+        for room in answer.topics:
+            listed, is_marked = {one.key for one in room.entries}, room.quality != Quality.COMPLETE
+            screen.show_room(now, room.topic, self._users, listed, is_marked=is_marked)
+
+
+class Receiver(Watcher):
+    """A zone's webhook receiver as in the documents, which sometimes fails."""
+
+    interface = Interface.WEBHOOK
+
+    def take(self, notify: Notify, answer: Callable[[NoticeAnswered], None]) -> None:
+        """Refuse a notification, or accept it and record it if it has a greater number."""
+        is_taken = self._random.random() >= _REFUSED
+        if is_taken and notify.user in self._users and notify.number > self._numbers[notify.user]:
+            self._numbers[notify.user] = notify.number
+            look = look_of(notify.status, notify.as_of)
+            self._screen.show(self._world.elapsed_ms, STATUS, {notify.user: look})
+        self._world.after(20, partial(answer, NoticeAnswered(notify.shard, notify.id, is_taken)))
+
+    def _new_screen(self) -> Screen:
+        self._numbers = dict.fromkeys(self._users, 0)
+        screen = super()._new_screen()
+        screen.show(0, STATUS, dict.fromkeys(self._users, Look.ABSENT))
+        return screen

@@ -1,0 +1,635 @@
+"""Checks what watchers are told against the ground truth."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from crdt import Row
+from crdt.hlc import stamp_wall
+from presence_actors.core.effects import (
+    JoinHappened,
+    LeaveHappened,
+    Presence,
+    StatusHappened,
+    UpdateHappened,
+    ViewHappened,
+)
+from presence_actors.core.entries import entry_ref
+from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of, zone_of
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.values import IntentStatus, decode_entry
+from presence_actors.core.vocabulary import Entry, Intent, Quality, Set, Unset, UserStatus
+from presence_actors.lab.sim.cluster.network import Pair
+from presence_actors.lab.sim.history import Call, CallOutcome, Device
+from presence_actors.lab.sim.plan import Behaviour, FaultKind
+from presence_actors.lab.sim.swarm.justified_leaves import JustifiedLeaves
+from presence_actors.lab.sim.swarm.scene import PROPAGATION_MS, Scene
+from presence_actors.lab.sim.swarm.workload import ROOMS
+
+__all__ = [
+    "PRESENT_STATUSES",
+    "SPREAD_MS",
+    "EventCheckState",
+    "ReachabilityCheckState",
+    "settled_intent",
+    "was_invisible",
+]
+
+# Checks the events that watchers receive against the ground truth.
+#
+# A leave is a violation unless it was justified at some time since the watcher last saw the device
+# as present (see `JustifiedLeaves`).
+
+PRESENT_STATUSES: Final = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND)
+#: The propagation time of a change, including one or two retransmissions.
+SPREAD_MS: Final = 2_500
+#: No event may reveal a user this long after the user became invisible.
+_REVOKED_MS: Final = 5_000
+
+_Ref = tuple[int, str]
+
+
+@dataclass(slots=True)
+class EventCheckState:
+    """The state that these checkers keep for each watcher."""
+
+    #: {watcher: the number of events read from its `Client.told`}.
+    read: dict[int, int] = field(default_factory=dict)
+    #: {(watcher, ref): when the entry joined the watcher's view}, and when it left.
+    joined_ms: dict[_Ref, int] = field(default_factory=dict)
+    left_ms: dict[_Ref, int] = field(default_factory=dict)
+    #: {(watcher, user): when the watcher last received a status of the user as present}.
+    shown_ms: dict[_Ref, int] = field(default_factory=dict)
+    #: {(watcher, ref): the highest change number received}.
+    newest: dict[_Ref, int] = field(default_factory=dict)
+    #: {(watcher, room): the last view event received}.
+    views: dict[tuple[int, str], ViewHappened] = field(default_factory=dict)
+    #: {(topic, user, session): ref}.
+    refs: dict[tuple[str, str, str], str] = field(default_factory=dict)
+    #: The events of this step: (watcher, time, event).
+    events: list[tuple[Device, int, Presence]] = field(default_factory=list)
+    #: {(watcher, user): the last status received}.
+    statuses: dict[_Ref, UserStatus] = field(default_factory=dict)
+    leaves: JustifiedLeaves = field(default_factory=JustifiedLeaves)
+
+    def ref_of(self, topic: str, user: str, session: str) -> str:
+        """Return the ref of a session's entry in a room."""
+        key = (f"default/{topic}", user, session)
+        ref = self.refs.get(key)
+        if ref is None:
+            ref = self.refs[key] = entry_ref(key)
+        return ref
+
+
+def read_events(scene: Scene, state: EventCheckState) -> None:
+    """Collect the events since the last step. Call before this module's checkers."""
+    state.events = []
+    for device in scene.history.devices:
+        received = device.client.told
+        if not device.persona.watches:
+            continue
+        start = state.read.get(device.number, 0)
+        state.events.extend((device, at_ms, event) for at_ms, event in received[start:])
+        state.read[device.number] = len(received)
+    state.leaves.observe(scene)
+
+
+def apply_events(scene: Scene, state: EventCheckState) -> None:
+    """Apply this step's events to the state. Call after this module's checkers."""
+    del scene
+    for watcher, at_ms, event in state.events:
+        if isinstance(event, StatusHappened):
+            state.statuses[(watcher.number, event.status.user)] = event.status.status
+        match event:
+            case JoinHappened(entry=entry):
+                state.joined_ms[(watcher.number, entry.ref)] = at_ms
+                state.left_ms.pop((watcher.number, entry.ref), None)
+            case LeaveHappened(entry=entry):
+                state.joined_ms.pop((watcher.number, entry.ref), None)
+                state.left_ms[(watcher.number, entry.ref)] = at_ms
+            case StatusHappened(status=frame) if frame.status in PRESENT_STATUSES:
+                state.shown_ms[(watcher.number, frame.user)] = at_ms
+            case _:
+                pass
+
+
+def i6_readers_never_go_back(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that a reader never sees an older version of an entry, unless the view is marked.
+
+    A reader that moves to a side without contact to the entry's home sees that side's version,
+    marked unreachable. That side cannot know if the device has moved to another home; the view then
+    lists that replica as silent, once the silence is detected. The check is skipped while a zombie
+    runs, because other workers cannot know that a zombie is a home.
+    """
+    for watcher, at_ms, event in state.events:
+        if isinstance(event, ViewHappened):
+            state.views[(watcher.number, event.topic)] = event
+        if not isinstance(event, JoinHappened | UpdateHappened):
+            continue
+        entry = event.entry
+        number = entry.meta.get("n")
+        place = (watcher.number, entry.ref)
+        newest = state.newest.get(place, -1)
+        if isinstance(number, int):
+            scene.evaluated += newest >= 0
+            if number < newest and scene.last_zombie_ms < max(0, at_ms - SPREAD_MS):
+                view = state.views.get((watcher.number, event.topic))
+                if not _is_marked(scene, watcher, view, entry, newest, at_ms):
+                    yield (
+                        f"{watcher.name} saw change {newest} of {entry.key} in {event.topic}, and "
+                        f"at {at_ms} change {number}"
+                    )
+            state.newest[place] = max(newest, number)
+
+
+def _is_marked(
+    scene: Scene, watcher: Device, view: ViewHappened | None, entry: Entry, newest: int, at_ms: int
+) -> bool:
+    """Return whether a view indicates that it may lack change `newest` of an entry, or later ones.
+
+    A row rewritten since the event gets the benefit of the doubt: its earlier origin is unknown.
+    """
+    if view is not None and entry.ref in view.unreachable:
+        return True
+    if _died_with_its_node(scene, entry, newest):
+        return True
+    gateway = scene.gateway_of(watcher)
+    silent: set[str] = set() if view is None else set(view.silent)
+    silent.update([] if gateway is None else scene.recently_separated(gateway))
+    began_ms = scene.world.now.wall - scene.now_ms
+    latest_ms = began_ms + at_ms - scene.plan.knobs.drift_ms_max
+    return any(
+        stamp_wall(row.stamp) >= latest_ms
+        or not silent.isdisjoint((name_of(row.origin), zone_of(row.origin)))
+        for _, replica in (scene.replicas() if silent else ())
+        for row in replica.maps()[PRESENCE].all_rows()
+        if row.key[1] == entry.key and entry_ref(row.key) == entry.ref
+        if not row.live or _change_of(row) >= newest
+    )
+
+
+def _died_with_its_node(scene: Scene, entry: Entry, newest: int) -> bool:
+    """Return whether an isolated node took change `newest` of an entry along, with its holder."""
+    periods = scene.periods
+    return (
+        scene.plan.has_joint_deaths
+        and periods.isolated_death_ms >= periods.faults_since_ms
+        and not any(
+            row.key[1] == entry.key
+            and entry_ref(row.key) == entry.ref
+            and _change_of(row) >= newest
+            for _, replica in scene.replicas()
+            for row in replica.maps()[PRESENCE].live_rows()
+        )
+    )
+
+
+def _change_of(row: Row) -> int:
+    number = decode_entry(row.value).meta.get("n")
+    return number if isinstance(number, int) else -1
+
+
+def i7_leaves_are_justified(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that no fault causes an unjustified leave or `offline` status."""
+    for watcher, at_ms, event in state.events:
+        match event:
+            case LeaveHappened(topic=topic, entry=entry, reason=reason):
+                received_ms = state.joined_ms.get((watcher.number, entry.ref), -1)
+                since = scene.earliest_change_ms(received_ms, at_ms=at_ms)
+                found = device_of(scene, state, topic, entry)
+                if found is None:
+                    continue
+                scene.evaluated += 1
+                device, session = found
+                if not (
+                    state.leaves.may_end(
+                        scene, device, session, reader=watcher, since_ms=since, at_ms=at_ms
+                    )
+                    or _may_leave(scene, device, topic, since)
+                    or (not reason and scene.are_long_apart(watcher, device))
+                ):
+                    yield (
+                        f"{watcher.name} saw at {at_ms} that {device.name} left {topic} "
+                        f"({reason or 'no reason'}), but it has been up since {device.up_since_ms}"
+                    )
+            case StatusHappened(status=frame, previous=previous) if previous is not None:
+                if _only_gets_a_mark(event):
+                    continue
+                received_ms = state.shown_ms.get((watcher.number, frame.user), -1)
+                since = scene.earliest_change_ms(received_ms, at_ms=at_ms)
+                scene.evaluated += frame.status == UserStatus.OFFLINE
+                if (
+                    frame.status == UserStatus.OFFLINE
+                    and not was_invisible(scene, frame.user, since)
+                    and not state.leaves.may_be_offline(
+                        scene, frame, reader=watcher, since_ms=since, at_ms=at_ms
+                    )
+                ):
+                    yield f"{watcher.name} saw at {at_ms} that {frame.user} is offline: {frame}"
+            case _:
+                pass
+
+
+def _only_gets_a_mark(event: StatusHappened) -> bool:
+    """Return whether an event casts doubt on an `offline` that the watcher had, and was checked."""
+    return event.previous is event.status.status is UserStatus.OFFLINE and not event.status.certain
+
+
+def device_of(
+    scene: Scene, state: EventCheckState, topic: str, entry: Entry
+) -> tuple[Device, str] | None:
+    """Return the device and session that an entry belongs to, or None."""
+    for device in scene.history.of_user(entry.key):
+        for session in device.sessions:
+            if state.ref_of(topic, entry.key, session) == entry.ref:
+                return device, session
+    return None
+
+
+def _may_leave(scene: Scene, device: Device, topic: str, since_ms: int) -> bool:
+    """Return whether invisibility, a lost write or `Unset` since `since_ms` explains a leave."""
+    if was_invisible(scene, device.persona.user, since_ms):
+        return True
+    ops = [
+        op for op in device.ops if isinstance(op.message, Set | Unset) and op.message.topic == topic
+    ]
+    # If an entry died with its only replica, the next replica withholds it from the room until it
+    # is known whether the user is invisible.
+    if ops and scene.may_have_died(ops[-1], since_ms=since_ms):
+        return True
+    # If the device has left the room, the leave may arrive at any time.
+    return any(
+        isinstance(op.message, Unset)
+        and (op is ops[-1] or op.answered_ms is None or op.answered_ms >= since_ms)
+        for op in ops
+    )
+
+
+def was_invisible(scene: Scene, user: str, since_ms: int) -> bool:
+    """Return whether the user may have been invisible to any watcher since `since_ms`."""
+    intents = scene.history.intents_of(user)
+    for place, op in enumerate(intents):
+        if not isinstance(op.message, Intent) or op.message.status != "invisible":
+            continue
+        # A concurrent intent loses to an invisible one. An intent at a zombie node is lost with it.
+        later = [
+            other
+            for other in intents[place + 1 :]
+            if other.answered_ms is not None
+            and op.answered_ms is not None
+            and scene.was_calm_between(op.answered_ms, other.invoked_ms)
+            and not scene.had_zombie(other.answered_ms)
+            and not (scene.plan.disks and _may_return_from_disk(scene, op, other))
+        ]
+        # The other side of a partition may not have received the newer intent yet.
+        over = later[0].answered_ms if later else None
+        if over is None or over >= since_ms or scene.periods.calm_since_ms >= since_ms:
+            return True
+    return False
+
+
+def _may_return_from_disk(scene: Scene, invisible: Call, later: Call) -> bool:
+    """Return whether a later intent may be lost, or was taken by a replica with an older file."""
+    was_calm = scene.was_calm_between(later.invoked_ms - PROPAGATION_MS, later.invoked_ms)
+    return scene.may_be_lost(later) or (scene.may_be_lost(invisible) and not was_calm)
+
+
+def i8_departed_users_disappear(scene: Scene, _state: EventCheckState) -> Iterator[str]:
+    """Check that, in a calm period, departed users go after lease, grace period and propagation."""
+    knobs = scene.plan.knobs
+    least = SPREAD_MS + knobs.unreachable_after_ms
+    if scene.calm_ms < least:
+        return
+    now = scene.now_ms
+    for watcher in scene.watchers():
+        if now - (watcher.up_since_ms or now) < least:
+            continue
+        for user, frame in watcher.client.machine.statuses.items():
+            if frame.status not in PRESENT_STATUSES or user.startswith("watcher"):
+                continue
+            devices = scene.history.of_user(user)
+            scene.evaluated += 1
+            if not any(_may_be_shown(scene, device, now) for device in devices):
+                yield f"{watcher.name} sees {user} long after the user left: {frame}"
+
+
+def _may_be_shown(scene: Scene, device: Device, now: int) -> bool:
+    if device.gone_ms is None and device.down_since_ms is None:
+        return True
+    knobs = scene.plan.knobs
+    left_ms = device.down_since_ms if device.down_since_ms is not None else device.gone_ms
+    if left_ms is None:
+        return True
+    span = knobs.client_lease_ms + knobs.grace_connection_ms + SPREAD_MS
+    if scene.periods.calm_since_ms > left_ms:
+        # The device's gateway may also have died, undetected.
+        span = scene.plan.quiet_ms
+    return now - max(left_ms, scene.periods.calm_since_ms) < span
+
+
+def i10_no_duplicate_events(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that no entry joins twice or leaves twice in a row.
+
+    A flap during the grace period would appear as a leave (I7) or as a second join.
+    """
+    scene.evaluated += any(isinstance(one[2], JoinHappened | LeaveHappened) for one in state.events)
+    joined, left = dict(state.joined_ms), dict(state.left_ms)
+    for watcher, at_ms, event in state.events:
+        match event:
+            case JoinHappened(entry=entry):
+                place = (watcher.number, entry.ref)
+                if place in joined:
+                    yield f"{watcher.name} saw at {at_ms} that {entry.key} joined twice"
+                joined[place] = at_ms
+                left.pop(place, None)
+            case LeaveHappened(entry=entry):
+                place = (watcher.number, entry.ref)
+                if place in left:
+                    yield f"{watcher.name} saw at {at_ms} that {entry.key} left twice"
+                joined.pop(place, None)
+                left[place] = at_ms
+            case _:
+                pass
+
+
+def i13_no_offline_from_unsynced_replicas(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that no `offline` comes from an unsynced replica, where absence proves nothing."""
+    for watcher, at_ms, event in state.events:
+        if not isinstance(event, StatusHappened) or event.status.status != UserStatus.OFFLINE:
+            continue
+        if _only_gets_a_mark(event):
+            continue
+        gateway = scene.gateway_of(watcher)
+        user = event.status.user
+        if gateway is None or was_invisible(scene, user, -1):
+            continue
+        if at_ms < watcher.client.opened_ms:
+            continue  # The event came over an earlier connection, maybe from another gateway.
+        if scene.had_zombie(at_ms, gateway):
+            continue  # The event may be the zombie's, but the attachments are its successor's.
+        scene.evaluated += 1
+        source = scene.unready_source(gateway, f"default/user:{user}", at_ms)
+        if source is not None:
+            yield f"{watcher.name} saw at {at_ms} that {user} is offline, from {source}"
+
+
+def i18_no_events_for_invisible_users(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that no event reveals an invisible user once the intent has had time to propagate."""
+    for watcher, at_ms, event in state.events:
+        match event:
+            case JoinHappened(entry=entry) | UpdateHappened(entry=entry):
+                user = entry.key
+            case StatusHappened(status=frame) if frame.status in PRESENT_STATUSES:
+                user = frame.user
+            case _:
+                continue
+        since = _invisible_since_ms(scene, user)
+        if since is None or user == watcher.persona.user:
+            continue
+        scene.evaluated += 1
+        has_propagated = (
+            at_ms - scene.periods.calm_since_ms >= _REVOKED_MS
+            or scene.was_calm_between(since, at_ms)
+        )
+        if at_ms - since >= _REVOKED_MS and has_propagated:
+            yield f"{watcher.name} saw at {at_ms} an event for {user}, invisible since {since}"
+
+
+def _invisible_since_ms(scene: Scene, user: str) -> int | None:
+    """Return when the user became invisible; None unless that certainly still applies."""
+    intents = scene.history.intents_of(user)
+    if (
+        not intents
+        or intents[-1].outcome is not CallOutcome.OK
+        or not _is_invisible_without_expiry(intents[-1])
+    ):
+        return None
+    *before, last = intents
+    if scene.may_be_lost(last) or not all(
+        map(_is_invisible_without_expiry, _rivals(scene, before, last))
+    ):
+        return None
+    return last.answered_ms
+
+
+def _is_invisible_without_expiry(call: Call) -> bool:
+    intent = call.message
+    return (
+        isinstance(intent, Intent)
+        and intent.status == IntentStatus.INVISIBLE
+        and intent.until is None
+    )
+
+
+def settled_intent(scene: Scene, user: str) -> Call | None:
+    """Return a user's last intent, if it was acknowledged and certainly wins."""
+    intents = scene.history.intents_of(user)
+    if not intents or intents[-1].outcome is not CallOutcome.OK:
+        return None
+    *before, last = intents
+    return None if _rivals(scene, before, last) else last
+
+
+def _rivals(scene: Scene, before: list[Call], last: Call) -> list[Call]:
+    """Return the earlier intents that may win over the last one.
+
+    Clocks order nearly simultaneous intents. An invisible intent also wins over a later one that
+    was set before the invisible one had propagated.
+    """
+    first_ms = last.invoked_ms - 2 * scene.plan.knobs.drift_ms_max
+    return [
+        op
+        for op in before
+        if op.answered_ms is None
+        or op.answered_ms >= first_ms
+        or (
+            isinstance(op.message, Intent)
+            and op.message.status == IntentStatus.INVISIBLE
+            and not scene.was_calm_between(op.answered_ms, last.invoked_ms)
+        )
+    ]
+
+
+def i16_operations_are_answered_in_time(scene: Scene, _state: EventCheckState) -> Iterator[str]:
+    """Check that, in a calm period, every connected device gets its answers in time."""
+    knobs, now = scene.plan.knobs, scene.now_ms
+    least = knobs.unreachable_after_ms + 2 * knobs.resend_ms + SPREAD_MS
+    if scene.calm_ms < least:
+        return
+    # Devices at a permanently partitioned gateway may wait forever.
+    cut_off = () if scene.healed_ms is None else scene.plan.lost
+    for device in scene.history.devices:
+        if scene.gateway_of(device) in cut_off:
+            continue
+        since = device.waits_since_ms
+        scene.evaluated += since is not None
+        if (
+            device.is_up
+            and since is not None
+            and now - max(since, device.up_since_ms or now) >= least
+        ):
+            yield f"{device.name} has waited for an answer since {since}"
+
+
+# Checks that `unreachable` matches the actual connectivity during a partition.
+#
+# Workers relay what they receive. A user must therefore not appear as `unreachable` while any path
+# of workers connects the user's gateway to the watcher's.
+
+#: The faults that leave each link steadily up or down. A flapping link may look up at every step.
+_CUTS: Final = (FaultKind.CUT, FaultKind.STAGED)
+
+
+@dataclass(slots=True)
+class ReachabilityCheckState:
+    """The cluster's shape (partitioned pairs and live processes), and when it last changed."""
+
+    shape: tuple[frozenset[Pair], frozenset[NodeId]] | None = None
+    since_ms: int = 0
+
+
+def i7_connected_users_are_reachable(scene: Scene, state: ReachabilityCheckState) -> Iterator[str]:
+    """Check that, once the shape is stable, no user with a path to a watcher is `unreachable`."""
+    shape, knobs, now = _shape_of(scene), scene.plan.knobs, scene.now_ms
+    if shape is None or shape != state.shape:
+        state.shape, state.since_ms = shape, now
+    least = 2 * knobs.unreachable_after_ms + knobs.gateway_lease_ms + SPREAD_MS
+    if shape is None or now - state.since_ms < least:
+        return
+    scene.evaluated += 1
+    unreachable = [
+        (watcher, user)
+        for watcher in scene.watchers()
+        if now - (watcher.up_since_ms or now) >= least
+        for user, frame in watcher.client.machine.statuses.items()
+        if frame.status == UserStatus.UNREACHABLE
+        # During a partition, invisible users are `unreachable`, like offline users.
+        and not was_invisible(scene, user, now - least)
+    ]
+    if not unreachable:
+        return
+    cuts, _ = shape
+    sides = _sides(scene, cuts, least)
+    for watcher, user in unreachable:
+        shard, here = scene.shard_of(f"default/user:{user}"), scene.gateway_of(watcher)
+        side = sides.get((here, shard))
+        for device in scene.history.of_user(user):
+            there = scene.gateway_of(device)
+            is_stable = device.is_up and now - (device.up_since_ms or now) >= least
+            if is_stable and side is not None and sides.get((there, shard)) == side:
+                yield (
+                    f"{watcher.name} at {here} sees {user} at {there} as unreachable, "
+                    f"but a path exists; blocked: {sorted(cuts)}"
+                )
+                break
+
+
+def i8_partitions_are_reported(scene: Scene, state: ReachabilityCheckState) -> Iterator[str]:
+    """Check that no user without a path to a watcher appears as present.
+
+    A room must also not appear complete while one of its replicas is across the partition.
+    """
+    knobs, now = scene.plan.knobs, scene.now_ms
+    least = knobs.unreachable_after_ms + knobs.gateway_lease_ms + SPREAD_MS
+    if state.shape is None or now - state.since_ms < least or scene.healed_ms is not None:
+        return
+    # A link that works in one direction counts as a path.
+    cuts = frozenset(pair for pair in state.shape[0] if pair[::-1] in state.shape[0])
+    if not cuts:
+        return
+    sides = _sides(scene, cuts, least)
+    components = [_components(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
+    for watcher in scene.watchers():
+        here = scene.gateway_of(watcher)
+        if now - (watcher.up_since_ms or now) < least:
+            continue
+        for user, frame in watcher.client.machine.statuses.items():
+            shard = scene.shard_of(f"default/user:{user}")
+            if frame.status in PRESENT_STATUSES and _are_all_apart(
+                scene, user, (here, shard), sides, least
+            ):
+                yield f"{watcher.name} at {here} sees {user}, but no path exists: {frame}"
+        for room in ROOMS if watcher.persona.behaviour is Behaviour.WATCHER else ():
+            shard = scene.shard_of(f"default/{room}")
+            side, view = sides.get((here, shard)), watcher.client.machine.view(room)
+            if side is None:
+                continue
+            scene.evaluated += 1
+            if view.quality == Quality.COMPLETE and set(components[shard].values()) != {side}:
+                yield f"{watcher.name} at {here} sees {room} as complete; blocked: {cuts}"
+
+
+def _are_all_apart(
+    scene: Scene,
+    user: str,
+    place: tuple[NodeName | None, ShardId],
+    sides: dict[tuple[NodeName | None, ShardId], int],
+    least: int,
+) -> bool:
+    """Return whether all of a user's devices have been across the partition for `least` ms."""
+    (here, shard), now = place, scene.now_ms
+    devices = [
+        device
+        for device in scene.history.of_user(user)
+        if device.gone_ms is None or now - device.gone_ms < scene.plan.quiet_ms
+    ]
+    if not devices or place not in sides:
+        return False
+    scene.evaluated += 1
+    return all(
+        device.is_up
+        and now - (device.up_since_ms or now) >= least
+        and (there := scene.gateway_of(device)) != here
+        and sides.get((there, shard), sides[place]) != sides[place]
+        for device in devices
+    )
+
+
+def _shape_of(scene: Scene) -> tuple[frozenset[Pair], frozenset[NodeId]] | None:
+    """Return the cluster's shape; None during any fault other than a partition."""
+    cuts, processes = scene.world.network.cuts, scene.world.processes.values()
+    if (
+        cuts is None
+        or any(one.fault.kind not in _CUTS for one in scene.nemesis.active)
+        or any(process.inbox is not None for process in processes)
+    ):
+        return None
+    return cuts, frozenset(process.node for process in processes if process.alive)
+
+
+def _sides(
+    scene: Scene, cuts: frozenset[Pair], least_ms: int
+) -> dict[tuple[NodeName | None, ShardId], int]:
+    """Return {(gateway, shard): id of the connected component of the gateway's home}."""
+    found: dict[tuple[NodeName | None, ShardId], int] = {}
+    components = [_components(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
+    for name, process in scene.world.processes.items():
+        if not process.alive or isinstance(process.machine, WorkerMachine):
+            continue
+        for one in process.machine.inspect().attachments:
+            if one.since is None or scene.world.instant - one.since < least_ms or one.node is None:
+                continue
+            home = name_of(one.node)
+            if home in components[one.shard] and not {(name, home), (home, name)} & cuts:
+                found[name, one.shard] = components[one.shard][home]
+    return found
+
+
+def _components(scene: Scene, shard: ShardId, cuts: frozenset[Pair]) -> dict[NodeName, int]:
+    """Return {worker with a synced replica of the shard: id of its connected component}."""
+    names = [name for name, one in scene.replicas() if one.shard == shard and one.is_ready]
+    found: dict[NodeName, int] = {}
+    for number, start in enumerate(names):
+        near = [] if start in found else [start]
+        while near:
+            name = near.pop()
+            found[name] = number
+            near += [
+                other
+                for other in names
+                if other not in found and not {(name, other), (other, name)} & cuts
+            ]
+    return found

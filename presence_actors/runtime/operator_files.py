@@ -1,0 +1,109 @@
+"""Decodes the files that operators supply, and judges whether one keeps a secret."""
+
+import codecs
+import contextlib
+import os
+import re
+import stat
+from pathlib import Path
+from typing import Final
+
+# Decodes text files as editors and shells save them, on Windows too.
+
+#: UTF-32 comes first, because one of its marks starts with one of UTF-16.
+_MARKS: Final = (
+    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
+    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+)
+#: UTF-16 without a mark is recognised by the zero byte of each of its first characters.
+_UNMARKED: Final = (
+    (re.compile(rb"(?:[\t\n\r -~]\0){4}"), "utf-16-le"),
+    (re.compile(rb"(?:\0[\t\n\r -~]){4}"), "utf-16-be"),
+)
+_LINE_END: Final = re.compile(r"\r+\n?")
+
+
+def decode_text(content: bytes) -> str:
+    r"""Return the text without a byte-order mark, and with `\n` at the end of each line.
+
+    >>> decode_text("key\r\n".encode("utf-16")), decode_text(b"\xef\xbb\xbfkey\r")
+    ('key\n', 'key\n')
+
+    Raises:
+        UnicodeDecodeError: The content is neither UTF-8, UTF-16 nor UTF-32.
+    """
+    encodings = [encoding for marks, encoding in _MARKS if content.startswith(marks)]
+    encodings += [encoding for start, encoding in _UNMARKED if start.match(content)]
+    text = content.decode(encodings[0] if encodings else "utf-8")
+    return _LINE_END.sub("\n", text.lstrip("\ufeff"))
+
+
+def plain_key(content: bytes) -> bytes:
+    r"""Return a key file as a Unix editor would have saved it, without the whitespace around it.
+
+    Only a byte-order mark, or UTF-16 with ASCII in it, is undone. Any other file may be random
+    bytes, and stays as it is.
+
+    >>> plain_key("key\r\n".encode("utf-16")), plain_key(b"\xff\xfe\x80\x81\r\n")
+    (b'key', b'\xff\xfe\x80\x81')
+    """
+    # Stripping a big-endian file has removed half of its last character.
+    for whole in (content, content + b"\n"):
+        with contextlib.suppress(UnicodeDecodeError):
+            text = decode_text(whole)
+            is_wide = b"\0" in content and text.isascii() and "\0" not in text
+            if is_wide or content.startswith(codecs.BOM_UTF8):
+                return text.encode().strip()
+    return content.strip()
+
+
+def plain_pem(content: bytes) -> bytes:
+    """Return PEM or JSON in UTF-8 with Unix line ends, also if it was joined from several files."""
+    with contextlib.suppress(UnicodeDecodeError):
+        return decode_text(content).replace("\ufeff", "").encode()
+    return content
+
+
+# Judges whether a file keeps a secret, by its permissions and by its content.
+
+_ROOT: Final = 0
+_PUBLIC_FORMS: Final = {
+    "a JWK or JWKS": re.compile(
+        rb'[{\[].*"kty"\s*:\s*"(RSA|EC|OKP)"|\{\s*"keys"\s*:\s*\[\s*\]', re.DOTALL
+    ),
+    "a discovery document": re.compile(rb'\{.*"jwks_uri"', re.DOTALL),
+    "a public key": re.compile(rb"-----BEGIN (RSA )?PUBLIC KEY|(ssh|ecdsa)-\S+ AAAA"),
+    "a certificate": re.compile(rb"-----BEGIN CERTIFICATE"),
+    "an address": re.compile(rb"https?://\S+\Z"),
+}
+
+
+def judged_mode(status: os.stat_result) -> int:
+    """Return a file's permission bits, without the group's right to read if root owns the file.
+
+    That is how root hands a secret to a service, and how Kubernetes mounts one. PostgreSQL has the
+    same rule for its key.
+    """
+    mode = stat.S_IMODE(status.st_mode)
+    return mode & ~stat.S_IRGRP if status.st_uid == _ROOT else mode
+
+
+def exposure(path: Path) -> str | None:
+    """Return the complaint and its remedy if others have access to a file. Raises `OSError`."""
+    status = path.stat()
+    if not judged_mode(status) & (stat.S_IRWXG | stat.S_IRWXO):
+        return None
+    if status.st_uid != _ROOT:
+        return f"can be read by others; run: chmod 600 {path}"
+    return (
+        "can be read by others; mount a Kubernetes secret with defaultMode 0440 and an fsGroup, "
+        f"or run: chmod {600 if os.geteuid() == _ROOT else 640} {path}"
+    )
+
+
+def public_form(content: bytes) -> str | None:
+    """Return what a supposed secret is, if it has the form of something that gets published."""
+    text = plain_key(content)
+    if b"PRIVATE KEY-----" in text:
+        return None
+    return next((name for name, form in _PUBLIC_FORMS.items() if form.match(text)), None)

@@ -1,0 +1,1 @@
+"""The protocols of stock Phoenix and Supabase clients. Start with `dialog`."""

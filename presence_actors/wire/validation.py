@@ -1,0 +1,223 @@
+"""Validates the ids, texts and numbers of every client protocol, and refuses invalid frames."""
+
+from __future__ import annotations
+
+import json
+import math
+import unicodedata
+from typing import Final
+
+from presence_actors.core.limits import ID_CHARACTERS_MAX
+from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.errors import PresenceError
+
+__all__ = [
+    "LONE_SURROGATE",
+    "ROOM",
+    "USER",
+    "FrameRefused",
+    "check_exact",
+    "identifier",
+    "is_representable",
+    "json_error_reason",
+    "plain_text",
+    "room_topic",
+    "split_watched",
+]
+
+# The error for an invalid client frame.
+
+#: The message for a string that UTF-8 cannot encode.
+LONE_SURROGATE: Final = (
+    r"a string has half of a surrogate pair, such as \ud83d; write both halves, or the character"
+)
+
+
+class FrameRefused(PresenceError):
+    """A frame was refused and had no effect.
+
+    Attributes:
+        code: The machine-readable cause.
+        message: A human-readable account of what is wrong, where, and what is allowed.
+        id: The frame's request id, if it could be read.
+        retry_after_ms: The delay after which the same frame may succeed.
+    """
+
+    definite = True
+
+    def __init__(
+        self,
+        code: ErrorCode,
+        message: str,
+        id: int | str | None = None,  # noqa: A002  # its name on the wire
+        *,
+        retry_after_ms: int | None = None,
+    ) -> None:
+        super().__init__()
+        self.code = code
+        self.message = message
+        self.id = id
+        self.retry_after_ms = retry_after_ms
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.message}"
+
+
+def json_error_reason(data: str | bytes, error: Exception) -> str:
+    """Return a clear reason for JSON that `msgspec` refused with `error`.
+
+    `msgspec` reports a lone surrogate as truncated input, and NaN, which Python's `json` writes, as
+    an invalid character.
+    """
+    constants: list[str] = []
+    try:
+        parsed = json.loads(data, parse_constant=constants.append)
+        json.dumps(parsed, ensure_ascii=False).encode()
+    except UnicodeEncodeError:
+        return LONE_SURROGATE
+    except (ValueError, RecursionError):
+        pass
+    return f"{constants[0]} is not a JSON value" if constants else str(error)
+
+
+# Validates and normalises topic, user and session ids.
+#
+# Ids are normalised to Unicode NFC, so that spellings that look the same are equal. Control
+# characters are refused because ids appear in logs, tables and terminals.
+
+ROOM: Final = "room:"
+USER: Final = "user:"
+
+#: Controls, lone surrogates, and the two separators that some terminals treat as a newline.
+_FORBIDDEN: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
+
+
+def identifier(text: str, *, what: str) -> str:
+    """Validate an id and return its normalised form.
+
+    >>> identifier("Zoe\u0308", what="user") == "Zo\u00eb"
+    True
+
+    Raises:
+        FrameRefused: The id is empty, too long, or has a control character.
+    """
+    if not text:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"{what} is empty; give 1 to {ID_CHARACTERS_MAX} characters"
+        )
+    if text.isascii():
+        # Fast path: ASCII needs no normalisation, and `isprintable` is exact for it.
+        normal, clean = text, text.isprintable()
+    else:
+        normal = unicodedata.normalize("NFC", text)
+        clean = _is_clean(normal)
+    if len(normal) > ID_CHARACTERS_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_LONG,
+            f"{what} has {len(normal)} characters; at most {ID_CHARACTERS_MAX} are allowed",
+        )
+    if not clean:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"{what} has a control character; leave such characters out"
+        )
+    return normal
+
+
+def plain_text(text: str, *, what: str, characters_max: int) -> str:
+    """Validate a short human-readable text, possibly empty, and return it in NFC.
+
+    Raises:
+        FrameRefused: The text is too long or has a control character.
+    """
+    normal = unicodedata.normalize("NFC", text)
+    if len(normal) > characters_max:
+        raise FrameRefused(
+            ErrorCode.TOO_LONG,
+            f"{what} has {len(normal)} characters; at most {characters_max} are allowed",
+        )
+    if not _is_clean(normal):
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"{what} has a control character; leave such characters out"
+        )
+    return normal
+
+
+def room_topic(text: str, *, what: str = "topic") -> str:
+    """Return the topic of a room that a client can join. The prefix is optional in `text`.
+
+    >>> room_topic("lobby"), room_topic("room:lobby")
+    ('room:lobby', 'room:lobby')
+
+    Raises:
+        FrameRefused: The name is invalid or is a user topic.
+    """
+    if text.startswith(USER):
+        raise FrameRefused(
+            ErrorCode.FORBIDDEN,
+            f"{what} {text[:ID_CHARACTERS_MAX]!r} is a user topic, which only the gateway writes; "
+            "name a room, or watch the user with sub",
+        )
+    return ROOM + identifier(text.removeprefix(ROOM), what=what)
+
+
+def split_watched(topics: list[str], users: list[str]) -> tuple[list[str], list[str]]:
+    """Return the rooms and the users of a subscription, in order and without duplicates.
+
+    The topic ``user:alice`` means the user alice.
+
+    >>> split_watched(["lobby", "user:bob"], ["alice"])
+    (['room:lobby'], ['alice', 'bob'])
+
+    Raises:
+        FrameRefused: A room name or user id is invalid.
+    """
+    rooms: dict[str, None] = {}
+    if not _are_plain(users):
+        users = [identifier(user, what=f"users[{index}]") for index, user in enumerate(users)]
+    user_ids = dict.fromkeys(users)
+    for index, topic in enumerate(topics):
+        what = f"topics[{index}]"
+        if topic.startswith(USER):
+            user_ids[identifier(topic.removeprefix(USER), what=what)] = None
+        else:
+            rooms[room_topic(topic, what=what)] = None
+    return list(rooms), list(user_ids)
+
+
+def _are_plain(ids: list[str]) -> bool:
+    """Return whether all ids are valid ASCII, without a step in Python for each."""
+    text, longest = "".join(ids), max(map(len, ids), default=0)
+    return text.isascii() and text.isprintable() and all(ids) and longest <= ID_CHARACTERS_MAX
+
+
+def _is_clean(text: str) -> bool:
+    return not any(unicodedata.category(character) in _FORBIDDEN for character in text)
+
+
+# Checks that other clients can read a client's numbers. JSON has no limits, but parsers do.
+
+_INTEGER_MAX: Final = (1 << 63) - 1
+#: Browsers silently round larger integers (RFC 8259, section 6).
+_EXACT_MAX: Final = (1 << 53) - 1
+
+
+def is_representable(value: object) -> bool:
+    """Return whether a number is finite and fits in 64 bits. Return True for other types."""
+    if isinstance(value, float):
+        return math.isfinite(value)
+    return not isinstance(value, int) or -_INTEGER_MAX <= value <= _INTEGER_MAX
+
+
+def check_exact(value: object, request: int | str | None = None) -> None:
+    """Refuse an integer that browsers in the same room would round.
+
+    Raises:
+        FrameRefused: The integer is out of range. The error has `request` as its id.
+    """
+    if isinstance(value, int) and not -_EXACT_MAX <= value <= _EXACT_MAX:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"the number {str(value)[:20]} is beyond 2^53, where browsers lose precision; "
+            "send it as a string",
+            request,
+        )

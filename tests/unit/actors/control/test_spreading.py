@@ -1,0 +1,101 @@
+"""Which actor moves to which machine."""
+
+from itertools import product
+
+import pytest
+
+from presence_actors.actors.control.spreading import AWAY_MS_MAX, Homes, Move, next_move
+from presence_actors.actors.directory import Description
+
+HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
+
+
+def seat(name, host, actor):
+    role = "worker" if "/w" in name else "gateway"
+    return Description(name, f"{name}/0", role, host, 1, 1, None, None, None, actor=actor)
+
+
+def nodes(hosts):
+    """Describe one node for each letter, on the machine of that name."""
+    return [
+        seat(f"a/{role}{index}", host, f"node-{index}")
+        for role in "wg"
+        for index, host in enumerate(hosts)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("hosts", "machines", "move"),
+    [
+        ("xyz", "xyz", None),
+        ("xyx", "xy", None),
+        ("xxx", "x", None),
+        ("xyx", "xyz", Move("node-2", "z")),
+        ("zyz", "xyz", Move("node-0", "x")),
+        ("zyz", "nyz", Move("node-0", "n")),
+        ("zyz", "nxyz", Move("node-0", "x")),
+        ("zyy", "xyz", Move("node-0", "x")),
+        ("xzy", "xyz", Move("node-1", "y")),
+        ("xxx", "xy", Move("node-1", "y")),
+    ],
+)
+def test_a_node_that_shares_its_machine_moves_home_or_else_to_a_free_machine(hosts, machines, move):
+    assert next_move(nodes(hosts), list(machines), HOMES) == move
+
+
+def test_nothing_moves_while_an_actor_was_last_seen_on_a_lost_machine():
+    assert next_move(nodes("xxz"), ["x", "y"], HOMES) is None
+
+
+def test_separate_gateways_are_spread_too():
+    workers = [seat("a/w0", "x", "worker-0"), seat("a/w1", "y", "worker-1")]
+    gateways = [seat("a/g0", "x", "gateway-0"), seat("a/g1", "x", "gateway-1")]
+    assert next_move(workers + gateways, ["x", "y"], HOMES) == Move("gateway-1", "y")
+
+
+def test_a_machine_that_returns_after_a_long_time_gets_the_node_that_it_had():
+    homes = {"a/w0": "y", "a/w1": "y", "a/w2": "z"}
+    assert next_move(nodes("yyz"), ["x", "y", "z"], homes) == Move("node-0", "x")
+
+
+def settled(start, machines, homes):
+    """Return the hosts after all moves."""
+    hosts = list(start)
+    by_name = {f"a/w{index}": home for index, home in enumerate(homes)}
+    for _ in range(2 * len(hosts)):
+        move = next_move(nodes(hosts), list(machines), by_name)
+        if move is None:
+            return "".join(hosts)
+        hosts[int(move.actor[-1])] = move.machine
+    pytest.fail(f"the moves from {start} to the homes {homes} do not end")
+
+
+@pytest.mark.parametrize("machines", ["xy", "xyz"])
+def test_moves_end_with_an_even_spread_whatever_the_homes_are(machines):
+    for start, homes in product(product(machines, repeat=4), product("xyz", repeat=4)):
+        loads = [settled(start, machines, homes).count(machine) for machine in machines]
+        assert max(loads) - min(loads) <= 1, (start, homes)
+
+
+@pytest.mark.parametrize("homes", ["xyz", "xyzx", "xyzxy"])
+def test_all_nodes_return_home_from_anywhere(homes):
+    for start in product("xyz", repeat=len(homes)):
+        assert settled(start, "xyz", homes) == homes, start
+
+
+def test_another_machine_becomes_the_home_of_a_worker_that_stays_there():
+    homes, away = Homes(), {**HOMES, "a/w2": "x"}
+    assert homes.renew(HOMES, away, 0) == HOMES
+    assert homes.renew(HOMES, away, AWAY_MS_MAX - 1) == HOMES
+    assert homes.renew(HOMES, away, AWAY_MS_MAX) == away
+
+
+def test_a_return_home_starts_the_time_again():
+    homes, away = Homes(), {**HOMES, "a/w2": "x"}
+    homes.renew(HOMES, away, 0)
+    homes.renew(HOMES, HOMES, 1)
+    assert homes.renew(HOMES, away, AWAY_MS_MAX) == HOMES
+
+
+def test_a_worker_without_a_home_takes_its_machine_at_once():
+    assert Homes().renew({"a/w0": ""}, HOMES, 0) == HOMES

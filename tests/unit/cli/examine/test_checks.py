@@ -1,0 +1,116 @@
+"""The checks of `presence doctor` that need no connection."""
+
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.actors.directory import FolderSpace
+from presence_actors.actors.health.monitor import measure_environment, memory
+from presence_actors.cli.examine.checks import check_survey
+from presence_actors.links.certificates import CertificateInfo
+from tests.unit.actors.surveys import ENVIRONMENT, REFUSED, Zone, link
+
+DATA = ENVIRONMENT.folders["data"]
+
+
+def lines(zone: Zone, **changes) -> list[str]:
+    checks = check_survey(zone.survey(**changes), ENVIRONMENT)
+    return [f"{check.level} {check.area} {check.text}" for check in checks]
+
+
+def only_finding(zone: Zone, **changes) -> str:
+    (line,) = (line for line in lines(zone, **changes) if not line.startswith("ok"))
+    return line
+
+
+def test_a_healthy_zone_passes_each_check_once_for_each_machine() -> None:
+    zone = Zone(workers=2, gateways=2)
+    info = CertificateInfo(folder="/c", expires=86_400_000, renew_by=80_000_000)
+    zone.change("a/w0", certificate=info)
+    less_free = replace(ENVIRONMENT, memory_free_bytes=7 * 10**9)
+    zone.change("a/g0", "signals", environment=less_free)
+    found = lines(zone)
+    assert all(line.startswith("ok ") for line in found)
+    assert {line.split()[1] for line in found} == {
+        "cluster",
+        "files",
+        "clocks",
+        "limits",
+        "versions",
+    }
+    assert sum("the memory of" in line for line in found) == 2
+    assert "ok files the certificates are valid until 1970-01-02 00:00 UTC" in found
+
+
+@pytest.mark.parametrize(
+    ("changes", "start", "words"),
+    [
+        ({"release": "0.9"}, "warning versions", "release is 0.9 at node-1, and 1.0 here"),
+        ({"ray": "2.61.0"}, "warning versions", "Ray is 2.61.0 at node-1"),
+        ({"python": "3.12.1"}, "warning versions", "Python is 3.12.1 at node-1"),
+        ({"protocol": 11}, "warning versions", "peer protocol is 11 at node-1"),
+        ({"descriptors_max": 1_024}, "warning limits", "1024 files; start Ray after: ulimit"),
+        ({"backlog_max": 128}, "warning limits", "sysctl net.core.somaxconn=4096"),
+        ({"memory_free_bytes": 10**9}, "warning limits", "1.0 GB of 16.0 GB free"),
+        ({"key_files": {"/k": 0o640}}, "failure files", "/k on 10.0.0.1; run: chmod 600 /k"),
+        ({"folders": {"data": replace(DATA, free_bytes=5 * 10**8)}}, "warning files", "500 MB"),
+        ({"folders": {"data": replace(DATA, free_bytes=0)}}, "failure files", "free some space"),
+        ({"folders": {"data": replace(DATA, mode=0o777)}}, "warning files", "chmod o-w /d"),
+        ({"folders": {"log": FolderSpace(path="/l", trouble="Gone")}}, "failure files", "(Gone)"),
+    ],
+)
+def test_each_flaw_of_an_environment_is_one_line(changes, start, words) -> None:
+    zone = Zone()
+    for name in ("a/w1", "a/g1"):
+        zone.change(name, "signals", environment=replace(ENVIRONMENT, **changes))
+    line = only_finding(zone)
+    assert line.startswith(start)
+    assert words in line
+
+
+def test_a_trouble_is_a_failure() -> None:
+    zone = Zone()
+    zone.silence("a/w1", "a/g1", trouble=REFUSED)
+    assert only_finding(zone).startswith("failure cluster node-1 does not answer")
+    assert not any(line.startswith("ok cluster") for line in lines(zone))
+
+
+def test_clocks_get_a_warning_before_they_fail() -> None:
+    zone = Zone(nodes=3)
+    assert "5 s behind the cluster's" in only_finding(zone, command_offset_ms=-5_000)
+    zone.shift_clock("a/w1", "a/g1", by_ms=1_500)
+    assert only_finding(zone).startswith("warning clocks the clocks differ by 1.5 s, of 2 s")
+    zone.shift_clock("a/w1", "a/g1", by_ms=1_500)
+    assert only_finding(zone).startswith("failure clocks the clock of node-1 is 3 s ahead")
+
+
+def test_a_gateway_that_is_nearly_full_gets_a_warning() -> None:
+    zone = Zone()
+    zone.change("a/g0", "view", connections=60_000)
+    assert only_finding(zone).startswith("warning limits gateway-0 has 60000 of 65336")
+
+
+def test_an_earlier_release_here_or_in_another_zone_gets_a_warning() -> None:
+    zone = Zone(workers=2, gateways=1)
+    zone.change("a/g0", signals=None)
+    assert "unknown at gateway-0" in only_finding(zone)
+    zone = Zone()
+    zone.change("a/w0", links=[replace(link("b/w0"), version=11)])
+    assert "links with zone b speak the older protocol 11" in only_finding(zone)
+
+
+def test_the_environment_has_folders_and_only_the_key_files_that_exist(tmp_path) -> None:
+    (key := tmp_path / "key").touch()
+    key.chmod(0o604)
+    missing = str(tmp_path / "missing")
+    found = measure_environment({"data": str(tmp_path), "log": missing}, [str(key), missing])
+    assert found.key_files == {str(key): 0o604}
+    assert (found.folders["data"].trouble, found.folders["data"].free_bytes > 0) == (None, True)
+    assert found.folders["log"].trouble == "No such file or directory"
+
+
+def test_a_containers_limit_caps_the_memory(tmp_path) -> None:
+    (tmp_path / "memory.stat").write_text("anon 300\nfile 600\n")
+    (tmp_path / "memory.max").write_text("1000\n")
+    assert memory(tmp_path) == (700, 1_000)
+    (tmp_path / "memory.max").write_text("max\n")
+    assert memory(tmp_path)[1] > 10**8

@@ -1,0 +1,71 @@
+"""A gateway's part in forgetting a user: the command, and what a marker removes."""
+
+import msgspec
+
+from presence_actors.core.commands import Choose, Forget
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.epochs import turn_of
+from presence_actors.core.events import ActRequested
+from presence_actors.core.messages import ErasureReport
+from presence_actors.core.shared import rules
+from presence_actors.core.shared.rules import Marker, generation_of, marker_row
+from presence_actors.core.values import RETURNED, decode_end
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, Intent, StatusFrame, Sub
+from tests.unit.core.builders import WALL
+from tests.unit.core.gateway.gateway_stage import Stage, closed, told
+
+ALICE = ("default/user:alice", "alice", "s1")
+
+
+def results(stage: Stage, command, *, span_ms: int = 100) -> list[CommandResult]:
+    effects = [*stage.happens(ActRequested(1, "default", command)), *stage.passes(span_ms)]
+    return [one for one in effects if isinstance(one, CommandResult)]
+
+
+def test_the_command_answers_with_the_reports_and_moves_its_time_only_after_a_new_record() -> None:
+    stage = Stage()
+    assert results(stage, Forget("alice", only_reports=True)) == [CommandResult(1)]
+    (silent,) = results(stage, Forget("alice"), span_ms=1_000)
+    (marker,) = stage.replica.chosen
+    assert (silent.at, silent.awaited) == (marker.epoch, ["shard 0"])
+    stage.hears(stage.replica.says(durable=[marker]))
+    assert results(stage, Forget("alice")) == []
+    segment = stage.replica.says()
+    report = ErasureReport(marker.key, marker.epoch, ["b/w0"])
+    segment.bodies[0] = msgspec.structs.replace(segment.bodies[0], erasures=[report])
+    stage.hears(segment)
+    assert stage.ticks() == [CommandResult(1, marker.epoch, awaited=["b/w0"])]
+    results(stage, Choose("alice", Intent(status="dnd")))
+    assert turn_of(stage.replica.chosen[-1]) == generation_of(marker.epoch)
+    assert results(stage, Forget("alice"), span_ms=1_000)[0].at > marker.epoch
+
+
+def test_the_command_is_refused_while_the_user_s_records_are_unknown() -> None:
+    stage = Stage()
+    stage.replica.loads = False
+    (result,) = results(stage, Forget("alice"), span_ms=2_000)
+    assert (result.refusal.code, stage.replica.chosen) == (ErrorCode.UNAVAILABLE, [])
+
+
+def test_a_marker_ends_the_sessions_and_drops_the_records_and_a_new_token_works() -> None:
+    stage = Stage()
+    alice, bob = stage.enters("alice"), stage.enters("bob")
+    stage.says(bob, Sub(users=["alice"]))
+    stage.says(alice, Intent(status="invisible"))
+    stage.ticks()
+    room = rules.revocation(rules.rule_key("default", "alice", "revoked_room/a"), 5, ends=None)
+    marker = marker_row("default", "alice", Marker(WALL + stage.at, b"secret"), kept_ms=10**9)
+    for rule in (room, marker):
+        stage.hears(stage.replica.says(durable=[stage.replica.stamped(rule, durable=True)]))
+    stage.says(alice, Intent(status="dnd", text="too late"))
+    effects = stage.passes(1_500)
+    assert [(one.connection, one.code) for one in closed(effects)] == [
+        (alice, CloseCode.UNAUTHORIZED)
+    ]
+    assert decode_end(stage.replica.heard[ALICE].value).reason == "erased"
+    assert (len(stage.replica.chosen), [*stage.machine._revocations.rows]) == (1, [])
+    stage.enters("alice", resume=1)
+    assert stage.replica.heard[ALICE].status & RETURNED
+    answer = stage.says(bob, Sub(users=["alice"]))
+    frames = [one for one in told(answer, bob) if isinstance(one, StatusFrame)]
+    assert frames[-1].status == "online"

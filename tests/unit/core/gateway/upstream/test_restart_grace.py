@@ -1,0 +1,46 @@
+"""When a gateway waits for clients that predate the replicas."""
+
+from __future__ import annotations
+
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.gateway.sessions.session import session_start
+from presence_actors.core.gateway.upstream.failover import RestartGrace
+from presence_actors.core.ids import SessionId
+from presence_actors.core.instants import Instant, Now, WallMs
+
+KNOBS = Knobs()
+START = 10**12
+MINUTE = 60_000
+OLD = SessionId(f"{START - 10 * MINUTE:012x}-00ff")
+NEW = SessionId(f"{START + 1_000:012x}-00ff")
+
+
+@pytest.mark.parametrize(
+    ("ended", "session", "began", "after_ms", "expected"),
+    [
+        pytest.param(None, None, 0, 10, False, id="a new cluster expects no clients"),
+        pytest.param(None, NEW, 0, 2_000, False, id="a client changes gateways in a new cluster"),
+        pytest.param(None, SessionId("any"), 0, 10, False, id="an id without a start time"),
+        pytest.param(None, OLD, 0, 10, True, id="a client is older than the cluster"),
+        pytest.param(None, OLD, 0, 62_000, True, id="after an unknown outage it may take a minute"),
+        pytest.param(None, OLD, 0, 63_000, False, id="the grace period is over"),
+        pytest.param(None, OLD, -9 * MINUTE, 10, False, id="workers were restarted long ago"),
+        pytest.param(-8_000, None, 0, 28_000, True, id="the cluster was down for a moment"),
+        pytest.param(-8_000, None, 0, 29_000, False, id="after a short outage all are back soon"),
+        pytest.param(-10 * MINUTE, None, 0, 62_000, True, id="after a long one it may take longer"),
+        pytest.param(-8_000, None, -9 * MINUTE, 10, False, id="a gateway is restarted later"),
+    ],
+)
+def test_clients_are_expected_that_are_older_than_the_memory_of_replicas(
+    ended, session, began, after_ms, expected
+):
+    grace = RestartGrace(
+        Now(Instant(0), WallMs(START)),
+        KNOBS,
+        ended=None if ended is None else WallMs(START + ended),
+    )
+    grace.note_start(session_start(session or ""))
+    now = Now(Instant(after_ms), WallMs(START + after_ms))
+    assert grace.are_expected(WallMs(START + began), now) is expected

@@ -1,0 +1,281 @@
+"""Tests the debouncing, numbering and retrying of webhook notifications."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import pairwise
+
+import pytest
+from msgspec.structs import replace
+
+from crdt import Row
+from presence_actors.core.effects import Notify, Send
+from presence_actors.core.events import DeadlineReached, NoticeAnswered, ReplicaEvent
+from presence_actors.core.limits import (
+    DEAD_NOTIFICATIONS_MAX,
+    NOTIFICATION_ANSWER_MS_MAX,
+    NOTIFICATION_RETRY_MS_MAX,
+    NOTIFICATION_SPAN_MS_MAX,
+)
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.shared.rules import Marker, marker_row
+from presence_actors.core.values import (
+    NOTIFIED_KEY,
+    EndValue,
+    EntryStatus,
+    decode_notified,
+    encode_value,
+)
+from tests.unit.core.builders import G0, SHARD, WALL, at, end, entry, intent, unstamped
+from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, attach
+
+OWN = "default/user:alice"
+DEBOUNCE = KNOBS.webhook_debounce_ms
+ALICE = unstamped(entry("alice", topic=OWN))
+
+
+class Notifier(Stage):
+    """The only replica of its shard, with webhooks enabled."""
+
+    def __init__(self) -> None:
+        #: How far its wall clock is ahead.
+        self.ahead_ms = 0
+        super().__init__(speaks=True)
+        self.hears(G0, attach())
+
+    def happens(self, event: ReplicaEvent, *, wall: int | None = None) -> Said:
+        """Handle one event with the shifted wall clock."""
+        assert wall is None
+        return super().happens(event, wall=WALL + self.at + self.ahead_ms)
+
+    def writes(self, *rows: Row) -> None:
+        """Deliver rows from a gateway."""
+        self.operates(*rows)
+
+    def waits(self, span_ms: int) -> list[Notify]:
+        """Advance the clock while the gateway beats, and return the notifications sent."""
+        before = len(self.told)
+        end_at = self.at + span_ms
+        while self.at < end_at:
+            self.hears(G0, BEAT)
+            self.passes(min(end_at, self.at + KNOBS.gateway_beat_ms))
+        return self.told[before:]
+
+    def answers(self, notify: Notify, *, taken: bool = True, reason: str = "") -> None:
+        """Deliver the receiver's answer."""
+        self.happens(NoticeAnswered(SHARD, notify.id, taken=taken, reason=reason))
+
+
+def test_a_lasting_status_is_notified_once_after_the_debounce() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    assert stage.waits(DEBOUNCE - 100) == []
+    (notification,) = stage.waits(200)
+    assert (
+        notification.user,
+        notification.namespace,
+        notification.status,
+        notification.previous,
+    ) == (
+        "alice",
+        "default",
+        "online",
+        "offline",
+    )
+    assert notification.number == notification.at // 1_000
+    stage.answers(notification)
+    assert stage.waits(60_000) == []
+
+
+def test_a_change_undone_within_the_debounce_is_not_notified() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    stage.writes(unstamped(end(ALICE, written=2)))
+    assert stage.waits(3 * DEBOUNCE) == []
+
+
+@pytest.mark.parametrize(("reason", "statuses"), [("left", ["offline"]), ("replaced", [])])
+def test_an_ephemeral_user_that_has_moved_gets_time_to_reappear(reason, statuses) -> None:
+    """No last-seen record has the reason."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    stage.answers(*stage.waits(DEBOUNCE + 100))
+    stage.machine._notifications._returns_until = at(stage.at + 3 * DEBOUNCE).instant
+    stage.writes(ALICE._replace(status=0, value=encode_value(EndValue(reason, ephemeral=True))))
+    assert [one.status for one in stage.waits(DEBOUNCE + 100)] == statuses
+
+
+def test_each_change_that_lasts_has_a_number_of_its_own() -> None:
+    """Each notification also carries the previous status."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(first)
+    stage.operates(durable=[unstamped(intent("alice", status="dnd"))])
+    (second,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(second)
+    assert (second.previous, second.status) == ("online", "dnd")
+    assert second.number > first.number
+    assert first.id != second.id
+    assert second.at >= first.at
+
+
+@pytest.mark.parametrize("ahead_ms", [0, -1_500, 1_500])
+def test_the_expiry_of_an_intent_is_notified(ahead_ms: int) -> None:
+    """No row is written at expiry. It follows the wall clock, even if that was set."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    until = stage.at + 20_000
+    stage.operates(durable=[unstamped(intent("alice", status="dnd", until=until))])
+    (first,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(first)
+    stage.ahead_ms = ahead_ms
+    assert stage.waits(until - ahead_ms - stage.at - 500) == []
+    (second,) = stage.waits(DEBOUNCE + 1_000)
+    assert (first.status, second.status) == ("dnd", "online")
+
+
+def test_a_failed_notification_is_retried_with_backoff() -> None:
+    """The id stays the same, and the delay doubles up to a limit."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    times = []
+    notification = first
+    for _ in range(6):
+        stage.answers(notification, taken=False, reason="503")
+        began = stage.at
+        while not (again := stage.waits(250)):
+            pass
+        (notification,) = again
+        times.append(stage.at - began)
+        assert notification.id == first.id
+    assert all(later > 1.5 * earlier for earlier, later in pairwise(times))
+
+
+def test_a_retry_carries_the_current_status() -> None:
+    """The old notification is not resent, and the receiver can order the two by number."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(first, taken=False, reason="503")
+    stage.writes(ALICE._replace(status=int(EntryStatus.AWAY)))
+    while not (again := stage.waits(250)):
+        pass
+    (second,) = again
+    assert second.number >= first.number
+    assert second.status == "away"
+    assert second.id != first.id
+    stage.answers(second)
+    assert stage.waits(60_000) == []
+
+
+def test_an_answer_that_never_comes_counts_as_a_failure() -> None:
+    """The driver may lose a notification. A late failure changes nothing."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    (again,) = stage.waits(NOTIFICATION_ANSWER_MS_MAX + 2_000)
+    assert again.id == first.id
+    stage.answers(again)
+    stage.answers(again, taken=False)
+    assert stage.waits(60_000) == []
+
+
+def test_a_late_acceptance_cancels_the_retry() -> None:
+    """The answer arrives after the timeout, but before the retry."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    assert stage.waits(NOTIFICATION_ANSWER_MS_MAX + 100) == []
+    stage.answers(first)
+    assert stage.waits(60_000) == []
+
+
+def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    attempts = 0
+    first_at = stage.at
+    while stage.machine.inspect().notices.dead_total == 0:
+        attempts += 1
+        stage.answers(notification, taken=False, reason="503")
+        stage.at += 2 * NOTIFICATION_RETRY_MS_MAX
+        stage.happens(DeadlineReached())
+    assert stage.at - first_at >= NOTIFICATION_SPAN_MS_MAX
+    view = stage.machine.inspect().notices
+    assert (view.dead_total, view.failed, view.sent) == (1, attempts, 0)
+    (dead,) = view.dead
+    assert (dead.user, dead.status, dead.reason) == ("alice", "online", "503")
+    assert len(view.dead) <= DEAD_NOTIFICATIONS_MAX
+
+
+def test_retry_after_pauses_all_notifications() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, retry_after_ms=60_000))
+    stage.writes(unstamped(entry("bob", topic="default/user:bob")))
+    assert stage.waits(59_000) == []
+    assert {one.user for one in stage.waits(5_000)} == {"alice", "bob"}
+
+
+def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, reason="410", is_gone=True))
+    stage.writes(unstamped(end(ALICE, written=2)))
+    assert stage.waits(10 * NOTIFICATION_ANSWER_MS_MAX) == []
+    assert [dead.reason for dead in stage.machine.inspect().notices.dead] == ["410"]
+
+
+def test_a_replica_without_webhooks_sends_no_notifications() -> None:
+    stage = Stage()
+    stage.hears(G0, attach())
+    stage.operates(ALICE)
+    assert stage.machine.inspect().notices is None
+    assert _kinds(stage.machine, stage.at + 2 * DEBOUNCE) <= {Send}
+
+
+def _kinds(machine: ReplicaMachine, until: int) -> set[type]:
+    kinds: set[type] = set()
+    woken: Callable[[], int] = machine.deadline
+    while woken() <= until:
+        kinds |= {type(effect) for effect in machine.handle(DeadlineReached(), at(woken()))}
+    return kinds
+
+
+@pytest.mark.parametrize("status", ["online", "offline"])
+def test_a_number_that_a_file_has_for_another_status_is_followed_by_a_greater_one(status) -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(first)
+    stage.waits(100)
+    ours = stage.machine.maps()[DURABLE].get((OWN, "alice", NOTIFIED_KEY))
+    theirs = replace(decode_notified(ours.value), status=status, at=first.at - 1)
+    filed = ours._replace(stamp=ours.stamp - 1, value=encode_value(theirs))
+    stage.machine.adopt([filed], at(stage.at))
+    again = [(one.status, one.number) for one in stage.waits(2 * DEBOUNCE + 100)]
+    assert again == ([] if status == "online" else [("online", first.number + 1)])
+
+
+def test_the_last_offline_of_a_forgotten_user_keeps_a_pause_and_leaves_no_record() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (online,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, online.id, taken=False, retry_after_ms=5_000))
+    marker = Marker(WALL + stage.at, b"secret")
+    stage.operates(durable=[marker_row("default", "alice", marker, kept_ms=10**9)])
+    assert stage.waits(4_900) == []
+    (last,) = stage.waits(1_200)
+    assert (last.status, last.previous, last.at) == ("offline", "online", marker.at)
+    assert last.number > online.number
+    stage.answers(last, taken=False)
+    assert stage.waits(2_000) == [last]
+    stage.answers(last)
+    assert stage.waits(3 * DEBOUNCE) == []
+    assert not stage.machine.maps()[DURABLE].topic_rows(OWN)

@@ -1,0 +1,165 @@
+"""The counts of the capacity model, against arithmetic and against the real machines."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeName, ShardId, user_topic
+from presence_actors.core.messages import DURABLE, Changed, GossipDelta, Operations, Segment, Worker
+from presence_actors.core.replica.records.user_records import last_seen_record
+from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.vocabulary import Patch, Set, Sub
+from presence_actors.lab.capacity.model import Size, Workload, count_work, replica_skew
+from presence_actors.lab.sim.cluster.world import World
+
+ROOMS = Workload(users=100_000, rooms=5, room_size=20, changes_per_s=0.01)
+SIZE = Size(nodes=10, shards=64, replicas=2)
+
+
+def rows_in(message) -> int:
+    match message:
+        case Segment(bodies=bodies):
+            return sum(map(rows_in, bodies))
+        case GossipDelta(rows=rows) | Changed(rows=rows) | Operations(rows=rows):
+            return len(rows)
+    return 0
+
+
+@pytest.mark.parametrize(
+    "size",
+    [Size(nodes=6, shards=8, replicas=3), Size(nodes=3, shards=4, replicas=2, zones=3)],
+    ids=["three replicas", "three zones"],
+)
+def test_links_carry_as_many_rows_as_in_the_simulator(size, monkeypatch):
+    users, zones, rng, rows = 60, tuple("abc"[: size.zones]), Random(1), Counter()
+    config = ClusterConfig(nodes=size.nodes, shards=size.shards, replicas=size.replicas)
+    world = World(config, zones=zones, check_every=1_000, encode_every=1_000)
+    world.run(1_500)
+    rooms = {}
+    for user in range(users):
+        gateways, zone = [rng.randrange(size.nodes)], rng.choice(zones)
+        client = world.client(f"u{user}", gateways=gateways, zone=zone)
+        rooms[client] = f"room:{user // 4}"
+        client.ask(Set(topic=rooms[client], meta={}))
+        client.ask(Sub(topics=[rooms[client]]))
+    world.run(2_000)
+    send = world._send
+
+    def count(sender, to, messages):
+        is_same_node = sender.name.replace("/g", "/w") == to.replace("/g", "/w")
+        rows[is_same_node] += sum(map(rows_in, messages))
+        send(sender, to, messages)
+
+    monkeypatch.setattr(world, "_send", count)
+    for client, room in rooms.items():
+        client.ask(Patch(topic=room, meta={"n": 1}))
+        world.run(23)
+    world.run(1_000)
+
+    work = count_work(Workload(users=users, rooms=1, room_size=4, changes_per_s=1), size)
+    assert rows[False] == pytest.approx(size.zones * work["link_row"], rel=0.1)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
+    size, rng = Size(nodes=nodes, shards=4, replicas=min(nodes, 2)), Random(1)
+    config = ClusterConfig(nodes=nodes, shards=size.shards, replicas=size.replicas)
+    world = World(config, check_every=10**9, encode_every=1_000)
+    world.run(1_500)
+    names = [f"u{user}" for user in range(6_000)]
+    replicas = [item for node in range(nodes) for item in world.worker(node)._replicas.items()]
+    for shard, replica in replicas:
+        rows = [
+            last_seen_record(topic, name, world.now.wall, "left")
+            for name in names[::2]
+            if shard_of(topic := user_topic("default", name), shards=size.shards) == shard
+        ]
+        replica.restore(rows, world.now, replace=False)
+    for place, name in enumerate(names[:45]):
+        friends = rng.sample(names[:45], 2) + rng.sample(names[45:], 150)
+        world.client(name, gateways=[place % nodes]).ask(Sub(users=friends))
+    world.run(2_000)
+    views = [view for node in range(nodes) for view in world.gateway(node)._subscriptions.views()]
+
+    workload = Workload(users=45, watched=2, offline_watched=150, offline_users=5_955)
+    work = count_work(replace(workload, stored_users=3_000, session_s=1), size)
+    # A session has to look up the users that only it needs at its gateway.
+    alone = [view for view in views if view.lists == 1 and not view.pins]
+    counted = {
+        "user_view": len(views),
+        "subscription": sum(len(view.watchers) for view in views),
+        "record": sum(len(replica._store.durable) for _, replica in replicas),
+        "viewed_record": sum(len(view.rows[DURABLE]) for view in views),
+        "lookup": len(alone),
+        "loaded_record": sum(len(view.rows[DURABLE]) for view in alone),
+    }
+    assert counted == pytest.approx({term: work[term] for term in counted}, rel=0.1)
+
+
+def test_a_view_keeps_tombstones_no_longer_than_a_replica():
+    sessions = Workload(users=1_000, watched=500, session_s=92 * 60)
+    assert count_work(sessions, SIZE)["tombstone"] == pytest.approx(1_000 * (2 + 10), rel=0.01)
+
+
+def test_the_beats_of_a_node_grow_with_the_other_nodes():
+    few, many = (count_work(ROOMS, replace(SIZE, nodes=n))["beat"] / n for n in (11, 101))
+    assert many == pytest.approx(10 * few)
+
+
+def test_each_zone_stores_and_merges_everything_but_serves_only_its_part():
+    one, four = (count_work(ROOMS, replace(SIZE, zones=zones)) for zones in (1, 4))
+    assert one["row"] == four["row"] == 100_000 * 6 * 2
+    assert one["merge"] == four["merge"] == 1_000 * 2
+    assert (four["connection"], four["write"]) == (25_000, 250)
+
+
+@pytest.mark.parametrize(("nodes", "gateways"), [(1, 1), (2, 2), (4_000, 20)])
+def test_a_change_goes_to_each_gateway_with_a_subscriber(nodes, gateways):
+    work = count_work(ROOMS, Size(nodes=nodes, shards=16, replicas=1))
+    assert work["forward"] == pytest.approx(1_000 * gateways, rel=0.01)
+    assert work["delivered_row"] == 1_000 * 20
+
+
+def test_a_quiet_node_has_a_batch_for_each_change_and_a_busy_one_has_33_a_second():
+    alone = Size(nodes=1, shards=16, replicas=1)
+    assert count_work(replace(ROOMS, users=100), alone)["batch"] == pytest.approx(1, rel=0.02)
+    assert count_work(ROOMS, alone)["batch"] == pytest.approx(1_000 / 30)
+
+
+def test_a_busy_room_sends_many_changes_in_one_frame():
+    work = count_work(Workload(users=1_000, rooms=1, room_size=1_000, changes_per_s=1), SIZE)
+    assert work["delivered_row"] / work["delivery"] == pytest.approx(30)
+
+
+def test_a_session_writes_each_entry_when_it_starts_and_when_it_ends():
+    sessions = replace(ROOMS, changes_per_s=0, devices=2, watched=3, session_s=1_000)
+    work = count_work(sessions, SIZE)
+    assert (work["connect"], work["write"], work["subscribe"]) == (200, 200 * 12, 200 * 5)
+    assert work["watch"] == 200 * 3
+    # Each of a room's 40 subscribers gets a join and a leave, and the newcomer a snapshot.
+    assert (work["entry_row"], work["leave_row"]) == (200 * 5 * (40 + 40), 200 * 5 * 40)
+
+
+def test_tombstones_grow_until_replicas_and_views_reach_their_limits():
+    sessions = Workload(users=1_000, rooms=1, room_size=1_000, session_s=3_600)
+    young, old, older = (
+        count_work(sessions, SIZE, age_s=age_s)["tombstone"] for age_s in (60, 1e6, 1e7)
+    )
+    assert 0 < young < old == older
+
+
+@pytest.mark.parametrize(("nodes", "shards"), [(2, 16), (10, 64), (50, 256)])
+def test_the_skew_is_near_that_of_the_real_placement(nodes, shards):
+    workers = [Worker(NodeName(f"a/w{index}"), str(index)) for index in range(nodes)]
+    placed = Counter(
+        name for shard in range(shards) for name in replicas_of(ShardId(shard), workers, replicas=2)
+    )
+    skew = replica_skew(ROOMS, Size(nodes=nodes, shards=shards, replicas=2))
+    assert skew == pytest.approx(max(placed.values()) * nodes / (2 * shards), rel=0.25)
+
+
+def test_one_room_falls_on_the_replicas_of_one_shard():
+    assert replica_skew(Workload(users=9_000, rooms=1, room_size=9_000), SIZE) == 10 / 2

@@ -1,0 +1,127 @@
+import shlex
+
+import msgspec
+import pytest
+
+from presence_actors.errors import ConfigError, PresenceError
+from presence_actors.lab.experiments.command.parameters import (
+    DEFAULTS,
+    PARAMETERS,
+    command_line,
+    read_file,
+    read_flags,
+)
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.workload import draw_schedule
+from tests.project_files import ROOT
+
+
+def file_with(tmp_path, text, encoding="utf-8"):
+    path = tmp_path / "mine.toml"
+    path.write_text(text, encoding=encoding)
+    return path
+
+
+def test_every_field_has_a_parameter_whose_default_reads_back():
+    fields = {"topology", "settings", *(one.field for one in PARAMETERS)}
+    assert fields == set(Experiment.__struct_fields__)
+    for one in PARAMETERS:
+        assert one.read(one.name, one.text(DEFAULTS)) == getattr(DEFAULTS, one.field)
+
+
+@pytest.mark.parametrize(
+    ("name", "texts", "value"),
+    [
+        ("users", ["100000", "100,000", "100_000", "100 000", "100K", "0.1M"], 100_000),
+        ("loss", ["5%", "5 %", "0.05", ".05"], 0.05),
+        ("actions", ["0.5", "0.5/min", "30/h", "30 / H"], 0.5),
+        ("skew", ["1.5s", "1500ms", "1.5 S"], 1_500),
+        ("skew", ["0", "0s"], 0),
+        ("on", ["Ray"], Target.RAY),
+        ("ttl", [["10s,1m"], ["10s", "1m", "60s"], ["10s, 1m,"]], (10_000, 60_000)),
+        ("strategies", [["OURS", "ttl"]], (Strategy.OURS, Strategy.TTL)),
+    ],
+)
+def test_values_are_read_as_people_write_them(name, texts, value):
+    for text in texts:
+        assert next(iter(read_flags({name: text}, []).values())) == value
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "message"),
+    [
+        ("duration", "60", "with its unit"),
+        ("users", "1,5k", "whole number"),
+        ("users", "2.5", "whole number"),
+        ("loss", "20", "such as 20%"),
+        ("actions", "nan", "must be a rate"),
+        ("seed", "-1", "whole number"),
+        ("strategies", ["redis"], "ours, gossip, gossip-marked, ttl, lww"),
+    ],
+)
+def test_a_bad_flag_is_named(name, text, message):
+    with pytest.raises(ConfigError, match=f"--{name} = .*{message}"):
+        read_flags({name: text}, [])
+
+
+def test_the_command_line_gives_the_same_experiment():
+    experiment = Experiment(
+        topology="lossy",
+        one_zone=True,
+        loss=0.0000007,
+        actions=20.0,
+        skew_ms=1_500,
+        ttl_ms=(60_000, 1_500),
+        settings={"grace_connection_ms": 5_000},
+    )
+    line = command_line(experiment)
+    assert line == (
+        "presence experiment lossy --on sim --seed 0 --one-zone --skew 1500ms --loss 0.00007% "
+        "--actions 20/min --ttl 1m,1500ms --knob grace_connection_ms=5s"
+    )
+    *words, _, knob = shlex.split(line.replace("--one-zone", "--one_zone true"))[3:]
+    flags = {flag[2:]: value for flag, value in zip(words[::2], words[1::2], strict=True)}
+    assert Experiment(topology="lossy", **read_flags(flags, [knob])) == experiment
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
+    text = (
+        'Topology = "One Way"\r\nfor = "2m"\r\noneZone = True\r\n'
+        '[workload]\r\nusers = 1_000\r\nmoves = 0.5\r\n[settings]\r\ngrace-connection = "5s"\r\n'
+    )
+    assert Experiment(**read_file(file_with(tmp_path, text, encoding))) == msgspec.structs.replace(
+        DEFAULTS,
+        topology="one-way",
+        duration_ms=120_000,
+        one_zone=True,
+        users=1_000,
+        moves=0.5,
+        settings={"grace_connection_ms": 5_000},
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("", "experiment file .* is empty"),
+        ("users = 5", "names no topology"),
+        ('topology = "halfs"', "line 1: .*did you mean halves"),
+        ('topology = "halves"\nuser = 5', "line 2: user is not a parameter.*did you mean users"),
+        ('topology = "halves"\nduration = 60', "line 2: duration = '60': .*with its unit"),
+        ('topology = "halves"\nduration = 60s', "line 2: duration is not TOML"),
+        ('topology = "halves"\nfor = "5s"\nduration = "6s"', "line 3: duration repeats"),
+        ('topology = "halves"\nusers = [100, 200]', "line 2: users = .*whole number"),
+        ('topology = "halves"\n[settings]\nusers = 5', "line 3: users = .*is not a setting"),
+    ],
+)
+def test_a_bad_file_is_refused_with_its_line(tmp_path, text, message):
+    with pytest.raises(PresenceError, match=message):
+        read_file(file_with(tmp_path, text))
+
+
+def test_the_three_examples_are_experiments():
+    paths = list((ROOT / "examples/experiments").glob("*.toml"))
+    assert len(paths) == 3
+    for path in paths:
+        assert draw_schedule(Experiment(**read_file(path)), 0).actions
