@@ -10,7 +10,7 @@ from presence_actors.client.events import Status, translate
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName
 from presence_actors.core.vocabulary import Set, Sub
-from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.sim.world import Client, World
 
 world = World(ClusterConfig(shards=4), seed=7)
 

@@ -30,6 +30,8 @@ _console: Final = Console(stderr=True)
 _HERE: Final = ROOT / "build" / "compiled"
 _PACKAGES: Final = ("crdt", "presence_actors")
 _COMPILED: Final = ("crdt", "presence_actors/core", "presence_actors/lab/sim")
+#: Stays interpreted, since typer reads its options from the signature of a function.
+_COMMAND: Final = _HERE / "presence_actors/lab/sim/command.py"
 #: The number of seeds to compare.
 _COMPARED: Final = 24
 #: Matches classes that have their fields inspected at run time, some with annotations imported only
@@ -75,7 +77,9 @@ def _build() -> None:
         str(path.relative_to(_HERE))
         for part in _COMPILED
         for path in sorted((_HERE / part).rglob("*.py"))
-        if path.name != "__init__.py" and not _LOOKS_UP_FIELDS.search(path.read_text())
+        if path.name != "__init__.py"
+        and path != _COMMAND
+        and not _LOOKS_UP_FIELDS.search(path.read_text())
     ]
     _console.print(f"compiling {len(modules)} modules into {_HERE.relative_to(ROOT)}")
     log = _HERE / "build.log"

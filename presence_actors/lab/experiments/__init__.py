@@ -6,5 +6,6 @@ schedule and returns a `history` of what each site showed. The `judge` compares 
 the schedule, `runner` collects the `results`, and `report` draws them.
 
 The truth comes from the schedule alone, and the judge knows nothing about any strategy. The tests
-are in `tests/unit/lab/experiments`, `tests/simulation/experiments` and `tests/integration/experiments`.
+are in `tests/unit/lab/experiments`, `tests/simulation/experiments` and
+`tests/integration/experiments`.
 """

@@ -24,7 +24,7 @@ from presence_actors.lab.sim.run import Verdict
 __all__ = ["Journal"]
 
 #: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
-_PARTS: Final = ("core", "sim", "wire")
+_PARTS: Final = ("core", "lab/sim", "wire")
 #: Incremented whenever the fields of `_Head`, `Options` or `Verdict` change.
 _VERSION: Final = 3
 _REMEDY: Final = "remove it, or choose another file with --journal"
@@ -114,7 +114,7 @@ def is_compiled() -> bool:
 
 def code_hash() -> str:
     """Return a hash of the source code that determines the outcome of a seed."""
-    ours = Path(__file__).parents[1]
+    ours = Path(__file__).parents[2]
     parts = (Path(crdt.__path__[0]), *(ours / part for part in _PARTS))
     files = chain(ours.glob("*.py"), *(part.rglob("*.py") for part in parts))
     digest = hashlib.blake2b(digest_size=16)

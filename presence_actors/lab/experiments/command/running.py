@@ -38,7 +38,7 @@ from presence_actors.runtime.gc_tuning import tune_collector
 
 __all__ = ["compare", "run_all", "run_one"]
 
-_PROJECT: Final = Path(__file__).parents[3]
+_PROJECT: Final = Path(__file__).parents[4]
 
 
 def run_one(

@@ -32,7 +32,7 @@ BRIDGE: Final = "switch"
 HOME: Final = Path("/tmp/machine")  # noqa: S108  # private to the machine
 
 #: The folder from which this package is imported: a checkout, or `site-packages`.
-_PROJECT: Final = Path(__file__).parents[3]
+_PROJECT: Final = Path(__file__).parents[4]
 _TMP: Final = HOME.parent
 _NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
 _CLONE_NEWNET: Final = 0x40000000
