@@ -21,7 +21,7 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from presence_actors.actors.health.metrics import METRICS
-from presence_actors.cli import app
+from presence_actors.cli.commands import app
 from presence_actors.core.effects import Answer, CloseClient, CommandResult, Deliver, Notify, Send
 from presence_actors.core.gateway.machine import GatewayMachine
 from presence_actors.core.replica.worker import WorkerMachine

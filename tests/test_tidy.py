@@ -129,7 +129,7 @@ def test_the_search_accepts_code_with_a_defined_order(line):
 
 
 def test_importing_the_library_does_not_load_ray():
-    command = "import sys, presence_actors.cli; sys.exit('ray' in sys.modules)"
+    command = "import sys, presence_actors.cli.commands; sys.exit('ray' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", command], cwd=ROOT, check=False).returncode == 0
 
 

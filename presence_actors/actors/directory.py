@@ -223,6 +223,16 @@ def seats_in(actor: str, zone: str) -> list[Seat]:
     return [Seat(zone, role, int(index)) for role in roles if kind in (role, "node")]
 
 
+def seat_of(name: str) -> Seat:
+    """Return the seat with a node name.
+
+    >>> seat_of("a/g10")
+    Seat(zone='a', role='gateway', index=10)
+    """
+    zone, _, short = name.partition("/")
+    return Seat(zone, "worker" if short.startswith("w") else "gateway", int(short[1:]))
+
+
 def is_worker(node: str) -> bool:
     """Return whether a node id or node name belongs to a worker, in any zone.
 
@@ -347,10 +357,14 @@ class Directory(Portable, frozen=True):
     #: The same for workers: those whose files no successor has taken over.
     files: Roster = Roster()
 
+    def seat_names(self) -> list[NodeName]:
+        """Return the names of all seats, workers first."""
+        return [one.name for one in self.workers] + [one.name for one in self.gateways]
+
     def replaced(self, roster: Roster | None) -> dict[NodeId, str]:
         """Return the incarnations on a roster that have a successor or no seat, by machine."""
         running = {} if roster is None else roster.running
-        seats = {entry.name for entry in self.workers} | {entry.name for entry in self.gateways}
+        seats = set(self.seat_names())
         current = {name_of(node): node for node in running if name_of(node) in seats}
         return {node: at for node, at in running.items() if node not in current.values()}
 

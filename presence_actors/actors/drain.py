@@ -14,6 +14,7 @@ from presence_actors.actors.directory import (
     Seat,
     find_seat,
     is_worker,
+    seat_of,
     seats_of,
 )
 from presence_actors.actors.local.state_folder import command_for
@@ -221,7 +222,7 @@ def drain_zone(
 
     def drain(zones: Zones) -> list[str]:
         for name in zones.undrained():
-            cluster.ask(_seat_of(name), "drain", spread_ms, zones.new.urls, _REASON, pause_ms)
+            cluster.ask(seat_of(name), "drain", spread_ms, zones.new.urls, _REASON, pause_ms)
         return zones.occupied()
 
     poller.catch_up()
@@ -235,7 +236,7 @@ def drain_zone(
 def end_zone_drain(cluster: Cluster) -> None:
     """Make all gateways of a zone accept clients again."""
     for entry in cluster.directory().gateways:
-        cluster.ask(_seat_of(entry.name), "end_drain")
+        cluster.ask(seat_of(entry.name), "end_drain")
 
 
 class _Poller:
@@ -286,7 +287,7 @@ class _Poller:
 
     def _ask(self, ours: NodeName, worker: NodeName) -> ZoneState | None:
         try:
-            state: ZoneState | None = self._cluster.ask(_seat_of(ours), "ask_zone", worker)
+            state: ZoneState | None = self._cluster.ask(seat_of(ours), "ask_zone", worker)
         except Unavailable:
             return None
         return state
@@ -306,8 +307,3 @@ class _Poller:
             if others
             else "start one with: presence up --zone NAME --join HOST:PORT",
         )
-
-
-def _seat_of(name: NodeName) -> Seat:
-    zone, _, seat = name.partition("/")
-    return Seat(zone, "worker" if is_worker(name) else "gateway", int(seat[1:]))

@@ -29,6 +29,14 @@ class Portable(msgspec.Struct, frozen=True):
         with _DECODING:
             return msgspec.msgpack.decode(encoded, type=cls)
 
+    @classmethod
+    def from_answer(cls, answer: bytes | None) -> Self | None:
+        """Decode the answer to an inquiry. One that this release cannot read counts as none."""
+        try:
+            return cls.from_bytes(answer or b"")
+        except ValueError:
+            return None
+
     def __reduce__(self) -> tuple[Callable[..., "Portable"], tuple[type[Self], bytes]]:
         return restore, (type(self), msgspec.msgpack.encode(self))
 

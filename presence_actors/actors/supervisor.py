@@ -396,7 +396,7 @@ class SupervisorActor:
             machine = self._reconciler.machine_for(self._supervision.actors[name][0])
             first = name in self._never_run
             self._handles[name] = await _in_thread(
-                lambda: actor_factory.create_actor(name, settings, first=first, machine=machine)
+                lambda: _create_node(name, settings, first=first, machine=machine)
             )
             return True
         with contextlib.suppress(ValueError):
@@ -455,6 +455,15 @@ async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  
     """Make a blocking call to Ray's control service. The event loop has other actors to check."""
     async with asyncio.timeout(_RAY_SECONDS):
         return await asyncio.to_thread(function, *arguments)
+
+
+def _create_node(
+    name: str, settings: Settings, *, first: bool, machine: str | None
+) -> "ActorHandle[Any]":
+    # Imported lazily: every command that finds a supervisor loads this module, and needs no server.
+    from presence_actors.actors.node import NodeActor  # noqa: PLC0415
+
+    return actor_factory.create_actor(NodeActor, name, settings, first=first, machine=machine)
 
 
 def _carry_file(settings: Settings, worker: NodeName, source: str, target: str) -> bool:

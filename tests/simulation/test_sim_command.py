@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from presence_actors.cli import app
+from presence_actors.cli.commands import app
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.command import Summary, replay_command
 from presence_actors.lab.sim.nemesis import Injected

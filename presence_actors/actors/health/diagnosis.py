@@ -8,8 +8,15 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.directory import RECENT_MS, Inspection, PeerClock, Signals, is_worker
-from presence_actors.actors.health.survey import Survey, clock_offsets, seat_of, wrong_clocks
+from presence_actors.actors.directory import (
+    RECENT_MS,
+    Inspection,
+    PeerClock,
+    Signals,
+    is_worker,
+    seat_of,
+)
+from presence_actors.actors.health.survey import Survey, clock_offsets, wrong_clocks
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of

@@ -277,7 +277,7 @@ class HealthMonitor:
     async def survey(self, *, digests: bool = False, timeout_s: float = TIMEOUT_SECONDS) -> Survey:
         """Ask all seats of the zone for their inspections."""
         directory = self._directory()
-        names = _seats_in(directory)
+        names = directory.seat_names()
         if not directory.version:
             names = [seat.node_name for seat in seats_of(self._config)]
         ask = partial(gather, self._inquiries, digests=digests, timeout_s=timeout_s)
@@ -350,7 +350,7 @@ class HealthMonitor:
 
     def _log_machines(self, directory: Directory, linked: Collection[NodeName]) -> None:
         """Log each other machine of the zone that has lost or regained its last link."""
-        seats = _seats_in(directory)
+        seats = directory.seat_names()
         zone = zone_of(self._name)
         for name in [one for one in self._peers if zone_of(one) == zone and one not in seats]:
             del self._peers[name]
@@ -377,7 +377,3 @@ class HealthMonitor:
             return False
         self._logged ^= {(kind, name)}
         return True
-
-
-def _seats_in(directory: Directory) -> list[NodeName]:
-    return [one.name for one in directory.workers] + [one.name for one in directory.gateways]

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.directory import Directory, Inspection, Seat
+from presence_actors.actors.directory import Directory, Inspection, seat_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
@@ -65,16 +65,6 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
         return processes
 
 
-def seat_of(name: str) -> Seat:
-    """Return the seat with a node name.
-
-    >>> seat_of("a/g10")
-    Seat(zone='a', role='gateway', index=10)
-    """
-    zone, _, short = name.partition("/")
-    return Seat(zone, "worker" if short.startswith("w") else "gateway", int(short[1:]))
-
-
 def survey_of(
     seats: Mapping[NodeName, Inspection | None],
     *,
@@ -110,10 +100,10 @@ def serve_inspections(inquiries: Inquiries, report: Callable[..., Inspection]) -
 async def gather(
     inquiries: Inquiries, names: Iterable[NodeName], *, digests: bool, timeout_s: float
 ) -> dict[NodeName, Inspection | None]:
-    """Ask seats for their inspections. An answer that this release cannot read counts as none."""
+    """Ask seats for their inspections."""
     body = _WITH_DIGESTS if digests else b""
     answers = await inquiries.ask_all(in_order(names), _SUBJECT, body, timeout_s=timeout_s)
-    return {name: _decode_inspection(answer) for name, answer in answers.items()}
+    return {name: Inspection.from_answer(answer) for name, answer in answers.items()}
 
 
 def decode_survey(body: bytes) -> Survey:
@@ -125,13 +115,6 @@ def decode_survey(body: bytes) -> Survey:
     survey = msgspec.json.decode(body, type=Survey)
     answers = {name: _with_typed_view(one) for name, one in survey.answers().items()}
     return msgspec.structs.replace(survey, seats={**survey.seats, **answers})
-
-
-def _decode_inspection(answer: bytes | None) -> Inspection | None:
-    try:
-        return Inspection.from_bytes(answer or b"")
-    except ValueError:
-        return None
 
 
 def _with_typed_view(inspection: Inspection) -> Inspection:

@@ -29,19 +29,17 @@ _SHUT_DOWN: Final = 1
 
 
 def create_actor(
-    name: str, settings: Settings, *, first: bool, machine: str | None = None
+    kind: type, name: str, settings: Settings, *, first: bool, machine: str | None = None
 ) -> "ActorHandle[Any]":
     """Return the actor with this name, creating it if necessary.
 
     Args:
+        kind: The actor's class.
         name: A name from `actors_of`.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
         machine: The address of the machine to prefer.
     """
-    # Imported lazily: commands need neither the machines nor the servers.
-    from presence_actors.actors.node import NodeActor  # noqa: PLC0415
-
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
     nodes = _usable_nodes()
@@ -50,7 +48,7 @@ def create_actor(
         # Place actors round-robin, so that two replicas rarely share a machine.
         home = machine if machine in nodes else [*nodes][seats[0].index % len(nodes)]
         options |= _preference(nodes[home], [*nodes.values()])
-    return _create(NodeActor, options, seats, settings, first=first, home=home)
+    return _create(kind, options, seats, settings, first=first, home=home)
 
 
 def _preference(node: dict[str, Any], nodes: list[dict[str, Any]]) -> dict[str, Any]:

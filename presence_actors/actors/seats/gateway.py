@@ -12,14 +12,13 @@ from presence_actors.actors.health.metrics_server import Address, MetricsServer
 from presence_actors.actors.local.addresses import bracketed
 from presence_actors.actors.ray.context import public_host
 from presence_actors.actors.seats.process import (
+    SEATS_SECONDS,
     HostedSeat,
     Process,
-    ask_seats,
     end_process,
-    serve_reports,
 )
 from presence_actors.actors.settings import Settings
-from presence_actors.actors.takeover_reports import SeatState, serve_seat
+from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
@@ -32,6 +31,7 @@ from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.runtime.timers import Ticker
+from presence_actors.wire.peer import SUBJECT
 
 
 class HostedGateway(HostedSeat):
@@ -73,10 +73,9 @@ class HostedGateway(HostedSeat):
             rings=config.io_uring,
         )
         process.drive(driver.host, machine.inspect)
-        serve_reports(process, machine)
+        self.serve_inquiries(machine, self._seat_state)
         process.health.counters = self._refusals
         process.health.zones = machine.zones
-        serve_seat(process, self._seat_state)
         secret = ClusterSecret.decode(settings.link_secret.value)
         self._server = EdgeServer(
             driver,
@@ -89,7 +88,7 @@ class HostedGateway(HostedSeat):
             beat_ms=config.knobs.heartbeat_ms,
             lease_ms=config.knobs.client_lease_ms,
             sockets=config.sockets,
-            ask_seats=lambda question: ask_seats(process, question),
+            ask_seats=self._ask_about_user,
             gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
         )
@@ -152,6 +151,13 @@ class HostedGateway(HostedSeat):
     async def _scrape(self, timeout_s: float) -> list[Reading]:
         survey = await self.process.health.survey(timeout_s=timeout_s)
         return [*metrics.of_survey(survey), *self.edge_readings()]
+
+    async def _ask_about_user(self, question: bytes) -> dict[NodeName, bytes | None]:
+        """Ask all seats, since a session or a shard may have been at any of them."""
+        names = sorted({name_of(self.process.node), *self.directory().seat_names()})
+        return await self.process.inquiries.ask_all(
+            names, SUBJECT, question, timeout_s=SEATS_SECONDS
+        )
 
     def _seat_state(self) -> SeatState:
         view = self._machine.inspect()

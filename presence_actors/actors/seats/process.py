@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
+
 from presence_actors.actors.directory import (
     Description,
     Directory,
@@ -25,6 +27,7 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.health.monitor import HealthMonitor
 from presence_actors.actors.health.survey import serve_inspections
 from presence_actors.actors.settings import SERVICE, Settings
+from presence_actors.actors.takeover_reports import SEAT_SUBJECT, SeatState
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
@@ -59,10 +62,10 @@ _log = logging.getLogger(__name__)
 
 #: Delay between attempts to start. A port stays in use until the previous incarnation has exited.
 _RETRY_SECONDS: Final = 0.25
+#: How long a seat waits for the others' answers. A dead gateway takes all of it: workers relay.
+SEATS_SECONDS: Final = 1.0
 _PORT_LAST: Final = 65_535
 
-Event = TypeVar("Event")
-Effect = TypeVar("Effect")
 Result = TypeVar("Result")
 
 ProcessEvent = MessagesReceived | ClusterChanged
@@ -378,7 +381,13 @@ class HostedSeat:
 
     def __init__(self, process: Process) -> None:
         self.process = process
-        serve_inspections(process.inquiries, self.report)
+
+    def serve_inquiries(self, machine: Reporter, state: Callable[[], SeatState]) -> None:
+        """Answer the other seats: for a survey, for the explanation of a status, for a takeover."""
+        inquiries, clock = self.process.inquiries, SystemClock()
+        serve_inspections(inquiries, self.report)
+        inquiries.serve(SUBJECT, lambda body: answer_question(machine, body, clock.now()))
+        inquiries.serve(SEAT_SUBJECT, lambda _body: msgspec.msgpack.encode(state()))
 
     async def start(self) -> None:
         """Listen for peers."""
@@ -453,23 +462,3 @@ def exit_on_failure(task: "asyncio.Task[None]") -> None:
 
 
 # Carries the question about a user from a gateway to all seats of its zone.
-
-#: How long a gateway waits for the seats. A dead gateway takes all of it, since workers relay.
-_TIMEOUT_SECONDS: Final = 1.0
-
-
-def serve_reports(process: Process, machine: Reporter) -> None:
-    """Answer the questions of gateways from this machine."""
-    clock = SystemClock()
-    process.inquiries.serve(SUBJECT, lambda body: answer_question(machine, body, clock.now()))
-
-
-async def ask_seats(process: Process, question: bytes) -> dict[NodeName, bytes | None]:
-    """Ask every seat of the zone, since a session or a shard may have been at any of them."""
-    directory = process.directory()
-    names = {name_of(process.node)}
-    names.update(entry.name for entry in directory.workers)
-    names.update(entry.name for entry in directory.gateways)
-    return await process.inquiries.ask_all(
-        sorted(names), SUBJECT, question, timeout_s=_TIMEOUT_SECONDS
-    )

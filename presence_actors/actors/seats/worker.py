@@ -8,14 +8,18 @@ import msgspec
 
 from crdt import KeyHasher, Row
 from presence_actors.actors.directory import Description, Directory, Inspection
-from presence_actors.actors.seats.process import HostedSeat, Process, end_process, serve_reports
+from presence_actors.actors.seats.process import (
+    SEATS_SECONDS,
+    HostedSeat,
+    Process,
+    end_process,
+)
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import (
+    SEAT_SUBJECT,
+    ZONE_SUBJECT,
     SeatState,
     ZoneState,
-    ask_zone,
-    serve_seat,
-    serve_zone,
 )
 from presence_actors.core.effects import (
     Dial,
@@ -40,7 +44,7 @@ from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.edge.webhooks import WebhookSender
-from presence_actors.links.cluster_secret import ClusterSecret
+from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
@@ -52,6 +56,8 @@ _FLUSH_POLL_SECONDS: Final = 0.01
 _FLUSH_POLLS_MAX: Final = 400
 #: Beyond this many entries, computing the digests would stall the clients of a node.
 _DIGEST_ENTRIES_MAX: Final = 10_000
+#: How long to wait for a zone, which in turn waits for its seats.
+_ZONE_SECONDS: Final = 2.0
 
 
 class HostedWorker(HostedSeat):
@@ -86,12 +92,11 @@ class HostedWorker(HostedSeat):
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)
         process.health.counters = lambda: {"deltas_refused": machine.refusals}
-        serve_seat(process, self._seat_state)
-        serve_zone(process, settings)
+        self.serve_inquiries(machine, self._seat_state)
+        process.inquiries.serve(ZONE_SUBJECT, self._tell_zone_state, other_zones=True)
+        self._settings = settings
         self._machine = machine
-        serve_reports(process, machine)
         self._host = host
-        self._shards = config.shards
         self._disk: DiskDriver | None = None
         if settings.data_folder is not None:
             files = WorkerDisk(Path(settings.data_folder), name_of(process.node))
@@ -162,7 +167,23 @@ class HostedWorker(HostedSeat):
 
     async def ask_zone(self, worker: NodeName) -> ZoneState | None:
         """Return the state of a worker's zone, which may be another one, for a takeover."""
-        return await ask_zone(self.process, worker)
+        answer = await self.process.inquiries.ask(worker, ZONE_SUBJECT, timeout_s=_ZONE_SECONDS)
+        return ZoneState.from_answer(answer)
+
+    async def _tell_zone_state(self, _body: bytes) -> bytes:
+        settings, directory = self._settings, self.directory()
+        keys = (settings.token_key, settings.old_token_key)
+        answers = await self.process.inquiries.ask_all(
+            directory.seat_names(), SEAT_SUBJECT, timeout_s=SEATS_SECONDS
+        )
+        state = ZoneState(
+            seats={name: SeatState.from_answer(answer) for name, answer in answers.items()},
+            urls=tuple(dict.fromkeys(entry.url for entry in directory.gateways)),
+            token_keys=tuple(fingerprint_of(key.value) for key in keys if key is not None),
+            has_webhook=bool(settings.config.webhook),
+            has_storage=settings.data_folder is not None,
+        )
+        return msgspec.msgpack.encode(state)
 
     def _seat_state(self) -> SeatState:
         view = self._machine.inspect(digests=False)
@@ -181,7 +202,7 @@ class HostedWorker(HostedSeat):
         if replica is None or not replica.is_ready:
             return None
         saved = saved if node == replica.node else SavedUpTo()
-        key = ShardKey(self._shards, shard)
+        key = ShardKey(self._settings.config.shards, shard)
         part = changes_since(replica, key, saved, limit=SAVED_ROWS_MAX, with_sessions=True)
         return replica.node, *part
 

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import msgspec
 import psutil
 
-from presence_actors.actors.directory import Environment, FolderSpace, Inspection
+from presence_actors.actors.directory import Environment, FolderSpace, Inspection, seat_of
 from presence_actors.actors.health.diagnosis import (
     TroubleKind,
     diagnose,
@@ -27,7 +27,7 @@ from presence_actors.actors.health.diagnosis import (
     utc_text,
 )
 from presence_actors.actors.health.monitor import ray_answers
-from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets, seat_of
+from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.core.ids import zone_of

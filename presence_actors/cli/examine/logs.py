@@ -38,8 +38,9 @@ _PROCESS: Final = re.compile(r"supervisor|(node|worker|gateway|[nwg])-?([0-9]+)"
 
 
 def register(app: typer.Typer) -> None:
-    """Add this module's command."""
+    """Add this module's commands."""
     app.command()(logs)
+    app.command()(pseudonym)
 
 
 def logs(  # noqa: PLR0913  # each is an option
@@ -217,11 +218,6 @@ def _actors_named(name: str) -> list[str]:
 
 
 # `presence pseudonym`: finds out which user a line of the log is about.
-
-
-def register_pseudonyms(app: typer.Typer) -> None:
-    """Add this module's command."""
-    app.command()(pseudonym)
 
 
 def pseudonym(

@@ -7,9 +7,9 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from presence_actors.actors.directory import Inspection
+from presence_actors.actors.directory import Inspection, seat_of
 from presence_actors.actors.health.diagnosis import utc_text
-from presence_actors.actors.health.survey import Survey, seat_of
+from presence_actors.actors.health.survey import Survey
 from presence_actors.cli.output import clean
 from presence_actors.cli.output import table as _table
 from presence_actors.core.ids import ZoneId, short_name, zone_of

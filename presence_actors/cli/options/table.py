@@ -1,4 +1,8 @@
-"""The options of a cluster. Flags, keys of the configuration file and `config show` derive from it."""
+"""The options of a cluster. Flags, keys of the configuration file and `config show` derive from it.
+
+To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A secret has its field
+in `Settings` instead, and its entry has a `load` function.
+"""
 
 import os
 import re

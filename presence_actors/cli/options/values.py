@@ -1,4 +1,8 @@
-"""Combines the options from flags, the environment, a file and a running cluster into `Settings`."""
+"""Combines the options from flags, the environment, a file and a running cluster into `Settings`.
+
+Each source yields `Values`. An option's key is its name; a setting has `knob.NAME`, and a limit
+`limit.NAME`.
+"""
 
 import contextlib
 import shlex

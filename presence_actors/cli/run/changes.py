@@ -28,6 +28,10 @@ def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(scale)
     app.command()(with_cluster_options(restart, changes=True))
+    app.command(name="drain-zone")(drain_zone)
+    app.command(name="retire-zone")(retire_zone)
+    app.command()(cut)
+    app.command()(heal)
 
 
 def scale(  # each is an option
@@ -131,14 +135,6 @@ def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:
 
 
 # `presence drain-zone | retire-zone | cut | heal`: commands that involve several zones.
-
-
-def register_zones(app: typer.Typer) -> None:
-    """Add this module's commands."""
-    app.command(name="drain-zone")(drain_zone)
-    app.command(name="retire-zone")(retire_zone)
-    app.command()(cut)
-    app.command()(heal)
 
 
 def drain_zone(

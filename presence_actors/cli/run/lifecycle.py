@@ -50,8 +50,11 @@ Foreground = Annotated[
 
 
 def register(app: typer.Typer) -> None:
-    """Add this module's command."""
+    """Add this module's commands."""
     app.command()(with_cluster_options(up))
+    app.command()(down)
+    app.command()(drain)
+    app.command()(webhooks)
 
 
 def up(
@@ -229,13 +232,6 @@ def _warn_if_retired(ours: "Cluster") -> None:
 # `presence down | drain | webhooks`: commands that operate a running cluster.
 
 _out = console()
-
-
-def register_cluster(app: typer.Typer) -> None:
-    """Add this module's commands."""
-    app.command()(down)
-    app.command()(drain)
-    app.command()(webhooks)
 
 
 def drain(

@@ -22,8 +22,12 @@ _CA_KEY_FILE: Final = "ca.key"
 
 
 def register(app: typer.Typer) -> None:
-    """Add this module's command."""
+    """Add this module's commands."""
     app.command()(cert)
+    group = typer.Typer(no_args_is_help=True, help="Change the cluster secret while zones run.")
+    group.command()(add)
+    group.command()(drop)
+    app.add_typer(group, name="secret")
 
 
 def cert(
@@ -86,14 +90,6 @@ def _authority(folder: Path, now: dt.datetime) -> "KeyPair":
 _LINK_SECRET_BYTES: Final = 32
 
 File = Annotated[Path, typer.Argument(help="The file of --secret-file. It is changed in place.")]
-
-
-def register_secret(app: typer.Typer) -> None:
-    """Add this module's commands."""
-    group = typer.Typer(no_args_is_help=True, help="Change the cluster secret while zones run.")
-    group.command()(add)
-    group.command()(drop)
-    app.add_typer(group, name="secret")
 
 
 def add(file: File) -> None:

@@ -1,4 +1,7 @@
-"""`presence backup | restore | remove-machine | open-shards`: recover from a lost disk or machine."""
+"""`presence backup | restore | remove-machine | open-shards`: recover from a lost disk or machine.
+
+The last two give an operator's word on what a cluster cannot know.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -15,6 +18,8 @@ def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(backup)
     app.command()(restore)
+    app.command(name="remove-machine")(remove_machine)
+    app.command(name="open-shards")(open_shards)
 
 
 def backup(
@@ -80,12 +85,6 @@ def restore(
 
 
 # `presence remove-machine | open-shards`: an operator's word on what a cluster cannot know.
-
-
-def register_machines(app: typer.Typer) -> None:
-    """Add this module's commands."""
-    app.command(name="remove-machine")(remove_machine)
-    app.command(name="open-shards")(open_shards)
 
 
 def remove_machine(

@@ -12,7 +12,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from presence_actors.cli import app
+from presence_actors.cli.commands import app
 from presence_actors.client import connect
 from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected

@@ -8,7 +8,7 @@ from presence_actors.cli.options.table import BY_NAME
 from presence_actors.config import Knobs
 from tests.test_documents import blocks
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "configuration.md"
+DOCUMENT = Path(__file__).parents[4] / "docs" / "configuration.md"
 
 
 def test_each_setting_is_documented_with_its_default() -> None:

@@ -8,7 +8,8 @@ import pytest
 import typer
 
 from benchmarks.bench_plan import COSTS_FILE
-from presence_actors.cli import app, quantities
+from presence_actors.cli import quantities
+from presence_actors.cli.commands import app
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from tests.command_line import run_here
 

@@ -1,0 +1,82 @@
+"""Assembles the command line. No other module of the service imports the laboratory."""
+
+from typing import Annotated, Any, Final
+
+import typer
+from typer.core import TyperGroup
+
+from presence_actors.cli.act import client_commands, explain, tokens
+from presence_actors.cli.examine import logs, status
+from presence_actors.cli.run import changes, configuration, faults, lifecycle, link_keys, recovery
+from presence_actors.lab import demo
+from presence_actors.lab.bench import command as bench
+from presence_actors.lab.capacity import command as plan
+from presence_actors.lab.experiments import command as experiment
+from presence_actors.lab.sim import command as sim
+
+#: The commands under each heading of `presence --help`, in order.
+_SECTIONS: Final = {
+    "Get started": ("demo", "up", "status", "down"),
+    "Act as a user": ("watch", "who", "join", "set"),
+    "Diagnose": ("doctor", "explain", "logs", "webhooks", "pseudonym"),
+    "Change a cluster": ("config", "scale", "restart", "drain", "drain-zone", "retire-zone"),
+    "Back up and recover": ("backup", "restore", "remove-machine", "open-shards"),
+    "Tokens and keys": ("token", "permit", "cert", "secret"),
+    "Inject faults": ("cut", "heal", "fault"),
+    "Simulate and measure": ("sim", "experiment", "bench", "plan"),
+}
+
+
+class _Commands(TyperGroup):
+    """Arranges the commands by `_SECTIONS`, whichever module has registered them."""
+
+    def __init__(self, *, commands: dict[str, Any], **options: Any) -> None:  # noqa: ANN401
+        arranged = {}
+        for heading, names in _SECTIONS.items():
+            for name in names:
+                arranged[name] = commands[name]
+                arranged[name].rich_help_panel = heading
+        super().__init__(commands=arranged | commands, **options)
+
+
+app = typer.Typer(
+    cls=_Commands,
+    name="presence",
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+)
+lifecycle.register(app)
+changes.register(app)
+status.register(app)
+configuration.register(app)
+logs.register(app)
+recovery.register(app)
+faults.register(app)
+client_commands.register(app)
+explain.register(app)
+tokens.register(app)
+link_keys.register(app)
+sim.register(app)
+experiment.register(app)
+bench.register(app)
+plan.register(app)
+demo.register(app)
+
+
+def _print_version(requested: bool) -> None:  # noqa: FBT001  # typer passes it positionally
+    if requested:
+        from importlib import metadata
+
+        typer.echo(f"presence-actors {metadata.version('presence-actors')}")
+        raise typer.Exit
+
+
+@app.callback()
+def options(
+    *,
+    version: Annotated[  # handled by its callback
+        bool,
+        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
+    ] = False,
+) -> None:
+    """Online presence on Ray: track users, their devices and their rooms."""
