@@ -23,12 +23,11 @@ from rich.console import Console
 from benchmarks.bench_storage import write_files
 from crdt import Origin, Row
 from crdt.hlc import pack_stamp
-from presence_actors.core.entries import entry_of
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.schedule import ChangeDelays
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.values import EntryStatus, EntryValue, encode_value
+from presence_actors.core.values import EntryStatus, EntryValue, encode_value, entry_of
 from presence_actors.lab.bench.errors import InvalidRun
 from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
 from presence_actors.lab.bench.local_cluster import default_config, running_cluster

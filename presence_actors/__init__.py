@@ -1,7 +1,8 @@
 """presence-actors: tracks which users are online, and reports uncertainty during partitions.
 
 The names in `__all__` are the public API and must stay compatible; start with `connect`. They are
-imported on first use, so that a program loads only the parts it needs. None of them imports Ray.
+imported on first use, so that a program loads only the parts it needs. None of them imports `crdt`,
+numpy or Ray.
 """
 
 from __future__ import annotations

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from crdt.horizon import Horizon
 from presence_actors.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
+
+    from crdt.horizon import Horizon
 
 __all__ = [
     "FOREVER_MS",
@@ -119,7 +120,8 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     forgotten_ms: int = 400 * 86_400_000
     #: How long a last-seen time is kept and shown, and with it the user's webhook record.
     last_seen_ms: int = FOREVER_MS
-    #: How long an intent is kept after it was cleared or has run out (`core.replica.records.retention`).
+    #: How long an intent is kept after it was cleared or has run out
+    #: (`core.replica.records.retention`).
     ended_intent_ms: int = FOREVER_MS
     #: Upper bound on the difference between any two clocks.
     drift_ms_max: int = 2_000
@@ -174,6 +176,8 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def horizon(self) -> Horizon:
         """The durations that determine what a replica may discard."""
+        from crdt.horizon import Horizon  # noqa: PLC0415  # clients use `Knobs` without `crdt`
+
         return Horizon(
             horizon_ms=self.horizon_ms,
             client_lease_ms=self.client_lease_ms,

@@ -11,8 +11,8 @@
 The client reconnects automatically, to any gateway that responds, and reports only net changes.
 
 Start reading at `client.py`; `blocking.py` wraps it for programs without an event loop. Protocol
-decisions belong in `core.session`, and importing this package must not load Ray. The tests are in
-`tests/integration/client`.
+decisions belong in `core.session`, and importing this package must not load `crdt`, numpy or Ray.
+The tests are in `tests/integration/client`.
 """
 
 from presence_actors.client.client import PresenceClient, connect

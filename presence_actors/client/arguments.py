@@ -1,4 +1,7 @@
-"""Checks what an application passes to the client, and calls its functions for credentials."""
+"""Checks what an application passes to the client, and calls its functions for credentials.
+
+Requests are normalised as a gateway would do it, so an invalid one is rejected locally.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.events import PermitFetched
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import META_DEPTH_MAX
+from presence_actors.core.session.interface import PermitFetched
 from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.wire.native import FrameRefused, decode_client, encode_client, room_topic
@@ -30,7 +33,10 @@ __all__ = [
     "user_of",
 ]
 
-# Normalises an application's requests as a gateway would, and rejects invalid ones locally.
+#: A permit, or a plain or async function that returns one.
+PermitSource = str | Callable[[], str | Awaitable[str]]
+
+_FETCH_S: Final = 10.0
 
 
 def checked(message: ClientMessage) -> ClientMessage:
@@ -70,14 +76,6 @@ async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:
     token = await token if inspect.isawaitable(token) else token
     checked(Hello(token=token))
     return token
-
-
-# Fetches permits from the application's functions.
-
-#: A permit, or a plain or async function that returns one.
-PermitSource = str | Callable[[], str | Awaitable[str]]
-
-_FETCH_S: Final = 10.0
 
 
 async def text_of(source: PermitSource) -> str:

@@ -28,13 +28,13 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from presence_actors.client import client as asyncio_client
-from presence_actors.client import events as asyncio_stream
+from presence_actors.client import events as asyncio_events
 from presence_actors.client import room as asyncio_room
 from presence_actors.client.arguments import PermitSource
 from presence_actors.client.events import Event, RoomEvent, Status
 from presence_actors.config import Knobs
-from presence_actors.core.values import Meta
-from presence_actors.core.views import SessionView
+from presence_actors.core.entries import Meta
+from presence_actors.core.session.interface import SessionView
 from presence_actors.core.vocabulary import Entry, ViewFrame
 from presence_actors.errors import UsageError
 
@@ -171,7 +171,7 @@ async def _cancel_all() -> None:
 class EventStream(Generic[E]):
     """A blocking iterator over events. It ends when the client closes."""
 
-    def __init__(self, loop: _Loop, stream: asyncio_stream.EventStream[E]) -> None:
+    def __init__(self, loop: _Loop, stream: asyncio_events.EventStream[E]) -> None:
         self._loop = loop
         self._stream = stream
 

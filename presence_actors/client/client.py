@@ -43,22 +43,24 @@ from presence_actors.client.events import (
 )
 from presence_actors.client.room import Room, Watch
 from presence_actors.config import Knobs
-from presence_actors.core.contract import Rng
-from presence_actors.core.effects import (
-    CloseConnection,
-    FetchPermit,
-    OpenConnection,
-    Resolve,
-    Say,
-    SessionEffect,
-    Tell,
-)
-from presence_actors.core.events import AppAsked, DeadlineReached, PermitOffered, SessionEvent
+from presence_actors.core.contract import DeadlineReached, Rng
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.interface import (
+    AppAsked,
+    CloseConnection,
+    FetchPermit,
+    OpenConnection,
+    PermitOffered,
+    Resolve,
+    Say,
+    SessionEffect,
+    SessionEvent,
+    SessionView,
+    Tell,
+)
 from presence_actors.core.session.requests import in_parts
-from presence_actors.core.views import SessionView
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,

@@ -18,7 +18,7 @@ import msgspec
 import yarl
 
 from presence_actors.client.arguments import token_of
-from presence_actors.core.events import (
+from presence_actors.core.session.interface import (
     ConnectFailed,
     ConnectionLost,
     ConnectionOpened,

@@ -1,4 +1,14 @@
-"""The events that an application receives, and the queue from which it reads them."""
+"""The events that an application receives, and the queue from which it reads them.
+
+Each change is one small value. Match on them::
+
+    async for event in room:
+        match event:
+            case Join(entry=entry):
+                ...
+            case Leave(entry=entry, reason=reason):
+                ...
+"""
 
 from __future__ import annotations
 
@@ -8,7 +18,8 @@ from typing import Final, Generic, Self, TypeVar, assert_never
 
 import msgspec
 
-from presence_actors.core.effects import (
+from presence_actors.core.instants import WallMs
+from presence_actors.core.session.interface import (
     CountHappened,
     InterruptionHappened,
     JoinHappened,
@@ -23,7 +34,6 @@ from presence_actors.core.effects import (
     ViewHappened,
     WelcomeHappened,
 )
-from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Entry, Quality, StatusFrame, UserStatus
 from presence_actors.errors import UsageError
 
@@ -48,16 +58,10 @@ __all__ = [
     "translate",
 ]
 
-# The events that an application receives: one small value per change.
-#
-# Match on them::
-#
-#     async for event in room:
-#         match event:
-#             case Join(entry=entry):
-#                 ...
-#             case Leave(entry=entry, reason=reason):
-#                 ...
+#: The most events buffered for one reader. On overflow all are dropped, and the next read raises.
+EVENTS_MAX: Final = 10_000
+
+E = TypeVar("E")
 
 
 class Join(msgspec.Struct, frozen=True):
@@ -254,14 +258,6 @@ def status_of(frame: StatusFrame, previous: UserStatus | None = None) -> Status:
         reason=frame.reason,
         previous=previous,
     )
-
-
-# A bounded event queue for one reader. An overflow raises an error and is never silent.
-
-#: The most events buffered for one reader. On overflow all are dropped, and the next read raises.
-EVENTS_MAX: Final = 10_000
-
-E = TypeVar("E")
 
 
 class EventStream(Generic[E]):

@@ -8,8 +8,8 @@ from typing import Protocol, Self, TypeVar, overload
 
 from presence_actors.client.arguments import PermitSource
 from presence_actors.client.events import EventStream, RoomEvent, Status, status_of
+from presence_actors.core.entries import Meta
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Entry,
     KeyRange,

@@ -1,27 +1,11 @@
 """The presence logic, as state machines without I/O. Drivers perform their effects.
 
-Start with `events` and `effects`, then read `machine` in `gateway`, `replica` or `session`.
+Start with `contract`, `events` and `effects`, then read `machine` in `gateway`, `replica` or
+`session`. The other modules define the data that machines and drivers exchange:
 
-A machine has four public methods::
-
-    handle(event, now) -> list of effects      the only input and the only output
-    deadline() -> Instant | None               when to send it DeadlineReached
-    check()                                    raises InvariantBroken if its state is inconsistent
-    inspect()                                  a read-only view for operators and metrics
-
-A change must keep ten rules:
-
-1. State changes only within `handle`.
-2. Run to completion: no await, no re-entrance, no lock.
-3. Time arrives with the event, as `Now`.
-4. All randomness comes from the generator passed to the constructor.
-5. No order depends on hashing. Sort where the order matters.
-6. Everything has a limit, in `limits`.
-7. Effects are data, in order: equal inputs give equal lists.
-8. An expected failure is an event, not an exception.
-9. A broken invariant raises `InvariantBroken`, and the actor restarts as a new incarnation.
-10. No logging: the host records every event, and that record serves as the log.
-
-The import contracts in `pyproject.toml` forbid I/O, clocks and logging, and `tests/test_tidy.py`
-checks rule 5. `tests/unit/core` and `tests/simulation` test the behaviour.
+* with clients: `vocabulary`, built on `entries`, `grants`, `ids`, `instants` and `limits`. The
+  Python client loads these, so they must not import `crdt`.
+* between servers: `messages`, whose rows have `values` and `epochs`.
+* with app servers and disks: `commands` and `stored`.
+* with operators: `views`, `explanation`, and the steps of a `rollout`.
 """

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import msgspec
 
+from presence_actors.core.entries import Device, Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import Intent
 
 __all__ = [

@@ -1,4 +1,8 @@
-"""The output of the machines: instructions as data, which drivers perform in order."""
+"""The output of the machines: instructions as data, which drivers perform in order.
+
+A client must not load this module, which needs `crdt`. Its effects are defined in
+`core.session.interface`, and exported here too.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +10,36 @@ import msgspec
 
 from presence_actors.core.commands import Privacy
 from presence_actors.core.explanation import Standing
-from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
+from presence_actors.core.session.interface import (
+    CloseConnection,
+    CountHappened,
+    FetchPermit,
+    InterruptionHappened,
+    JoinHappened,
+    LagHappened,
+    LeaveHappened,
+    OpenConnection,
+    Presence,
+    RefusalHappened,
+    Resolve,
+    Say,
+    SessionEffect,
+    SessionEnded,
+    SnapshotCame,
+    StatusHappened,
+    Tell,
+    UpdateHappened,
+    ViewHappened,
+    WelcomeHappened,
+)
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.core.vocabulary import (
-    ClientMessage,
     Entry,
     Err,
-    ErrorCode,
     Leave,
-    Ok,
     Quality,
     ServerMessage,
     StatusFrame,
@@ -225,163 +247,6 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     standing: Standing | None = None
 
 
-# --- client session -----------------------------------------------------------------------------
-
-
-class OpenConnection(msgspec.Struct, frozen=True, tag=True):
-    """Open a WebSocket to this gateway.
-
-    A connection that is already open stays open as the fallback. The fallback replaces the new
-    connection if that fails or is closed.
-    """
-
-    url: str
-
-
-class CloseConnection(msgspec.Struct, frozen=True, tag=True):
-    """Close the newest WebSocket, even while it is opening, or close the fallback."""
-
-    code: int
-    reason: str
-    fallback: bool = False
-
-
-class Say(msgspec.Struct, frozen=True, tag=True):
-    """Send a frame on the newest WebSocket that is open."""
-
-    message: ClientMessage
-
-
-class Resolve(msgspec.Struct, frozen=True, tag=True):
-    """Answer a request of the application."""
-
-    request: RequestId
-    answer: Ok | Err
-
-
-class FetchPermit(msgspec.Struct, frozen=True, tag=True):
-    """Get a newer permit for a `PermitOffered`, and always answer with `PermitFetched`."""
-
-    offer: RequestId
-
-
-class WelcomeHappened(msgspec.Struct, frozen=True, tag=True):
-    """The session was established or resumed."""
-
-    gateway: str
-    resumed: bool
-
-
-class InterruptionHappened(msgspec.Struct, frozen=True, tag=True):
-    """The connection was lost. The local state is kept until the client reconnects."""
-
-    reason: str
-    #: The delay before the first attempt to reconnect.
-    retry_ms: int
-
-
-class JoinHappened(msgspec.Struct, frozen=True, tag=True):
-    """A device joined a room."""
-
-    topic: str
-    entry: Entry
-
-
-class UpdateHappened(msgspec.Struct, frozen=True, tag=True):
-    """An entry changed."""
-
-    topic: str
-    entry: Entry
-    previous: Entry
-
-
-class LeaveHappened(msgspec.Struct, frozen=True, tag=True):
-    """A device left a room."""
-
-    topic: str
-    entry: Entry
-    reason: str
-
-
-class SnapshotCame(msgspec.Struct, frozen=True, tag=True):
-    """A room's local state is synced. The events for its net changes precede this one."""
-
-    topic: str
-
-
-class CountHappened(msgspec.Struct, frozen=True, tag=True):
-    """The gateway sent only the numbers of users and devices in a room."""
-
-    topic: str
-    users: int
-    devices: int
-
-
-class LagHappened(msgspec.Struct, frozen=True, tag=True):
-    """This client fell behind with reading. `step` names what the gateway sends next."""
-
-    step: str
-    behind_ms: int
-
-
-class StatusHappened(msgspec.Struct, frozen=True, tag=True):
-    """The status of a watched user changed, or its mark (`as_of`) came or went."""
-
-    status: StatusFrame
-    previous: UserStatus | None
-
-
-class ViewHappened(msgspec.Struct, frozen=True, tag=True):
-    """The view of a room became more or less complete."""
-
-    topic: str
-    quality: Quality
-    silent: list[str]
-    as_of: WallMs | None
-    unreachable: list[str]
-
-
-class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
-    """The gateway has ended or refused a join or subscription that had been accepted."""
-
-    #: The room or user that the client has dropped.
-    topic: str
-    code: ErrorCode
-    message: str
-    #: The missing permission, if that is the cause. Without `join`, a room may still be watched.
-    action: Action | None = None
-
-
-class SessionEnded(msgspec.Struct, frozen=True, tag=True):
-    """The session ended, and the client will not reconnect."""
-
-    code: int
-    reason: str
-
-
-Presence = (
-    WelcomeHappened
-    | InterruptionHappened
-    | JoinHappened
-    | UpdateHappened
-    | LeaveHappened
-    | SnapshotCame
-    | CountHappened
-    | LagHappened
-    | StatusHappened
-    | ViewHappened
-    | RefusalHappened
-    | SessionEnded
-)
-
-
-class Tell(msgspec.Struct, frozen=True, tag=True):
-    """Pass an event to the application."""
-
-    event: Presence
-
-
 ReplicaEffect = Send | Report | Notify
 WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
 GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult | LimitReached
-SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell | FetchPermit

@@ -1,27 +1,61 @@
-"""The parts of an entry on which clients and servers agree: statuses, meta and ref."""
+"""The parts of an entry on which clients and servers agree: statuses, meta and ref.
+
+`core.vocabulary` has the entry as clients see it, and `core.values` as replicas store it.
+"""
 
 from __future__ import annotations
 
+import enum
 import hashlib
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
-from crdt import Row
-from presence_actors.core.ids import UserId
-from presence_actors.core.values import (
-    LeaveReason,
-    Meta,
-    decode_end,
-    decode_entry,
-    entry_intent,
-    entry_status,
-)
-from presence_actors.core.vocabulary import Entry, Leave
+__all__ = [
+    "Device",
+    "EntryStatus",
+    "IntentStatus",
+    "Meta",
+    "checksum_of",
+    "entry_ref",
+    "merge_patch",
+    "meta_size",
+]
 
-__all__ = ["checksum_of", "entry_of", "entry_ref", "leave_of", "merge_patch", "meta_size"]
+Meta = dict[str, object]
+Device = str
 
-# Measures and patches the `meta` of an entry.
+
+class EntryStatus(enum.IntEnum):
+    """The status of one device. Among a user's devices the greatest value wins."""
+
+    AWAY = 1
+    ONLINE = 2
+    DND = 3
+
+    @property
+    def word(self) -> str:
+        """The name of the status in client protocols."""
+        return _WORDS[self]
+
+    @classmethod
+    def of(cls, word: str) -> EntryStatus | None:
+        """Return the status with this name, or None."""
+        return _BY_NAME.get(word)
+
+
+_WORDS: Final = {status: status.name.lower() for status in EntryStatus}
+_BY_NAME: Final = {word: status for status, word in _WORDS.items()}
+
+
+class IntentStatus(enum.StrEnum):
+    """The status that a user chose for all devices. The empty string means no intent."""
+
+    NONE = ""
+    AWAY = "away"
+    DND = "dnd"
+    INVISIBLE = "invisible"
 
 
 def meta_size(meta: Meta) -> int:
@@ -47,9 +81,6 @@ def merge_patch(target: Meta, patch: Meta) -> Meta:
     return merged
 
 
-# Converts rows to the entries that clients see, and computes the checksum of a room.
-
-
 def entry_ref(key: tuple[str, str, str]) -> str:
     """Return the public id of an entry.
 
@@ -68,23 +99,3 @@ def checksum_of(refs: Iterable[str]) -> str:
     for ref in refs:
         checksum ^= int(ref, 16)
     return f"{checksum:x}"
-
-
-def entry_of(row: Row, *, ref: str | None) -> Entry:
-    """Return a live row as subscribers see it. `ref` is computed if it is None."""
-    value = decode_entry(row.value)
-    return Entry(
-        ref=entry_ref(row.key) if ref is None else ref,
-        key=UserId(row.key[1]),
-        status=entry_status(row.status).word,
-        device=value.device,
-        since=value.since,
-        meta=value.meta,
-        intent=entry_intent(row.status),
-    )
-
-
-def leave_of(key: tuple[str, str, str], row: Row | None) -> Leave:
-    """Return the leave that subscribers see. A live `row` means its user became invisible."""
-    reason = LeaveReason.LEFT if row is None or row.live else decode_end(row.value).reason
-    return Leave(ref=entry_ref(key), key=UserId(key[1]), reason=reason)

@@ -1,4 +1,18 @@
-"""The epochs of entries and intents, which decide between two writes before any stamp does."""
+"""The epochs of entries and intents, which decide between two writes before any stamp does.
+
+The epoch of an entry decides which holder owns its key. It is (resume, move), compared in that
+order. `resume` counts the client's attempts to resume its session, so two holders never share it.
+The holder raises `move`: the upper 24 bits are the number of the attachment under which it writes,
+and the lower 8 count refutations. A row alone therefore shows a replica whether the gateway has
+since attached elsewhere.
+
+The epoch of an intent's row has two parts, which merges between replicas compare in this order:
+
+* The *turn*. An intent takes the turn of the intent that it follows, and `invisible` adds one. So
+  `invisible` wins over an intent that was made without knowing of it.
+* The server time at which the user made the intent. The gateway sets it on arrival, so a delay on
+  the way to a replica does not make an intent look newer.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +34,7 @@ __all__ = [
     "turn_of",
 ]
 
-# The epoch of an entry, which decides which holder owns its key.
-#
-# ``epoch`` = (resume, move), compared in that order and before any stamp. `resume` counts the
-# client's attempts to resume its session, so two holders never share it. The holder raises `move`:
-# the upper 24 bits are the number of the attachment under which it writes, and the lower 8 count
-# refutations. A row alone therefore shows a replica whether the gateway has since attached
-# elsewhere.
+# --- entries --------------------------------------------------------------------------------------
 
 _REFUTATION_BITS: Final = 8
 #: Attachments of one gateway incarnation to one shard. Beyond: the gateway restarts.
@@ -62,14 +70,7 @@ def is_same_resume(epoch: int, other: int) -> bool:
     return epoch_resume(epoch) == epoch_resume(other)
 
 
-# Decides which of two intents of a user holds.
-#
-# The epoch of an intent's row has two parts, which merges between replicas compare in this order:
-#
-# * The *turn*. An intent takes the turn of the intent that it follows, and `invisible` adds one. So
-#   `invisible` wins over an intent that was made without knowing of it.
-# * The server time at which the user made the intent. The gateway sets it on arrival, so a delay on
-#   the way to a replica does not make an intent look newer.
+# --- intents --------------------------------------------------------------------------------------
 
 #: Milliseconds until the year 2109.
 _TIME_BITS: Final = 42

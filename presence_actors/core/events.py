@@ -1,6 +1,9 @@
 """The input of the machines: facts that a driver reports, named by past participles.
 
 Events carry no time. It is passed with each event, as `Now`.
+
+A client must not load this module, which needs `crdt`. Its events are defined in
+`core.session.interface`, and exported here too.
 """
 
 from __future__ import annotations
@@ -9,6 +12,8 @@ import msgspec
 
 from crdt import Row
 from presence_actors.core.commands import Command
+from presence_actors.core.contract import DeadlineReached
+from presence_actors.core.entries import Device, Meta
 from presence_actors.core.grants import Permit
 from presence_actors.core.ids import (
     ConnectionId,
@@ -20,16 +25,24 @@ from presence_actors.core.ids import (
     UserId,
     ZoneId,
 )
-from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
+from presence_actors.core.session.interface import (
+    AppAsked,
+    ConnectFailed,
+    ConnectionLost,
+    ConnectionOpened,
+    LogoutReported,
+    PermitFetched,
+    PermitOffered,
+    ServerSent,
+    SessionEvent,
+)
 from presence_actors.core.stored import StoredShard
-from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (
     Broadcast,
     ClientMessage,
     Identity,
-    ServerMessage,
     Talk,
 )
 
@@ -76,10 +89,6 @@ __all__ = [
     "Worker",
     "WorkerEvent",
 ]
-
-
-class DeadlineReached(msgspec.Struct, frozen=True, tag=True):
-    """The instant returned by `deadline()` was reached."""
 
 
 class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
@@ -328,80 +337,6 @@ class DrainCancelled(msgspec.Struct, frozen=True, tag=True):
     """The gateway may admit clients again."""
 
 
-# --- client session -----------------------------------------------------------------------------
-
-
-class ConnectionOpened(msgspec.Struct, frozen=True, tag=True):
-    """The requested connection is open."""
-
-    url: str
-
-
-class ConnectFailed(msgspec.Struct, frozen=True, tag=True):
-    """The requested connection could not be opened."""
-
-    url: str
-    reason: str
-
-
-class ConnectionLost(msgspec.Struct, frozen=True, tag=True):
-    """An open connection was closed or lost."""
-
-    code: int
-    reason: str
-    #: Whether the connection was the fallback (see `OpenConnection`).
-    fallback: bool = False
-
-
-class LogoutReported(msgspec.Struct, frozen=True, tag=True):
-    """The application has no further token, because its user is logged out."""
-
-    reason: str
-
-
-class ServerSent(msgspec.Struct, frozen=True, tag=True):
-    """A frame from the gateway."""
-
-    message: ServerMessage
-    #: As in `ConnectionLost`.
-    fallback: bool = False
-
-
-class AppAsked(msgspec.Struct, frozen=True, tag=True):
-    """The application made a request. `request` is returned with the answer.
-
-    The application passes `message` once. The machine remembers joined rooms and subscriptions, and
-    sends them again after each reconnect.
-    """
-
-    request: RequestId
-    message: ClientMessage
-
-
-class PermitOffered(msgspec.Struct, frozen=True, tag=True):
-    """The application gave a permit. `request` is returned with the gateway's answer.
-
-    The machine shows the permit on each connection, while any of its `topics` is joined or watched.
-    """
-
-    request: RequestId
-    topics: list[str]
-    permit: str
-    expires: WallMs | None = None
-    #: Whether the driver can perform `FetchPermit` for it.
-    is_renewable: bool = False
-    #: Offers of one source share one permit: that of the greatest `request`.
-    source: int | None = None
-
-
-class PermitFetched(msgspec.Struct, frozen=True, tag=True):
-    """The result of `FetchPermit`. Without a permit, the fetch has failed."""
-
-    offer: RequestId
-    permit: str | None = None
-    expires: WallMs | None = None
-
-
 ReplicaEvent = MessagesReceived | ClusterChanged | NoticeAnswered | DeadlineReached
 DiskEvent = DiskRead | SaveAnswered | FlushRequested | OpenRequested
 WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreRequested
@@ -425,16 +360,5 @@ GatewayEvent = (
     | ClientTurnedAway
     | MessagesReceived
     | ClusterChanged
-    | DeadlineReached
-)
-SessionEvent = (
-    ConnectionOpened
-    | ConnectFailed
-    | ConnectionLost
-    | LogoutReported
-    | ServerSent
-    | AppAsked
-    | PermitOffered
-    | PermitFetched
     | DeadlineReached
 )

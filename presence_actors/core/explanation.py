@@ -1,4 +1,8 @@
-"""Explains a user's status, from a gateway's view and the seats' reports."""
+"""Explains a user's status, from a gateway's view and the seats' reports.
+
+The status and its rule come from `fold_user`, through `Standing`. This module decides no status:
+it adds what only the holders of the sessions have, and merges the rings into one history.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ __all__ = [
     "explain",
 ]
 
-# The transitions of a user's sessions and intent, as gateways and workers record them.
+# --- transitions, as gateways and workers record them ---------------------------------------------
 
 
 class Cause(enum.StrEnum):
@@ -127,7 +131,7 @@ def describe(recorded: Recorded) -> str:
     return recorded.cause if text is None else text.format(recorded.detail)
 
 
-# The explanation of a user's status, and the parts from which a gateway assembles it.
+# --- the explanation and its parts ----------------------------------------------------------------
 
 
 class StatusRule(enum.StrEnum):
@@ -315,10 +319,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     awaits_clients_until: WallMs | None = None
 
 
-# Assembles the explanation of a user's status from a gateway's view and the seats' reports.
-#
-# The status and its rule come from `fold_user`, through `Standing`. This module decides no status:
-# it adds what only the holders of the sessions have, and merges the rings into one history.
+# --- assembling it --------------------------------------------------------------------------------
 
 #: {seat: its report, or None if it did not answer}.
 Reports = Mapping[NodeName, SeatReport | None]
@@ -397,7 +398,7 @@ def _special_case(
     return standing.rule
 
 
-# Entries.
+# --- its entries ----------------------------------------------------------------------------------
 
 
 def _stored_entry(standing: Standing, stored: StoredEntry, reports: Reports) -> ExplainedEntry:
@@ -459,7 +460,7 @@ def _ref_of(standing: Standing, session: str) -> str:
     return entry_ref((user_topic(standing.namespace, user), user, session))
 
 
-# The history.
+# --- its history ----------------------------------------------------------------------------------
 
 
 def _history(standing: Standing, answered: Mapping[NodeName, SeatReport]) -> list[Recorded]:

@@ -1,4 +1,9 @@
-"""What tokens and permits allow. The edge verifies both; the gateway machine enforces them."""
+"""What tokens and permits allow. The edge verifies both; the gateway machine enforces them.
+
+A user's token has no scopes: it identifies the user, and users may always change their own
+presence. An app server's token has at least one scope. Each allows one kind of operation on other
+users.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +19,8 @@ from presence_actors.core.instants import WallMs
 
 __all__ = ["Action", "Grants", "Names", "Permit", "Scope", "known_scopes"]
 
-# The permissions that a verified token can grant.
-#
-# A user's token has no scopes: it identifies the user, and users may always change their own
-# presence. An app server's token has at least one scope. Each allows one kind of operation on other
-# users.
+_ROOM: Final = "room:"
+_USER: Final = "user:"
 
 
 class Scope(enum.StrEnum):
@@ -50,12 +52,6 @@ def known_scopes(names: Iterable[str]) -> tuple[Scope, ...]:
     """
     given = dict.fromkeys(names)
     return tuple(scope for scope in Scope if scope.value in given)
-
-
-# What tokens and permits allow. The edge verifies both; the gateway machine enforces them.
-
-_ROOM: Final = "room:"
-_USER: Final = "user:"
 
 
 class Action(enum.StrEnum):

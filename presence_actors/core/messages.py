@@ -1,4 +1,20 @@
-"""Messages between machines. They carry batches and are independent of the transport."""
+"""Messages between machines. They carry batches and are independent of the transport.
+
+In one tick, a process sends each other process at most one frame (`wire.peer`), for all shards.
+
+* Gateway and worker: one stream of numbered `Segment`s, repeated until acknowledged. The gateway
+  sends `Attach` for each shard that it uses at this worker, then `Operations`. The worker sends
+  `Changed`. Beside the stream, `Beat` and `BeatAck` show that both are alive.
+* Worker and worker: `GossipDelta` carries the next range of a map's change log. `GossipPromise`
+  states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
+  the answer that cannot wait for one of them.
+* `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
+* Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
+  `HandoverAck` asks for the next.
+* Workers of different zones: `ZoneReport` lists the workers of a zone.
+
+A receiver skips fields that it does not know, so a later release may add fields with defaults.
+"""
 
 from __future__ import annotations
 
@@ -50,73 +66,6 @@ __all__ = [
     "ZoneReport",
 ]
 
-# Lists the gateways of a zone that may be running, and so may hold sessions.
-#
-# Silence never shows that a gateway is dead, and neither does a successor on another machine: Ray
-# also replaces the processes of a machine that is only cut off. The supervisor therefore keeps each
-# incarnation on the roster until it has evidence of its end.
-
-
-class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The incarnations of one zone's gateways.
-
-    >>> first, second = NodeId("a/g0/1"), NodeId("a/g0/2")
-    >>> [Roster({first: "x"}).started(second, machine).is_dead(first) for machine in "xy"]
-    [True, False]
-    """
-
-    #: {incarnation that may be running: its machine}.
-    running: dict[NodeId, str] = {}
-    #: The incarnation of each gateway that is the newest among the dead.
-    ended: dict[NodeName, NodeId] = {}
-    #: When an operator last removed a machine, and with it the files of its workers.
-    removed_at: WallMs = WallMs(0)
-
-    def started(self, gateway: NodeId, machine: str) -> Roster:
-        """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
-        name = name_of(gateway)
-        if gateway in self.running or gateway == self.ended.get(name):
-            return self
-        before = [one for one, at in self.running.items() if at == machine and name_of(one) == name]
-        return replace(self, running={**self.running, gateway: machine}).without(before)
-
-    def without(self, dead: Collection[NodeId]) -> Roster:
-        """Record that these incarnations have ended."""
-        running = {one: machine for one, machine in self.running.items() if one not in dead}
-        ended = {name_of(one): one for one in sorted([*self.ended.values(), *dead])}
-        return replace(self, running=running, ended=ended)
-
-    def without_machine(self, machine: str, wall: WallMs) -> Roster:
-        """Record an operator's word that a machine is off, and will not return."""
-        dead = [one for one, at in self.running.items() if at == machine]
-        return replace(self, removed_at=wall).without(dead)
-
-    def is_dead(self, gateway: NodeId) -> bool:
-        """Return whether an incarnation has ended. One that is newer than the roster has not."""
-        if gateway in self.running:
-            return False
-        known = [*self.running, *self.ended.values()]
-        namesakes = [one for one in known if name_of(one) == name_of(gateway)]
-        return gateway in known or not namesakes or any(is_newer(one, gateway) for one in namesakes)
-
-
-# Messages between machines. They carry batches and are independent of the transport.
-#
-# In one tick, a process sends each other process at most one frame (`wire.peer`), for all shards.
-#
-# * Gateway and worker: one stream of numbered `Segment`s, repeated until acknowledged. The gateway
-#   sends `Attach` for each shard that it uses at this worker, then `Operations`. The worker sends
-#   `Changed`. Beside the stream, `Beat` and `BeatAck` show that both are alive.
-# * Worker and worker: `GossipDelta` carries the next range of a map's change log. `GossipPromise`
-#   states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
-#   the answer that cannot wait for one of them.
-# * `Broadcasts` relays messages between clients. They are sent once, and neither stored nor
-# repeated.
-# * Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
-#   `HandoverAck` asks for the next.
-# * Workers of different zones: `ZoneReport` lists the workers of a zone.
-#
-# A receiver skips fields that it does not know, so a later release may add fields with defaults.
 
 #: The two maps of a shard, by their number on the wire.
 PRESENCE = 0
@@ -164,6 +113,53 @@ class Layout(msgspec.Struct, frozen=True, omit_defaults=True):
     resting: tuple[NodeName, ...] = ()
     #: The number of changes since the cluster started.
     version: _Number = 0
+
+
+class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The incarnations of one zone's gateways that may be running, and so may hold sessions.
+
+    Silence never shows that a gateway is dead, and neither does a successor on another machine: Ray
+    also replaces the processes of a machine that is only cut off. The supervisor therefore keeps
+    each incarnation on the roster until it has evidence of its end.
+
+    >>> first, second = NodeId("a/g0/1"), NodeId("a/g0/2")
+    >>> [Roster({first: "x"}).started(second, machine).is_dead(first) for machine in "xy"]
+    [True, False]
+    """
+
+    #: {incarnation that may be running: its machine}.
+    running: dict[NodeId, str] = {}
+    #: The incarnation of each gateway that is the newest among the dead.
+    ended: dict[NodeName, NodeId] = {}
+    #: When an operator last removed a machine, and with it the files of its workers.
+    removed_at: WallMs = WallMs(0)
+
+    def started(self, gateway: NodeId, machine: str) -> Roster:
+        """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
+        name = name_of(gateway)
+        if gateway in self.running or gateway == self.ended.get(name):
+            return self
+        before = [one for one, at in self.running.items() if at == machine and name_of(one) == name]
+        return replace(self, running={**self.running, gateway: machine}).without(before)
+
+    def without(self, dead: Collection[NodeId]) -> Roster:
+        """Record that these incarnations have ended."""
+        running = {one: machine for one, machine in self.running.items() if one not in dead}
+        ended = {name_of(one): one for one in sorted([*self.ended.values(), *dead])}
+        return replace(self, running=running, ended=ended)
+
+    def without_machine(self, machine: str, wall: WallMs) -> Roster:
+        """Record an operator's word that a machine is off, and will not return."""
+        dead = [one for one, at in self.running.items() if at == machine]
+        return replace(self, removed_at=wall).without(dead)
+
+    def is_dead(self, gateway: NodeId) -> bool:
+        """Return whether an incarnation has ended. One that is newer than the roster has not."""
+        if gateway in self.running:
+            return False
+        known = [*self.running, *self.ended.values()]
+        namesakes = [one for one in known if name_of(one) == name_of(gateway)]
+        return gateway in known or not namesakes or any(is_newer(one, gateway) for one in namesakes)
 
 
 class ZoneReport(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -25,7 +25,10 @@ import msgspec
 
 from crdt import Row
 from crdt.hlc import WALL_MS_MAX
+from presence_actors.core.entries import Device, EntryStatus, IntentStatus, Meta, entry_ref
+from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.vocabulary import Entry, Leave
 
 __all__ = [
     "FOR_ALL",
@@ -53,16 +56,15 @@ __all__ = [
     "decode_notified",
     "encode_value",
     "entry_intent",
+    "entry_of",
     "entry_status",
     "is_ephemeral",
     "is_unsure",
+    "leave_of",
     "overdue_since",
     "pack_status",
     "with_intent_of",
 ]
-
-Meta = dict[str, object]
-Device = str
 
 #: The `session` part of the keys of a user's three durable records.
 INTENT_KEY: Final = "intent"
@@ -81,40 +83,7 @@ _STATUS_MASK: Final = 0x0F
 #: The bits of the status byte that hold the user's intent.
 _INTENT_MASK: Final = 0x30
 _INTENT_SHIFT: Final = 4
-
-
-class EntryStatus(enum.IntEnum):
-    """The status of one device. Among a user's devices the greatest value wins."""
-
-    AWAY = 1
-    ONLINE = 2
-    DND = 3
-
-    @property
-    def word(self) -> str:
-        """The name of the status in client protocols."""
-        return _WORDS[self]
-
-    @classmethod
-    def of(cls, word: str) -> EntryStatus | None:
-        """Return the status with this name, or None."""
-        return _BY_NAME.get(word)
-
-
-_WORDS: Final = {status: status.name.lower() for status in EntryStatus}
-_BY_NAME: Final = {word: status for status, word in _WORDS.items()}
 _BY_NUMBER: Final = {int(status): status for status in EntryStatus}
-
-
-class IntentStatus(enum.StrEnum):
-    """The status that a user chose for all devices. The empty string means no intent."""
-
-    NONE = ""
-    AWAY = "away"
-    DND = "dnd"
-    INVISIBLE = "invisible"
-
-
 #: The intents, indexed by their numbers in a status byte.
 _INTENT_STATUSES: Final = tuple(IntentStatus)
 
@@ -314,3 +283,23 @@ def with_intent_of(packed: int, stored: int) -> int:
 def is_unsure(packed: int) -> bool:
     """Return whether the gateway wrote the row before it had loaded the user's intent."""
     return bool(packed & UNSURE)
+
+
+def entry_of(row: Row, *, ref: str | None) -> Entry:
+    """Return a live row as subscribers see it. `ref` is computed if it is None."""
+    value = decode_entry(row.value)
+    return Entry(
+        ref=entry_ref(row.key) if ref is None else ref,
+        key=UserId(row.key[1]),
+        status=entry_status(row.status).word,
+        device=value.device,
+        since=value.since,
+        meta=value.meta,
+        intent=entry_intent(row.status),
+    )
+
+
+def leave_of(key: tuple[str, str, str], row: Row | None) -> Leave:
+    """Return the leave that subscribers see. A live `row` means its user became invisible."""
+    reason = LeaveReason.LEFT if row is None or row.live else decode_end(row.value).reason
+    return Leave(ref=entry_ref(key), key=UserId(key[1]), reason=reason)

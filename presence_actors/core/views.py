@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable
 
 import msgspec
 
-from presence_actors.core.ids import NodeId, NodeName, SessionId, ShardId, UserId, ZoneId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, UserId, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import GatewayReport
 
@@ -18,9 +17,7 @@ __all__ = [
     "HttpSessionsView",
     "NoticesView",
     "PeerLag",
-    "Phase",
     "ReplicaView",
-    "SessionView",
     "WorkerView",
     "ZoneView",
     "zone_lags",
@@ -193,31 +190,3 @@ def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, 
             before = worst.get(zone, 0)
             worst[zone] = None if lag is None or before is None else max(lag, before)
     return dict(sorted(worst.items()))
-
-
-class Phase(enum.StrEnum):
-    """The connection state of a session."""
-
-    WAITING = "waiting"
-    CONNECTING = "connecting"
-    GREETING = "greeting"
-    STANDING = "standing"
-    ENDED = "ended"
-
-
-class SessionView(msgspec.Struct, frozen=True):
-    """A session, for diagnostics and metrics."""
-
-    phase: Phase
-    url: str
-    urls: list[str]
-    session: SessionId | None
-    user: UserId | None
-    resume: int
-    attempts: int
-    rooms: list[str]
-    topics: int
-    users: int
-    entries: int
-    pending: int
-    rtt_ms: int | None

@@ -14,10 +14,10 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Action, Grants, Scope
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.values import Meta
 
 __all__ = [
     "DOUBT_CAP",

@@ -16,6 +16,7 @@ from msgspec import UNSET, UnsetType
 
 from presence_actors.config import parse_duration
 from presence_actors.core.commands import Hide, Publish, Revoke, RevokeToken, http_session_id
+from presence_actors.core.entries import Meta
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -27,7 +28,6 @@ from presence_actors.core.limits import (
     ROOMS_PER_SESSION_MAX,
     TEXT_CHARACTERS_MAX,
 )
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import ErrorCode, Hello, Intent, Set
 from presence_actors.errors import ConfigError
 from presence_actors.wire.native import decode_client, encode_client

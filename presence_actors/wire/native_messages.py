@@ -10,6 +10,7 @@ from typing import Final, cast, get_args
 
 import msgspec
 
+from presence_actors.core.entries import EntryStatus, IntentStatus, Meta
 from presence_actors.core.ids import SessionId
 from presence_actors.core.limits import (
     CLIENT_FRAME_BYTES_MAX,
@@ -22,7 +23,6 @@ from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
     TEXT_CHARACTERS_MAX,
 )
-from presence_actors.core.values import EntryStatus, IntentStatus, Meta
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,

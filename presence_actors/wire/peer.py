@@ -1,4 +1,17 @@
-"""Encodes messages between the cluster's processes, one batch per MessagePack frame."""
+"""Encodes messages between the cluster's processes, one batch per MessagePack frame.
+
+A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame of an
+unknown format is refused explicitly instead of misread. The CRC-32 catches errors that TCP's
+checksum misses. A frame with one wrong byte can still be valid, and rows that it wrongly
+acknowledges would never be sent again.
+
+A message is a map of named fields, and the decoder skips fields that it does not know. A later
+release can therefore add a field with a default and keep the version. Each row is an array,
+except in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
+
+A frame has the version of its link. Every release speaks at least the newest version of the
+release before it, because the two run side by side during a rolling restart.
+"""
 
 from __future__ import annotations
 
@@ -30,19 +43,6 @@ __all__ = [
     "encode_question",
 ]
 
-# Encodes messages between the cluster's processes, one batch per MessagePack frame.
-#
-# A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame of an
-# unknown format is refused explicitly instead of misread. The CRC-32 catches errors that TCP's
-# checksum misses. A frame with one wrong byte can still be valid, and rows that it wrongly
-# acknowledges would never be sent again.
-#
-# A message is a map of named fields, and the decoder skips fields that it does not know. A later
-# release can therefore add a field with a default and keep the version. Each row is an array,
-# except in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
-#
-# A frame has the version of its link. Every release speaks at least the newest version of the
-# release before it, because the two run side by side during a rolling restart.
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
@@ -164,7 +164,7 @@ _BODY: Final = cast(
 )
 
 
-# Encodes the question that a gateway asks each seat about a user, and the seats' reports.
+# --- the question that a gateway asks each seat about a user, and the seats' reports --------------
 
 #: The subject of the inquiry.
 SUBJECT: Final = "explain"

@@ -1,4 +1,10 @@
-"""Validates the ids, texts and numbers of every client protocol, and refuses invalid frames."""
+"""Validates the ids, texts and numbers of every client protocol, and refuses invalid frames.
+
+Ids are normalised to Unicode NFC, so that spellings that look the same are equal. Control
+characters are refused because ids appear in logs, tables and terminals.
+
+Numbers must be readable by other clients: JSON has no limits, but parsers do.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +31,6 @@ __all__ = [
     "split_watched",
 ]
 
-# The error for an invalid client frame.
 
 #: The message for a string that UTF-8 cannot encode.
 LONE_SURROGATE: Final = (
@@ -80,10 +85,7 @@ def json_error_reason(data: str | bytes, error: Exception) -> str:
     return f"{constants[0]} is not a JSON value" if constants else str(error)
 
 
-# Validates and normalises topic, user and session ids.
-#
-# Ids are normalised to Unicode NFC, so that spellings that look the same are equal. Control
-# characters are refused because ids appear in logs, tables and terminals.
+# --- ids and texts --------------------------------------------------------------------------------
 
 ROOM: Final = "room:"
 USER: Final = "user:"
@@ -194,7 +196,7 @@ def _is_clean(text: str) -> bool:
     return not any(unicodedata.category(character) in _FORBIDDEN for character in text)
 
 
-# Checks that other clients can read a client's numbers. JSON has no limits, but parsers do.
+# --- numbers --------------------------------------------------------------------------------------
 
 _INTEGER_MAX: Final = (1 << 63) - 1
 #: Browsers silently round larger integers (RFC 8259, section 6).

@@ -25,12 +25,6 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["Handshake", "Heartbeat", "Reaction", "ReconnectPolicy"]
 
-# Decides whether a client dials again, which gateway, and when.
-#
-# A *round* tries each known gateway once. The first round fits into the grace period, so that
-# subscribers do not notice the interruption. The backoff lies between rounds, so that a dead
-# gateway costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all
-# reconnect at the same moment.
 
 #: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
 _QUICK_MS_MAX: Final = 1_000
@@ -47,6 +41,8 @@ _REFUSED_JITTER_MS: Final = 250
 #: So many refused tokens in a row, over about three minutes, end the session.
 _REFUSALS_MAX: Final = 12
 _FINAL_CODES: Final = range(4400, 4500)
+#: The timeout for a pong, unless a quarter of the lease is shorter.
+_ANSWER_MS_MAX: Final = 5_000
 
 
 class Reaction(enum.Enum):
@@ -58,7 +54,12 @@ class Reaction(enum.Enum):
 
 
 class ReconnectPolicy:
-    """Tracks the known gateways and the attempts to reach one.
+    """Decides whether a client dials again, which gateway, and when.
+
+    A *round* tries each known gateway once. The first round fits into the grace period, so that
+    subscribers do not notice the interruption. The backoff lies between rounds, so that a dead
+    gateway costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all
+    reconnect at the same moment.
 
     Args:
         urls: The gateways to try, in this order. Others are learnt later.
@@ -192,11 +193,8 @@ def _with_path(url: str) -> str:
     return url if path else f"{scheme}://{host}/ws"
 
 
-# Builds each `hello`, and keeps what the last `welcome` assigned to the session.
-
-
 class Handshake:
-    """The identity of a session across its connections."""
+    """Builds each `hello`, and keeps what the last `welcome` assigned to the session."""
 
     def __init__(self, token: str | None, device: str) -> None:
         self.token = token
@@ -256,21 +254,15 @@ class Handshake:
         return status if used_at == reported_use else ""
 
 
-# Schedules a client's heartbeats and detects an unresponsive gateway.
-#
-# Any frame proves liveness, in both directions. A client sends a heartbeat when it has sent nothing
-# or received nothing for about one interval. The heartbeat requests a pong unless a frame arrived
-# within the last half interval, so a busy connection needs no pongs.
-#
-# Only an unanswered ping marks a gateway as unresponsive. Silence alone proves nothing, because the
-# client may have been suspended.
-
-#: The timeout for a pong, unless a quarter of the lease is shorter.
-_ANSWER_MS_MAX: Final = 5_000
-
-
 class Heartbeat:
-    """Times the heartbeats of a session, across its connections.
+    """Times the heartbeats of a session, and detects an unresponsive gateway.
+
+    Any frame proves liveness, in both directions. A client sends a heartbeat when it has sent
+    nothing or received nothing for about one interval. The heartbeat requests a pong unless a frame
+    arrived within the last half interval, so a busy connection needs no pongs.
+
+    Only an unanswered ping marks a gateway as unresponsive. Silence alone proves nothing, because
+    the client may have been suspended.
 
     Args:
         heartbeat_ms: The interval within which a frame should be sent, and one received.

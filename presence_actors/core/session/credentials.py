@@ -7,15 +7,26 @@ from dataclasses import dataclass
 from typing import Final
 
 from presence_actors.core.contract import Rng
-from presence_actors.core.effects import FetchPermit, Resolve, Say, SessionEffect
-from presence_actors.core.events import PermitFetched, PermitOffered
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.session.interface import (
+    FetchPermit,
+    PermitFetched,
+    PermitOffered,
+    Resolve,
+    Say,
+    SessionEffect,
+)
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, Pong, ShowPermit
 
 __all__ = ["Permits", "ServerClock", "TokenRefresh"]
 
-# Estimates the gateway's wall clock from the client's monotonic clock.
+#: With less validity left, no refresh is tried. The next connection sends a new token.
+_REMAINING_MS_MIN: Final = 500
+#: How long restated requests wait for permits. It leaves most of the grace period.
+_HOLD_MS_MAX: Final = 5_000
+_RETRY_MS_MIN: Final = 1_000
+_TEMPORARY: Final = (ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED)
 
 
 class ServerClock:
@@ -41,17 +52,11 @@ class ServerClock:
         return None if self._offset_ms is None else WallMs(instant + self._offset_ms)
 
 
-# Schedules when a client sends its gateway a newer token or permit.
-#
-# A refresh is due after 80 to 90% of the token's remaining validity. If no token is available then,
-# the next attempt follows after the same share of the rest.
-
-#: With less validity left, no refresh is tried. The next connection sends a new token.
-_REMAINING_MS_MIN: Final = 500
-
-
 class TokenRefresh:
-    """Times the token refreshes of one session.
+    """Schedules when a client sends its gateway a newer token or permit.
+
+    A refresh is due after 80 to 90% of the token's remaining validity. If no token is available
+    then, the next attempt follows after the same share of the rest.
 
     Args:
         rng: The source of jitter, since many tokens may have been issued at the same moment.
@@ -84,18 +89,6 @@ class TokenRefresh:
             self.due_at = Instant(now + int(remaining_ms * (0.8 + 0.1 * self._rng.random())))
 
 
-# Shows a session's permits on each connection, and renews them before they expire.
-#
-# After a reconnect the restated requests wait until the gateway has answered the permits. The last
-# permit is shown first, so that a reconnect works while the app server is down. A new one is
-# fetched only if that one is of no use.
-
-#: How long restated requests wait for permits. It leaves most of the grace period.
-_HOLD_MS_MAX: Final = 5_000
-_RETRY_MS_MIN: Final = 1_000
-_TEMPORARY: Final = (ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED)
-
-
 @dataclass(slots=True)
 class _Permit:
     """A permit and its renewals."""
@@ -116,7 +109,11 @@ class _Permit:
 
 
 class Permits:
-    """Tracks the permits of one session.
+    """Shows a session's permits on each connection, and renews them before they expire.
+
+    After a reconnect the restated requests wait until the gateway has answered the permits. The
+    last permit is shown first, so that a reconnect works while the app server is down. A new one is
+    fetched only if that one is of no use.
 
     Args:
         clock: Gives the server's time, by which permits expire.

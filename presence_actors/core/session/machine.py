@@ -1,42 +1,60 @@
-"""The client's state machine: connects, detects a loss, reconnects, and restores its session."""
+"""The client's state machine: connects, detects a loss, reconnects, and restores its session.
+
+A session outlives its connections::
+
+    waiting --dial--> connecting --opened, hello--> greeting --welcome--> standing
+       ^                  |                             |                    |
+       +------------------+-----------------------------+--- lost or silent -+
+
+A connection to an unresponsive gateway stays open as the *fallback* while another gateway is
+tried. If a frame arrives on the fallback before the next welcome, the session continues there.
+
+Rules:
+
+* Each attempt to resume carries a greater number than the last. If two gateways hold the session,
+  the number decides which of them keeps it.
+* `ReconnectPolicy` decides whether a close is final, and chooses the gateway and the delay.
+* After a drain (`goaway`, close 1012) the client reconnects at the given time, or at a random one.
+* If the driver can get new tokens, the client refreshes its token before expiry.
+* A session belongs to one user. It ends when the tokens turn to another user, or to none.
+* Unanswered requests are sent again, after the permits. All of them are idempotent.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.contract import Rng
-from presence_actors.core.effects import (
-    CloseConnection,
-    InterruptionHappened,
-    OpenConnection,
-    Resolve,
-    Say,
-    SessionEffect,
-    SessionEnded,
-    Tell,
-    WelcomeHappened,
-)
-from presence_actors.core.events import (
-    AppAsked,
-    ConnectFailed,
-    ConnectionLost,
-    ConnectionOpened,
-    DeadlineReached,
-    LogoutReported,
-    PermitFetched,
-    PermitOffered,
-    ServerSent,
-    SessionEvent,
-)
+from presence_actors.core.contract import DeadlineReached, Rng
+from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.session.connection import Handshake, Heartbeat, Reaction, ReconnectPolicy
 from presence_actors.core.session.credentials import Permits, ServerClock, TokenRefresh
+from presence_actors.core.session.interface import (
+    AppAsked,
+    CloseConnection,
+    ConnectFailed,
+    ConnectionLost,
+    ConnectionOpened,
+    InterruptionHappened,
+    LogoutReported,
+    OpenConnection,
+    PermitFetched,
+    PermitOffered,
+    Phase,
+    Resolve,
+    Say,
+    ServerSent,
+    SessionEffect,
+    SessionEnded,
+    SessionEvent,
+    SessionView,
+    Tell,
+    WelcomeHappened,
+)
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
-from presence_actors.core.values import Meta
-from presence_actors.core.views import Phase, SessionView
 from presence_actors.core.vocabulary import (
     OTHER_USER,
     Bye,
@@ -67,75 +85,8 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.errors import InvariantBroken
 
-__all__ = ["Phase", "PublicState", "SessionMachine"]
+__all__ = ["SessionMachine"]
 
-# The session state that an application can read at any time, even while disconnected.
-
-
-class PublicState:
-    """Gives read access to the session's own presence and to the state that it watches."""
-
-    def __init__(self, requests: Requests, presence: PresenceState) -> None:
-        self._requests = requests
-        self._presence = presence
-
-    @property
-    def rooms(self) -> list[str]:
-        """The rooms that the session has joined or is joining."""
-        return self._requests.rooms
-
-    def who(self, topic: str) -> dict[UserId, list[Entry]]:
-        """Return the users in a watched room, each with their devices."""
-        return self._presence.who(topic)
-
-    def entries(self, topic: str) -> dict[str, Entry]:
-        """Return the entries of a watched room by ref."""
-        return self._presence.entries(topic)
-
-    @property
-    def statuses(self) -> dict[str, StatusFrame]:
-        """The statuses of the watched users, where known."""
-        return self._presence.statuses
-
-    def status(self, user: str) -> StatusFrame | None:
-        """Return the status of one watched user, if it is known."""
-        return self._presence.status(user)
-
-    def view(self, topic: str) -> ViewFrame:
-        """Return how complete a watched room is and, if it is stale, since when."""
-        return self._presence.view(topic)
-
-    def is_synced(self, topic: str) -> bool:
-        """Return whether a watched room was confirmed on the current connection."""
-        return self._presence.is_synced(topic)
-
-    def meta(self, topic: str) -> Meta | None:
-        """Return this session's meta in a room, or None if it has not joined the room."""
-        return self._requests.meta(topic)
-
-
-# The client's state machine: connects, detects a loss, reconnects, and restores its session.
-#
-# A session outlives its connections::
-#
-#     waiting --dial--> connecting --opened, hello--> greeting --welcome--> standing
-#        ^                  |                             |                    |
-#        +------------------+-----------------------------+--- lost or silent -+
-#
-# A connection to an unresponsive gateway stays open as the *fallback* while another gateway is
-# tried. If a frame arrives on the fallback before the next welcome, the session continues there.
-#
-# Rules:
-#
-# * Each attempt to resume carries a greater number than the last. If two gateways hold the session,
-#   the number decides which of them keeps it.
-# * `core.session.connection` decides whether a close is final, and chooses the gateway and the
-# delay.
-# * After a drain (`goaway`, close 1012) the client reconnects at the given time, or at a random
-# one.
-# * If the driver can get new tokens, the client refreshes its token before expiry.
-# * A session belongs to one user. It ends when the tokens turn to another user, or to none.
-# * Unanswered requests are sent again, after the permits. All of them are idempotent.
 
 #: A deadline handled later than this means that the client stalled, and may have unread frames.
 _LATE_MS: Final = 20
@@ -156,7 +107,7 @@ _CLOSES: Final = {
 }
 
 
-class SessionMachine(PublicState):
+class SessionMachine:
     """Manages the session of one client. A driver opens the sockets and transfers the frames.
 
     Topics include their prefix (``room:lobby``). After `CloseConnection` the driver reports no more
@@ -185,7 +136,8 @@ class SessionMachine(PublicState):
         self._handshake = Handshake(token, device)
         self._clock = ServerClock()
         self._rng = rng
-        super().__init__(Requests(status), PresenceState())
+        self._requests = Requests(status)
+        self._presence = PresenceState()
 
         self._phase = Phase.WAITING
         #: Whether a connection to an unresponsive gateway is still open.
@@ -273,7 +225,7 @@ class SessionMachine(PublicState):
             rtt_ms=self._clock.rtt_ms,
         )
 
-    # --- state for the application ----------------------------------------------------------------
+    # --- state that the application can read, even while disconnected -----------------------------
 
     @property
     def phase(self) -> Phase:
@@ -294,6 +246,40 @@ class SessionMachine(PublicState):
     def permit_offers(self) -> list[RequestId]:
         """The offers for which the machine may still ask with `FetchPermit`."""
         return self._permits.offers
+
+    @property
+    def rooms(self) -> list[str]:
+        """The rooms that the session has joined or is joining."""
+        return self._requests.rooms
+
+    def who(self, topic: str) -> dict[UserId, list[Entry]]:
+        """Return the users in a watched room, each with their devices."""
+        return self._presence.who(topic)
+
+    def entries(self, topic: str) -> dict[str, Entry]:
+        """Return the entries of a watched room by ref."""
+        return self._presence.entries(topic)
+
+    @property
+    def statuses(self) -> dict[str, StatusFrame]:
+        """The statuses of the watched users, where known."""
+        return self._presence.statuses
+
+    def status(self, user: str) -> StatusFrame | None:
+        """Return the status of one watched user, if it is known."""
+        return self._presence.status(user)
+
+    def view(self, topic: str) -> ViewFrame:
+        """Return how complete a watched room is and, if it is stale, since when."""
+        return self._presence.view(topic)
+
+    def is_synced(self, topic: str) -> bool:
+        """Return whether a watched room was confirmed on the current connection."""
+        return self._presence.is_synced(topic)
+
+    def meta(self, topic: str) -> Meta | None:
+        """Return this session's meta in a room, or None if it has not joined the room."""
+        return self._requests.meta(topic)
 
     # --- connections ----------------------------------------------------------------------------
 

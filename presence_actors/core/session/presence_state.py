@@ -18,7 +18,11 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.effects import (
+from presence_actors.core.entries import checksum_of
+from presence_actors.core.ids import UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
+from presence_actors.core.session.interface import (
     CountHappened,
     JoinHappened,
     LagHappened,
@@ -29,10 +33,6 @@ from presence_actors.core.effects import (
     UpdateHappened,
     ViewHappened,
 )
-from presence_actors.core.entries import checksum_of
-from presence_actors.core.ids import UserId
-from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import (
     Count,
     Diff,

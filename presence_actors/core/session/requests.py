@@ -13,7 +13,12 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.effects import (
+from presence_actors.core.entries import IntentStatus, Meta, merge_patch
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import RequestId
+from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
+from presence_actors.core.session.interface import (
     Presence,
     RefusalHappened,
     Resolve,
@@ -21,13 +26,7 @@ from presence_actors.core.effects import (
     SessionEffect,
     Tell,
 )
-from presence_actors.core.entries import merge_patch
-from presence_actors.core.grants import Action
-from presence_actors.core.ids import RequestId
-from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.session.presence_state import PresenceState
-from presence_actors.core.values import IntentStatus, Meta
 from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,

@@ -1,4 +1,10 @@
-"""Tracks when leases expire, and when their expiry must wait."""
+"""Tracks when leases expire, and when their expiry must wait.
+
+A `LeaseTable` stores one expiry per key. Renewing is one dictionary write, because it happens on
+every heartbeat. A heap stores *some* instant at or before each key's expiry, and is corrected
+only when that instant is reached. The cost of sorting therefore depends on the number of keys and
+their lease time, not on the number of heartbeats.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +18,6 @@ from presence_actors.core.instants import Instant
 
 __all__ = ["Agenda", "AwaitedClients", "LeaseTable", "StallGuard", "earliest_deadline"]
 
-# Tracks when leases expire.
-#
-# A `LeaseTable` stores one expiry per key. Renewing is one dictionary write, because it happens on
-# every heartbeat. A heap stores *some* instant at or before each key's expiry, and is corrected
-# only when that instant is reached. The cost of sorting therefore depends on the number of keys and
-# their lease time, not on the number of heartbeats.
 
 K = TypeVar("K", bound=int | str | tuple[object, ...])
 #: Fewer stale items are not worth rebuilding the heap.
@@ -152,15 +152,12 @@ def earliest_deadline(*tables: _HasDeadline) -> Instant | None:
     return earliest
 
 
-# Keeps a machine from expiring leases right after a stall.
-#
-# After a process was suspended or its event loop blocked, every lease looks expired while the
-# heartbeats that would renew it are still unread. So a machine that runs `stall_ms` late expires
-# nothing for `span_ms`. It still handles input and sends.
-
-
 class StallGuard:
-    """Tracks whether a machine has just resumed from a stall.
+    """Keeps a machine from expiring leases right after a stall.
+
+    After a process was suspended or its event loop blocked, every lease looks expired while the
+    heartbeats that would renew it are still unread. So a machine that runs `stall_ms` late expires
+    nothing for `span_ms`. It still handles input and sends.
 
     >>> guard = StallGuard(Instant(0), stall_ms=1_000, span_ms=500)
     >>> guard.note(due=Instant(100), now=Instant(1_100))
@@ -195,14 +192,11 @@ class StallGuard:
         return now < self.until
 
 
-# Tracks until when clients that a gateway of the zone has turned away may still return.
-#
-# A gateway tells each worker of its own refusals in `Beat`, and a worker tells each gateway of all
-# of them in `BeatAck`. No gateway repeats what it was told, so an echo prolongs nothing.
-
-
 class AwaitedClients:
-    """The latest time by which a refused client tries again.
+    """Tracks until when clients that a gateway of the zone has turned away may still return.
+
+    A gateway tells each worker of its own refusals in `Beat`, and a worker tells each gateway of
+    all of them in `BeatAck`. No gateway repeats what it was told, so an echo prolongs nothing.
 
     >>> awaited = AwaitedClients()
     >>> awaited.note(500, Instant(0))

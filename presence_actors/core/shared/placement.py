@@ -1,4 +1,23 @@
-"""Maps topics to shards and shards to workers, and plans how shards move."""
+"""Maps topics to shards and shards to workers, and plans how shards move.
+
+Topics are mapped by a stable hash, and shards by rendezvous hashing (Thaler and Ravishankar, 1998),
+which moves only the shards of a worker that joins or leaves. Both are pure functions of names, and
+must give the same result in every process, zone and release. The built-in ``hash`` does not.
+
+Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
+another host. Only the supervisor changes the layout, by `next_layout`.
+
+A move has two steps. First the layout places shards on the wanted workers, and lists every other
+replica as *leaving*. New replicas sync, and gateways change over to them. Then each leaving
+replica is removed from the layout once its worker reports it as *released*
+(`core.replica.departure`).
+
+A *resting* worker releases its replicas in the same way, but keeps its place and its file. It can
+then restart unnoticed.
+
+The planner keeps no state. A new supervisor continues from the layout in the directory, and a
+wish that changes midway only changes which replicas are leaving.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +52,7 @@ __all__ = [
     "workers_of",
 ]
 
-# Maps topics to shards by a stable hash, and shards to workers by rendezvous hashing.
-#
-# Both are pure functions of names, and must give the same result in every process, zone and
-# release. The built-in ``hash`` differs between processes and must not be used. Rendezvous hashing
-# (Thaler and Ravishankar, 1998) moves only the shards of a worker that joins or leaves.
-#
-# Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
-# another host. Only the supervisor changes the layout (`core.shared.placement`).
+# --- placement ------------------------------------------------------------------------------------
 
 #: The size of the hash cache. Every message needs the hashes of a few topics.
 _HASHES_KEPT: Final = 1 << 15
@@ -129,18 +141,7 @@ def retiring_from(shard: ShardId, layout: Layout) -> list[NodeName]:
     return [name for name in members if name not in staying]
 
 
-# Plans how shards move between running workers, as pure functions for the supervisor.
-#
-# A move has two steps. First the layout places shards on the wanted workers, and lists every other
-# replica as *leaving*. New replicas sync, and gateways change over to them. Then each leaving
-# replica is removed from the layout once its worker reports it as *released*
-# (`core.replica.departure`).
-#
-# A *resting* worker releases its replicas in the same way, but keeps its place and its file. It can
-# then restart unnoticed.
-#
-# The planner keeps no state. A new supervisor continues from the layout in the directory, and a
-# wish that changes midway only changes which replicas are leaving.
+# --- moves ----------------------------------------------------------------------------------------
 
 
 class Wish(NamedTuple):

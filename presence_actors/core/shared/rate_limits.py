@@ -1,4 +1,8 @@
-"""Limits rates with token buckets that need no timer, and words the refusals."""
+"""Limits rates with token buckets that need no timer, and words the refusals.
+
+Broadcasts share sockets and links with presence. They are limited per client on the way in and
+per node on the way out, so that they cannot crowd out presence.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +17,6 @@ from presence_actors.core.vocabulary import Err, ErrorCode
 
 __all__ = ["FULL_RETRY_MS", "MinuteQuota", "OverLimit", "RateLimiter", "TokenBucket", "size_of"]
 
-# Limits rates and bursts with a token bucket that needs no timer.
-#
-# Broadcasts share sockets and links with presence. They are limited per client on the way in and
-# per node on the way out, so that they cannot crowd out presence.
 
 #: The size of a broadcast beyond its strings: a frame and a list item.
 _OVERHEAD_BYTES = 32
@@ -63,10 +63,6 @@ class TokenBucket:
         return True
 
 
-# Limits request rates with one token bucket per name. Full buckets are discarded.
-#
-# A bucket is stored as the time at which it is full again (the generic cell rate algorithm).
-
 #: Shorter waits are rounding errors, which would refuse the last request of a burst.
 _ROUNDING_S = 1e-6
 #: Fewer buckets are not worth a search for the full ones.
@@ -75,6 +71,8 @@ _SWEEP_FROM = 1_024
 
 class RateLimiter:
     """Keeps a token bucket for each name.
+
+    A bucket is stored as the time at which it is full again (the generic cell rate algorithm).
 
     >>> rates = RateLimiter(per_second=2, burst=2)
     >>> [rates.wait_s("alice", now) for now in (0.0, 0.0, 0.0, 0.5)]
@@ -104,9 +102,6 @@ class RateLimiter:
         return 0.0
 
 
-# Limits what each user or address does in a minute.
-
-
 class MinuteQuota:
     """Allows each name `per_minute` in a burst, and refills at that rate. None allows everything.
 
@@ -130,8 +125,6 @@ class MinuteQuota:
         wait_s = self._rates.wait_s(name, now_ms / 1_000, count=min(count, self._per_minute))
         return math.ceil(wait_s * 1_000)
 
-
-# Words the refusal for each of the `AbuseLimits`.
 
 #: The retry delay at a limit of open connections, where the real wait is unknown.
 FULL_RETRY_MS: Final = 10_000

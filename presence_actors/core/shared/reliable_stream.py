@@ -1,4 +1,16 @@
-"""Delivers bodies between a gateway and a worker in order and exactly once, for all shards."""
+"""Delivers bodies between a gateway and a worker in order and exactly once, for all shards.
+
+The bodies of one tick form one segment. A link that breaks loses what was in flight, so segments
+are retransmitted (go-back-N, the simplest sliding window). While the window is full, the owners
+buffer the newest version of each row instead of sending. A slow or silent peer therefore costs
+only the affected rows, not a growing backlog.
+
+An acknowledgement travels with the next segment in the other direction. It gets a segment of its
+own only if the peer waits for it, or after a fifth of the resend interval.
+
+Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
+could drop all of them, while beats with another period keep the link looking healthy.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +31,6 @@ from presence_actors.core.messages import Attach, Body, Operations, Segment
 
 __all__ = ["Outbox", "Stream"]
 
-# Delivers bodies between a gateway and a worker in order and exactly once, for all shards.
-#
-# The bodies of one tick form one segment. A link that breaks loses what was in flight, so segments
-# are retransmitted (go-back-N, the simplest sliding window). While the window is full, the owners
-# buffer the newest version of each row instead of sending. A slow or silent peer therefore costs
-# only the affected rows, not a growing backlog.
-#
-# An acknowledgement travels with the next segment in the other direction. It gets a segment of its
-# own only if the peer waits for it, or after a fifth of the resend interval.
-#
-# Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
-# could drop all of them, while beats with another period keep the link looking healthy.
 
 _ACK_DELAYS_PER_RESEND: Final = 5
 
@@ -152,15 +152,13 @@ def _items_in(body: Body) -> int:
     return len(body.rows) + len(body.watch if isinstance(body, Operations) else body.loaded)
 
 
-# Buffers the newest version of each unsent row, and releases the rows in a safe order.
-#
-# The receiver of a large update sees the state between its parts. A user who switched devices must
-# not appear offline there. So live rows go first, in the order in which they changed, and
-# tombstones wait until no live row is left.
-
-
 class Outbox:
-    """Buffers the newest version of each unsent row."""
+    """Buffers the newest version of each unsent row.
+
+    The receiver of a large update sees the state between its parts. A user who switched devices
+    must not appear offline there. So live rows go first, in the order in which they changed, and
+    tombstones wait until no live row is left.
+    """
 
     __slots__ = ("_live", "_tombstones")
 

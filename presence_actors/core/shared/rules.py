@@ -1,4 +1,39 @@
-"""Encodes *rules*: the durable records that restrict who sees whom."""
+"""Encodes *rules*: the durable records that restrict who sees whom.
+
+The key of a rule is (a user's topic, that user, kind), like that of any durable record.
+
+=====================  =================  ==================================================
+kind                   in the topic of    meaning
+=====================  =================  ==================================================
+``hides/ALICE``        the watcher        ALICE is hidden from the watcher. Gateways apply it
+``hidden_from/BOB``    the hidden user    The same block, for listing
+``last_seen_private``  the user           Watchers get no last-seen time
+``revoked``            a user, or `ALL`   Tokens and permits issued up to a time are refused
+``revoked_room/NAME``  the user           The same, for the topic of a room or a watched user.
+                                          A ``*`` at its end stands for anything
+``revoked_id/JTI``     `ALL`              One token or permit is refused
+``forgotten/HASH``     `ALL`              The *marker* of a forgotten user
+``erased_by/WORKER``   `ALL`              A worker has erased users
+                                          (`core.replica.records.erasure`)
+=====================  =================  ==================================================
+
+The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
+one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew of.
+
+The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
+
+A marker is a rule in every shard, since any shard may have a block that names the user. It has a
+keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
+tombstone, wherever it turns up.
+
+A rule is erased if it was made by the marker's time. For a user's own records, time is not
+enough: a zone that is cut off keeps writing them. So whatever writes one in knowledge of the
+marker puts the marker's *generation* into its epoch, and records without it are erased. The
+generation also makes the records of a user who signs up again supersede the erased ones. In place
+of a generation, entries have the flag `RETURNED`.
+
+All rules are stored on disk. A change to them needs a new version of the file format.
+"""
 
 from __future__ import annotations
 
@@ -60,31 +95,6 @@ __all__ = [
     "switched_on",
 ]
 
-# Encodes *rules*: the durable records that restrict who sees whom.
-#
-# The key of a rule is (a user's topic, that user, kind), like that of any durable record.
-#
-# =====================  =================  ==================================================
-# kind                   in the topic of    meaning
-# =====================  =================  ==================================================
-# ``hides/ALICE``        the watcher        ALICE is hidden from the watcher. Gateways apply it
-# ``hidden_from/BOB``    the hidden user    The same block, for listing
-# ``last_seen_private``  the user           Watchers get no last-seen time
-# ``revoked``            a user, or `ALL`   Tokens and permits issued up to a time are refused
-# ``revoked_room/NAME``  the user           The same, for the topic of a room or a watched user.
-#                                           A ``*`` at its end stands for anything
-# ``revoked_id/JTI``     `ALL`              One token or permit is refused
-# ``forgotten/HASH``     `ALL`              A user is forgotten (`core.shared.rules`)
-# ``erased_by/WORKER``   `ALL`              A worker has erased users (`core.replica.records.erasure`)
-# =====================  =================  ==================================================
-#
-# The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
-# one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew
-# of.
-#
-# The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
-#
-# Rules are stored on disk. A change to them needs a new version of the file format.
 
 HIDES: Final = "hides/"
 HIDDEN_FROM: Final = "hidden_from/"
@@ -196,19 +206,7 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
     return new._replace(epoch=max(new.epoch, (current.epoch | 1) + 1), value=value)
 
 
-# Encodes the *markers* of forgotten users, and decides which records they erase.
-#
-# A marker is a rule in every shard, since any shard may have a block that names the user. It has a
-# keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
-# tombstone, wherever it turns up.
-#
-# A rule is erased if it was made by the marker's time. For a user's own records, time is not
-# enough: a zone that is cut off keeps writing them. So whatever writes one in knowledge of the
-# marker puts the marker's *generation* into its epoch, and records without it are erased. The
-# generation also makes the records of a user who signs up again supersede the erased ones. In place
-# of a generation, entries have the flag `RETURNED`.
-#
-# Markers are stored on disk. A change to them needs a new version of the file format.
+# --- markers --------------------------------------------------------------------------------------
 
 _DIGEST_BYTES: Final = 12
 #: Leaves 22 bits, the width of an intent's turn.

@@ -5,8 +5,8 @@ replaces the oldest at the limit. In a page, encoded records grow from the front
 from the back. A slot has the hash of the user's topic, so a lookup searches only the slots, in C.
 The ring has no Python object per record or per user, and no index to maintain.
 
-A marker does not tell its user (`core.shared.rules`), so a sweep tests every record and overwrites those
-of forgotten users. Lookups skip these records from the moment the marker arrives.
+A marker does not tell its user (`core.shared.rules`), so a sweep tests every record and overwrites
+those of forgotten users. Lookups skip these records from the moment the marker arrives.
 """
 
 from __future__ import annotations

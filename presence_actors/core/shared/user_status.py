@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from crdt import Row
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
@@ -29,7 +30,6 @@ from presence_actors.core.values import (
     LAST_SEEN_KEY,
     EntryValue,
     Goodbye,
-    IntentStatus,
     IntentValue,
     LastSeenValue,
     LeaveReason,

@@ -1,4 +1,8 @@
-"""Tracks the channels of one connection and their pending requests, and builds their frames."""
+"""Tracks the channels of one connection and their pending requests, and builds their frames.
+
+A dialog decides what a frame means, and `Channels` carries it out. The result is a `Turn`: frames
+for the client and messages for the machine.
+"""
 
 from __future__ import annotations
 
@@ -8,10 +12,10 @@ from typing import Final, Literal
 
 import msgspec
 
+from presence_actors.core.entries import Device, Meta
 from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import Namespace
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
-from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Diff,
@@ -57,7 +61,17 @@ __all__ = [
     "permit_in",
 ]
 
-# The output of a dialog: frames for the client and messages for the machine.
+CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
+
+#: The response in a plain "ok" reply.
+_EMPTY_RESPONSE: Final[object] = {}
+
+#: Returns the permit with this text, or raises `FrameRefused`.
+VerifyPermit = Callable[[str], Permit]
+
+Kind = Literal["join", "join_permit", "track", "untrack", "broadcast", "permit"]
+#: The requests that make up a join. The join is answered after the last of them.
+_JOINING: Final = ("join", "join_permit")
 
 
 class Introduction(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,23 +106,6 @@ class Turn(msgspec.Struct, kw_only=True):
     messages: list[ClientMessage | Talk] = []
     #: Why the dialog itself has refused the frame, for the gateway's counters and log.
     refused: ErrorCode | None = None
-
-
-# Tracks the channels of one connection and their pending requests, and builds their frames.
-#
-# The Phoenix and Supabase dialogs share this module. Each interprets pushes itself.
-
-CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
-
-#: The response in a plain "ok" reply.
-_EMPTY_RESPONSE: Final[object] = {}
-
-#: Returns the permit with this text, or raises `FrameRefused`.
-VerifyPermit = Callable[[str], Permit]
-
-Kind = Literal["join", "join_permit", "track", "untrack", "broadcast", "permit"]
-#: The requests that make up a join. The join is answered after the last of them.
-_JOINING: Final = ("join", "join_permit")
 
 
 @dataclass(slots=True, eq=False)

@@ -9,8 +9,8 @@ from typing import Final, Self, cast
 
 import msgspec
 
+from presence_actors.core.entries import Device, Meta
 from presence_actors.core.limits import DEVICE_CHARACTERS_MAX, META_BYTES_MAX, META_DEPTH_MAX
-from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.stock.presence import cleaned
 from presence_actors.wire.validation import FrameRefused, check_exact, is_representable, plain_text

@@ -1,4 +1,25 @@
-"""Encodes and decodes Phoenix Channels frames, in versions 1 and 2 of the JSON serialiser."""
+"""Encodes and decodes Phoenix Channels frames, in versions 1 and 2 of the JSON serialiser.
+
+=========  =========================================================
+version 2  ``[join_ref, ref, topic, event, payload]``
+version 1  ``{"topic":…, "event":…, "payload":…, "ref":…}``
+binary     version 2 only: a kind, sizes of one byte each, texts, raw payload
+=========  =========================================================
+
+====  ==============  =====================================================  ==================
+kind  direction       sizes, then texts                                      payload
+====  ==============  =====================================================  ==================
+0     from a client   join_ref, ref, topic, event                            any bytes
+3     from a client   join_ref, ref, topic, event, metadata; encoding        bytes or JSON
+4     to a client     topic, event, metadata; encoding                       bytes or JSON
+====  ==============  =====================================================  ==================
+
+Kinds 3 and 4 are Supabase's broadcasts, with a byte for the payload's encoding. This server never
+sends kinds 1 and 2, Phoenix's binary reply and binary broadcast.
+
+A ref is a client's counter and is echoed unchanged. A push to many subscribers is encoded once:
+only the `join_ref` at the start of the frame differs between them.
+"""
 
 from __future__ import annotations
 
@@ -40,27 +61,6 @@ __all__ = [
     "version_of",
 ]
 
-# Encodes and decodes Phoenix Channels frames, in versions 1 and 2 of the JSON serialiser.
-#
-# =========  =========================================================
-# version 2  ``[join_ref, ref, topic, event, payload]``
-# version 1  ``{"topic":…, "event":…, "payload":…, "ref":…}``
-# binary     version 2 only: a kind, sizes of one byte each, texts, raw payload
-# =========  =========================================================
-#
-# ====  ==============  =====================================================  ==================
-# kind  direction       sizes, then texts                                      payload
-# ====  ==============  =====================================================  ==================
-# 0     from a client   join_ref, ref, topic, event                            any bytes
-# 3     from a client   join_ref, ref, topic, event, metadata; encoding        bytes or JSON
-# 4     to a client     topic, event, metadata; encoding                       bytes or JSON
-# ====  ==============  =====================================================  ==================
-#
-# Kinds 3 and 4 are Supabase's broadcasts, with a byte for the payload's encoding. This server never
-# sends kinds 1 and 2, Phoenix's binary reply and binary broadcast.
-#
-# A ref is a client's counter and is echoed unchanged. A push to many subscribers is encoded once:
-# only the `join_ref` at the start of the frame differs between them.
 
 BROADCAST: Final = "broadcast"
 CLOSE: Final = "phx_close"
@@ -386,7 +386,7 @@ def _object(topic: str, event: str, payload: bytes, ref: Ref) -> bytes:
     )
 
 
-# Recognises the stock clients that need other frames than the JavaScript ones.
+# --- stock clients that need other frames than the JavaScript ones --------------------------------
 
 
 class Quirks(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True):

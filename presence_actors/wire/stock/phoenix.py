@@ -21,10 +21,10 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import Namespace
 from presence_actors.core.messages import Said
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Diff,
     Err,

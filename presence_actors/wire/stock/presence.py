@@ -20,8 +20,8 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.entries import Meta
 from presence_actors.core.ids import Namespace, UserId
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import Diff, Entry, Snap
 from presence_actors.wire.stock.frames import NO_QUIRKS, Quirks, Version, tail
 

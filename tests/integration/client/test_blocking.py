@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -15,6 +17,7 @@ from presence_actors.edge.auth.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.small_cluster import SmallCluster
+from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets]
 
@@ -230,3 +233,26 @@ def test_a_token_function_keeps_the_connection_open_past_token_expiry() -> None:
                     stream.get(timeout_s=0.1)
     finally:
         served.stop()
+
+
+WITHOUT_THE_SERVICE = """
+import sys
+
+sys.modules.update(crdt=None, numpy=None, ray=None)  # Importing them now raises.
+from presence_actors import *
+from presence_actors.client import blocking
+
+for encoding in ("json", "msgpack"):
+    with blocking.connect(sys.argv[1], "dev:bob", encoding=encoding, knobs=Knobs().check()) as bob:
+        assert "alice" in bob.join("lobby").who()
+        assert "alice" in bob.watch(["alice"]).statuses
+"""
+
+
+def test_a_client_needs_no_crdt_numpy_or_ray(served: Served) -> None:
+    """The blocking client runs the asyncio one, so this covers both."""
+    with blocking.connect(served.urls[0], "dev:alice") as alice:
+        room = alice.join("lobby")
+        until(lambda: "alice" in room.who(), within_s=5, what="alice has joined")
+        command = [sys.executable, "-c", WITHOUT_THE_SERVICE, served.urls[0]]
+        subprocess.run(command, cwd=ROOT, check=True, timeout=60)

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from crdt import PackedRows, Rows, VersionVector
 from presence_actors.config import Knobs
+from presence_actors.core.contract import DeadlineReached
 from presence_actors.core.effects import Send
-from presence_actors.core.events import ClusterChanged, DeadlineReached, MessagesReceived
+from presence_actors.core.events import ClusterChanged, MessagesReceived
 from presence_actors.core.ids import name_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Attach, GossipDelta, PeerMessage, Segment, Worker

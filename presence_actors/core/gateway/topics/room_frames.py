@@ -15,7 +15,7 @@ from crdt import Stamp, VersionVector
 from crdt.hlc import pack_stamp
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
-from presence_actors.core.entries import checksum_of, leave_of
+from presence_actors.core.entries import checksum_of
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.statuses import TopicReporter
 from presence_actors.core.gateway.topics.subscribers import Mask, PendingSubscriber
@@ -33,6 +33,7 @@ from presence_actors.core.shared.cursors import (
     write_cursor,
 )
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.values import leave_of
 from presence_actors.core.vocabulary import (
     Count,
     Diff,

@@ -8,34 +8,32 @@ import msgspec
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.effects import (
+from presence_actors.core.contract import DeadlineReached
+from presence_actors.core.ids import RequestId, SessionId, UserId
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.connection import ReconnectPolicy
+from presence_actors.core.session.interface import (
+    AppAsked,
     CloseConnection,
+    ConnectFailed,
+    ConnectionLost,
+    ConnectionOpened,
     InterruptionHappened,
     JoinHappened,
     OpenConnection,
     Resolve,
     Say,
+    ServerSent,
     SessionEffect,
     SessionEnded,
+    SessionEvent,
     SnapshotCame,
     StatusHappened,
     Tell,
     ViewHappened,
     WelcomeHappened,
 )
-from presence_actors.core.events import (
-    AppAsked,
-    ConnectFailed,
-    ConnectionLost,
-    ConnectionOpened,
-    DeadlineReached,
-    ServerSent,
-    SessionEvent,
-)
-from presence_actors.core.ids import RequestId, SessionId, UserId
-from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.session import Phase, SessionMachine
-from presence_actors.core.session.connection import ReconnectPolicy
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX
 from presence_actors.core.vocabulary import (
     Bye,

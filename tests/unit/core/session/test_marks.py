@@ -5,11 +5,15 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.client.events import status_of
-from presence_actors.core.effects import SessionEffect, StatusHappened, Tell
-from presence_actors.core.events import ConnectionLost
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session import Phase
+from presence_actors.core.session.interface import (
+    ConnectionLost,
+    SessionEffect,
+    StatusHappened,
+    Tell,
+)
 from presence_actors.core.vocabulary import Doubt, Pong, StatusFrame, Sub, Unsub, UserStatus
 from tests.unit.core.session.test_machine import SINCE, Harness
 

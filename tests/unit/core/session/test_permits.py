@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from presence_actors.core.effects import (
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import RequestId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.session import Phase
+from presence_actors.core.session.interface import (
+    ConnectionLost,
     FetchPermit,
+    PermitFetched,
+    PermitOffered,
     RefusalHappened,
     Resolve,
     Say,
     SessionEffect,
     Tell,
 )
-from presence_actors.core.events import ConnectionLost, PermitFetched, PermitOffered
-from presence_actors.core.grants import Action
-from presence_actors.core.ids import RequestId
-from presence_actors.core.instants import WallMs
-from presence_actors.core.session import Phase
 from presence_actors.core.vocabulary import (
     Bye,
     Err,

@@ -6,7 +6,9 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.effects import (
+from presence_actors.core.ids import UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.session.interface import (
     JoinHappened,
     LeaveHappened,
     Presence,
@@ -15,8 +17,6 @@ from presence_actors.core.effects import (
     UpdateHappened,
     ViewHappened,
 )
-from presence_actors.core.ids import UserId
-from presence_actors.core.instants import WallMs
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
     Diff,

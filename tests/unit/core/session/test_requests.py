@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from presence_actors.core.effects import RefusalHappened, Resolve, Say, Tell
-from presence_actors.core.entries import merge_patch
+from presence_actors.core.entries import Meta, merge_patch
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.session.interface import RefusalHappened, Resolve, Say, Tell
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.requests import Requests
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Diff,
     Err,
