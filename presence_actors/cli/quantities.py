@@ -1,10 +1,16 @@
-"""Parses counts, rates, sizes, durations and times of day as people write them."""
+"""Parses counts, rates, shares, sizes, durations and times of day as people write them.
+
+A parser takes an option's name and its text, and raises `ConfigError`. As a duration, a bare number
+could mean seconds, minutes or milliseconds, so it is refused or gets a warning.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import datetime as dt
 import re
+from decimal import Decimal
+from enum import StrEnum
 from typing import Final
 
 from presence_actors.cli.output import warn
@@ -14,22 +20,23 @@ from presence_actors.errors import ConfigError
 __all__ = [
     "parse_bits",
     "parse_bytes",
+    "parse_choice",
     "parse_count",
     "parse_end",
     "parse_or_warn",
     "parse_rate",
-    "parse_seconds",
     "parse_share",
     "parse_span",
+    "parse_switch",
+    "parse_whole",
     "span_text",
     "unit_warning",
 ]
 
-# Parses counts, rates, durations and sizes as people write them.
 
 #: A comma only groups thousands. Otherwise 0,2 would be read as 2.
 _NUMBER: Final = (
-    r"((?:[1-9][0-9]{0,2}(?:[,_ ][0-9]{3})+|[0-9]+)(?:\.[0-9]*)?|\.[0-9]+)(e[+-]?[0-9]{1,2})?"
+    r"\+?((?:[1-9][0-9]*(?:[,_ ][0-9]{3})+|[0-9]+)(?:\.[0-9]*)?|\.[0-9]+)(e[+-]?[0-9]{1,2})?"
 )
 _COUNTS: Final = {
     "": 1,
@@ -56,33 +63,42 @@ _PERIODS_S: Final = {
     **dict.fromkeys(("h", "hr", "hour"), 3_600),
     **dict.fromkeys(("d", "day"), 86_400),
 }
+_SWITCHES: Final = {
+    **dict.fromkeys(("true", "yes", "on"), True),
+    **dict.fromkeys(("false", "no", "off"), False),
+}
+_BARE: Final = re.compile(r"-?\d+(\.\d+)?")
+_NAME_WITH_UNIT: Final = re.compile(r"ms([-_]?max)?\s*$", re.IGNORECASE)
+_SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
+_UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
+_TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 
 
 def parse_count(name: str, text: str) -> float:
-    """Parse a number such as 50M, 1.5k or 50,000,000. All parsers raise `ConfigError`."""
+    """Parse a number such as 50M, 1.5k or 50,000,000."""
     return _scaled(name, text, _COUNTS, "a number such as 5, 1.5k, 50M or 50,000,000")
 
 
-def parse_rate(name: str, text: str) -> float:
+def parse_whole(name: str, text: str) -> int:
+    """Parse a count that has no fraction."""
+    expected = "a whole number, such as 200 or 100k"
+    count = _scaled(name, text, _COUNTS, expected)
+    if not count.is_integer():
+        raise ConfigError(name, text, f"must be {expected}")
+    return int(count)
+
+
+def parse_rate(name: str, text: str, *, default_period: str = "") -> float:
     """Parse a rate such as 0.2/min, 12/h or 1/5min into events per second."""
-    expected = "a rate such as 0.2/min, 12/h or 1/s"
-    count, _, period = text.lower().replace(" per ", "/").partition("/")
+    count, slash, period = text.lower().replace(" per ", "/").partition("/")
+    period = period.strip() if slash else default_period
     try:
         events = parse_count(name, count)
         if not events and not period:
             return 0.0
-        return events / (_PERIODS_S.get(period.strip()) or parse_seconds(name, period))
+        return events / (_PERIODS_S.get(period) or parse_span(name, period) / 1_000)
     except ConfigError:
-        raise ConfigError(name, text, f"must be {expected}") from None
-
-
-def parse_seconds(name: str, text: str) -> float:
-    """Parse a positive duration with a unit, such as 30min or 1h30m."""
-    if not text.strip()[-1:].isalpha():
-        raise ConfigError(name, text, "must be a duration with a unit, such as 30min or 2h")
-    if not (milliseconds := parse_duration(name, text.lower())):
-        raise ConfigError(name, text, "must be longer than 0")
-    return milliseconds / 1_000
+        raise ConfigError(name, text, "must be a rate such as 0.2/min, 12/h or 1/s") from None
 
 
 def parse_bytes(name: str, text: str) -> float:
@@ -95,28 +111,31 @@ def parse_bits(name: str, text: str) -> float:
     return _scaled(name, text, _BITS, "a bandwidth such as 10Gbit or 500Mbit")
 
 
-def parse_share(name: str, text: str) -> float:
-    """Parse a share such as 30%, 30 or 0.3."""
-    share = _scaled(name, text, {"": 1, "%": 0.01}, "a share such as 30%")
-    return share / 100 if share >= 1 and "%" not in text else share
-
-
-def _scaled(name: str, text: str, units: dict[str, float], expected: str) -> float:
-    match = re.fullmatch(rf"{_NUMBER} *(\S*)", text.strip().lower())
-    if match is None or match[3] not in units:
+def parse_share(name: str, text: str, *, bare_percent: bool = False) -> float:
+    """Parse a share such as 20% or 0.2. With `bare_percent`, a number from 1 on is in percent."""
+    expected = "a share from 0 to 100%, such as 20% or 0.2"
+    share = _scaled(name, text, {"": 1, "%": 0.01}, expected)
+    if bare_percent and share >= 1 and "%" not in text:
+        share /= 100
+    if share > 1:
         raise ConfigError(name, text, f"must be {expected}")
-    return float(re.sub("[,_ ]", "", match[1]) + (match[2] or "")) * units[match[3]]
+    return share
 
 
-# Parses durations and times of day from the command line, and formats times.
-#
-# A bare number could mean seconds, minutes or milliseconds, so it is refused or gets a warning.
+def parse_switch(name: str, given: object) -> bool:
+    """Parse true, yes or on, or their opposites."""
+    switch = _SWITCHES.get(str(given).strip().lower())
+    if switch is None:
+        raise ConfigError(name, given, "must be true or false")
+    return switch
 
-_BARE: Final = re.compile(r"-?\d+(\.\d+)?")
-_NAME_WITH_UNIT: Final = re.compile(r"ms([-_]?max)?\s*$", re.IGNORECASE)
-_SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
-_UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
-_TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
+
+def parse_choice(among: type[StrEnum], name: str, given: object) -> StrEnum:
+    """Parse a member of an enumeration, in any letter case."""
+    try:
+        return among(str(given).strip().lower())
+    except ValueError:
+        raise ConfigError(name, given, f"must be one of {', '.join(among)}") from None
 
 
 def parse_span(option: str, text: str) -> int:
@@ -179,3 +198,12 @@ def parse_end(option: str, text: str, now_ms: int) -> int:
     if end <= now:
         end += dt.timedelta(days=1)
     return int(end.timestamp() * 1_000)
+
+
+def _scaled(name: str, text: str, units: dict[str, float], expected: str) -> float:
+    match = re.fullmatch(rf"{_NUMBER} *(\S*)", text.strip().lower())
+    if match is None or match[3] not in units:
+        raise ConfigError(name, text, f"must be {expected}")
+    # In binary arithmetic, 35% would not be 0.35.
+    number = Decimal(re.sub("[,_ ]", "", match[1]) + (match[2] or ""))
+    return float(number * Decimal(str(units[match[3]])))

@@ -11,7 +11,7 @@ import typer
 
 from presence_actors.cli.options.table import BY_NAME, OFF, OPTIONS
 from presence_actors.cli.options.toml_file import Entry, KeyPath, plain_name, read_entries
-from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located, read_option
+from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located
 from presence_actors.cli.quantities import span_text, unit_warning
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
@@ -170,7 +170,7 @@ def _read(key: str, name: str, given: object, folder: Path) -> Any:  # noqa: ANN
     if key == "zone" and isinstance(given, str):
         given = given.lower()
     if not key.startswith(LIMIT):
-        return read_option(BY_NAME[key], given, folder)
+        return BY_NAME[key].read(given, folder)
     text = str(given).strip().lower()
     if text in (OFF, "false"):
         return None

@@ -19,7 +19,6 @@ from presence_actors.cli.options.values import (
     knob_values,
     limit_values,
     overlaid,
-    read_option,
 )
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError
@@ -84,7 +83,7 @@ def given_options(
     Raises:
         PresenceError: A name or a value is invalid, or the file cannot be read.
     """
-    typed = {name: Value(read_option(BY_NAME[name], flags[name], Path())) for name in flags}
+    typed = {name: Value(BY_NAME[name].read(flags[name], Path())) for name in flags}
     typed |= knob_values(knob) | limit_values(limit)
     in_file = {} if config is None else read_config_file(config)
     lower = in_file | environment_values(os.environ, overridden=typed)
@@ -95,6 +94,18 @@ def given_options(
         unset=cleared,
         file=config,
     )
+
+
+def flag_of(option: Option, flags: Iterable[str], default: object = None) -> inspect.Parameter:
+    """Return the parameter from which typer makes an option's flags."""
+    info = typer.Option(
+        *flags,
+        help=option.help,
+        metavar=option.kind.metavar,
+        rich_help_panel=option.panel,
+        case_sensitive=False,
+    )
+    return _parameter(option.name, Annotated[option.kind.flag_type | None, info], default)
 
 
 def _unset_keys(names: Iterable[str], typed: Iterable[str]) -> Iterator[str]:
@@ -114,19 +125,12 @@ def _is_given(context: typer.Context, name: str) -> bool:
 
 def _flag(option: Option, *, shows_default: bool) -> inspect.Parameter:
     default = field_of(_DEFAULTS, option)
-    flag = f"--{option.dashed}"
-    info = typer.Option(
-        f"{flag}/--no-{option.dashed}" if default is True else flag,
-        help=option.help,
-        metavar=option.kind.metavar,
-        rich_help_panel=option.panel,
-        case_sensitive=False,
-    )
-    shown = shows_default and option.shows_default and default not in ("", [])
-    annotation = Annotated[option.kind.flag_type | None, info]  # type: ignore[name-defined]
+    flag = f"--{option.dashed}" + (f"/--no-{option.dashed}" if default is True else "")
+    if not (shows_default and option.shows_default) or default in ("", []):
+        default = None
     if option.kind.flag_type is str and default is not None:
         default = str(default)
-    return _parameter(option.name, annotation, default if shown else None)
+    return flag_of(option, [flag], default)
 
 
 def _parameter(name: str, annotation: object, default: object) -> inspect.Parameter:

@@ -9,9 +9,11 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from presence_actors.cli.quantities import parse_choice, parse_switch
 from presence_actors.config import NO_DATA, LogFormat, LogLevel, SocketLibrary
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.operator_files import exposure, plain_key, public_form
@@ -19,14 +21,10 @@ from presence_actors.runtime.operator_files import exposure, plain_key, public_f
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Secret
 
-# The kinds of values that options take, whether they come from a flag or from a file.
 
 OFF: Final = "off"
 _VARIABLE: Final = re.compile(r"\$(?:[A-Za-z_]\w*|\{[^}]+\}|\(\w+\))")
-_SWITCH_WORDS: Final = {
-    **dict.fromkeys(("true", "yes", "on"), True),
-    **dict.fromkeys(("false", "no", OFF), False),
-}
+_SECRET_BYTES_MAX: Final = 1024 * 1024
 
 
 @dataclass(frozen=True)
@@ -34,143 +32,13 @@ class Kind:
     """The type of an option's flag, and how a given value becomes that of its field."""
 
     flag_type: Any
-    #: Takes the value and the folder in which relative paths start.
-    #: Raises `ValueError` with the violated constraint.
-    read: Callable[[object, Path], Any]
+    #: Takes the option's name and the value from a flag or a file. Raises `ConfigError`.
+    read: Callable[[str, Any], Any]
     metavar: str | None = None
-
-
-def _number(value: object, _folder: Path) -> int:
-    if isinstance(value, bool) or not re.fullmatch(r"-?[0-9]{1,20}", str(value).strip()):
-        raise ValueError("must be a whole number")
-    return int(str(value))
-
-
-def _port_or_off(value: object, folder: Path) -> int | None:
-    if value is False or str(value).strip().lower() == OFF:
-        return None
-    try:
-        return _number(value, folder)
-    except ValueError:
-        raise ValueError("must be a port, or off") from None
-
-
-def _switch(value: object, _folder: Path) -> bool:
-    switch = _SWITCH_WORDS.get(str(value).strip().lower())
-    if switch is None:
-        raise ValueError("must be true or false")
-    return switch
-
-
-def _text(value: object, _folder: Path) -> str:
-    if not isinstance(value, str | Path) or "\0" in str(value):
-        raise ValueError("must be text in quotes")
-    return str(value).strip()
-
-
-def _texts(value: object, _folder: Path) -> list[str]:
-    """Read a list, or one text with commas or spaces between its items."""
-    items = value.replace(",", " ").split() if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError('must be a list of texts, such as ["one", "two"]')
-    return [item.strip() for item in items]
-
-
-def _scopes(value: object, folder: Path) -> list[str]:
-    return sorted({"presence:" + name.removeprefix("presence:") for name in _texts(value, folder)})
-
-
-def _path(value: object, folder: Path) -> str:
-    """Return an absolute path. Links stay unresolved, so that replacing one changes the file."""
-    text = _text(value, folder)
-    try:
-        path = text and str((folder / Path(text).expanduser()).absolute())
-    except RuntimeError:
-        raise ValueError("must not start with the home of an unknown user") from None
-    # Expanding it would leave behind the records in a folder that really has this name.
-    if (variable := _VARIABLE.search(text)) and not os.path.lexists(path):
-        raise ValueError(
-            f"{variable[0]} is not expanded; write the path in full, or start it with ~"
-        )
-    return path
-
-
-def _key_source(value: object, folder: Path) -> str:
-    from presence_actors.edge.auth.key_cache import is_address
-
-    text = _text(value, folder)
-    return text if is_address(text) else _path(text, folder)
-
-
-def _data(value: object, folder: Path) -> str:
-    text = _text(value, folder)
-    if not text:
-        raise ValueError("must be a folder, or none")
-    return NO_DATA if text.lower() == NO_DATA else str(Path(_path(text, folder)).resolve())
-
-
-def host_or(word: str) -> Kind:
-    """Return the kind that takes a host, or this word in any letter case."""
-
-    def read(value: object, folder: Path) -> str:
-        text = _text(value, folder)
-        return word if text.lower() == word else text
-
-    return Kind(str, read)
-
-
-def choice(among: type[StrEnum]) -> Kind:
-    """Return the kind that takes one member of an enumeration, in any letter case."""
-
-    def read(value: object, _folder: Path) -> StrEnum:
-        try:
-            return among(str(value).strip().lower())
-        except ValueError:
-            raise ValueError(f"must be one of {', '.join(among)}") from None
-
-    return Kind(among, read)
-
-
-NUMBER: Final = Kind(int, _number)
-PORT_OR_OFF: Final = Kind(str, _port_or_off, "PORT|off")
-SWITCH: Final = Kind(bool, _switch)
-TEXT: Final = Kind(str, _text)
-TEXTS: Final = Kind(list[str], _texts)
-SCOPES: Final = Kind(list[str], _scopes)
-FILE: Final = Kind(Path, _path)
-FOLDER: Final = Kind(Path, _path, "DIR")
-KEY_SOURCE: Final = Kind(str, _key_source, "FILE|URL")
-DATA: Final = Kind(str, _data, "DIR")
-
-
-# Reads files with secrets.
-
-_BYTES_MAX: Final = 1024 * 1024
-
-
-def read_secret(path: Path, option: str) -> bytes:
-    """Read a secret from a private file.
-
-    Raises:
-        ConfigError: Other users have access to the file, or it is too long.
-        UsageError: The file cannot be read.
-    """
-    try:
-        with path.open("rb") as file:
-            if complaint := exposure(path):
-                raise ConfigError(option, str(path), complaint)
-            content = file.read(_BYTES_MAX + 1)
-    except OSError as error:
-        raise UsageError(f"--{option} {path} cannot be read ({error.strerror})") from error
-    if len(content) > _BYTES_MAX:
-        raise ConfigError(option, str(path), f"has more than {_BYTES_MAX} bytes, so it is no key")
-    return content.strip()
-
-
-# The options of a cluster. Flags, keys of the configuration file and `config show` derive from it.
-#
-# To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A secret has its field
-# in `Settings` instead, and its entry has a `load` function.
+    #: Returns a text that `read` takes.
+    write: Callable[[Any], str] = str
+    #: For a path: takes the name, the result of `read`, and the folder in which it starts.
+    locate: Callable[[str, str, Path], str] | None = None
 
 
 @dataclass(frozen=True)
@@ -198,6 +66,128 @@ class Option:
     def path(self) -> list[str]:
         """The attributes that lead from `Settings` to the field."""
         return (self.field or f"config.{self.name}").split(".")
+
+    def read(self, given: object, folder: Path) -> Any:  # noqa: ANN401  # by its kind
+        """Return the value of the field. Relative paths start in `folder`.
+
+        Raises:
+            ConfigError: The value is of another kind.
+        """
+        value = self.kind.read(self.name, given)
+        return self.kind.locate(self.name, value, folder) if self.kind.locate else value
+
+
+# The kinds of values.
+
+
+def _number(name: str, value: object) -> int:
+    if isinstance(value, bool) or not re.fullmatch(r"-?[0-9]{1,20}", str(value).strip()):
+        raise ConfigError(name, value, "must be a whole number")
+    return int(str(value))
+
+
+def _port_or_off(name: str, value: object) -> int | None:
+    if value is False or str(value).strip().lower() == OFF:
+        return None
+    try:
+        return _number(name, value)
+    except ConfigError:
+        raise ConfigError(name, value, "must be a port, or off") from None
+
+
+def _text(name: str, value: object) -> str:
+    if not isinstance(value, str | Path) or "\0" in str(value):
+        raise ConfigError(name, value, "must be text in quotes")
+    return str(value).strip()
+
+
+def _texts(name: str, value: object) -> list[str]:
+    """Read a list, or one text with commas or spaces between its items."""
+    items = value.replace(",", " ").split() if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ConfigError(name, value, 'must be a list of texts, such as ["one", "two"]')
+    return [item.strip() for item in items]
+
+
+def _scopes(name: str, value: object) -> list[str]:
+    return sorted({"presence:" + one.removeprefix("presence:") for one in _texts(name, value)})
+
+
+def _path(name: str, text: str, folder: Path) -> str:
+    """Return an absolute path. Links stay unresolved, so that replacing one changes the file."""
+    try:
+        path = text and str((folder / Path(text).expanduser()).absolute())
+    except RuntimeError:
+        raise ConfigError(name, text, "must not start with the home of an unknown user") from None
+    # Expanding it would leave behind the records in a folder that really has this name.
+    if (variable := _VARIABLE.search(text)) and not os.path.lexists(path):
+        raise ConfigError(
+            name, text, f"{variable[0]} is not expanded; write the path in full, or start it with ~"
+        )
+    return path
+
+
+def _key_source(name: str, text: str, folder: Path) -> str:
+    from presence_actors.edge.auth.key_cache import is_address
+
+    return text if is_address(text) else _path(name, text, folder)
+
+
+def _data(name: str, text: str, folder: Path) -> str:
+    if not text:
+        raise ConfigError(name, text, "must be a folder, or none")
+    return NO_DATA if text.lower() == NO_DATA else str(Path(_path(name, text, folder)).resolve())
+
+
+def host_or(word: str) -> Kind:
+    """Return the kind that takes a host, or this word in any letter case."""
+
+    def read(name: str, value: object) -> str:
+        text = _text(name, value)
+        return word if text.lower() == word else text
+
+    return Kind(str, read)
+
+
+def choice(among: type[StrEnum]) -> Kind:
+    """Return the kind that takes one member of an enumeration, in any letter case."""
+    return Kind(among, partial(parse_choice, among))
+
+
+NUMBER: Final = Kind(int, _number)
+PORT_OR_OFF: Final = Kind(str, _port_or_off, "PORT|off")
+SWITCH: Final = Kind(bool, parse_switch)
+TEXT: Final = Kind(str, _text)
+TEXTS: Final = Kind(list[str], _texts)
+SCOPES: Final = Kind(list[str], _scopes)
+FILE: Final = Kind(Path, _text, locate=_path)
+FOLDER: Final = Kind(Path, _text, "DIR", locate=_path)
+KEY_SOURCE: Final = Kind(str, _text, "FILE|URL", locate=_key_source)
+DATA: Final = Kind(str, _text, "DIR", locate=_data)
+
+
+# Files with secrets.
+
+
+def read_secret(path: Path, option: str) -> bytes:
+    """Read a secret from a private file.
+
+    Raises:
+        ConfigError: Other users have access to the file, or it is too long.
+        UsageError: The file cannot be read.
+    """
+    try:
+        with path.open("rb") as file:
+            if complaint := exposure(path):
+                raise ConfigError(option, str(path), complaint)
+            content = file.read(_SECRET_BYTES_MAX + 1)
+    except OSError as error:
+        raise UsageError(f"--{option} {path} cannot be read ({error.strerror})") from error
+    if len(content) > _SECRET_BYTES_MAX:
+        raise ConfigError(
+            option, str(path), f"has more than {_SECRET_BYTES_MAX} bytes, so it is no key"
+        )
+    return content.strip()
 
 
 def _unpublished(path: Path, option: str) -> bytes:
@@ -233,6 +223,9 @@ def _webhook_keys(path: Path, option: str) -> "tuple[Secret, ...]":
     from presence_actors.edge.webhooks import webhook_keys
 
     return tuple(map(Secret, webhook_keys(_unpublished(path, option))))
+
+
+# The table.
 
 
 def _count(name: str, text: str) -> Option:

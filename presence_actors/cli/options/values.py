@@ -55,20 +55,10 @@ class Value(NamedTuple):
 Values = dict[str, Value]
 
 
-def read_option(option: Option, given: object, folder: Path) -> Any:  # noqa: ANN401  # by its kind
-    """Return the value of an option's field. Relative paths start in `folder`.
-
-    Raises:
-        ConfigError: The value is of another kind.
-    """
-    try:
-        return option.kind.read(given, folder)
-    except ValueError as error:
-        raise ConfigError(option.name, given, str(error)) from error
-
-
-def knob_values(texts: Iterable[str]) -> Values:
-    """Read settings that are given as `name=value`.
+def knob_values(
+    texts: Iterable[str], *, form: str = "name=value, such as client_lease=60s"
+) -> Values:
+    """Read settings that are given as `name=value`. An error describes that as `form`.
 
     Raises:
         ConfigError: A setting is unknown, or its value is not a duration.
@@ -77,7 +67,7 @@ def knob_values(texts: Iterable[str]) -> Values:
     for text in texts:
         name, equals, duration = text.partition("=")
         if not equals:
-            raise ConfigError("--knob", text, "must be name=value, such as client_lease=60s")
+            raise ConfigError("--knob", text, f"must be {form}")
         field, span_ms = parse_knob(name, duration)
         values[KNOB + field] = Value(span_ms, warning=unit_warning(name, duration))
     return values

@@ -7,6 +7,7 @@ import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
 from presence_actors.cli.output import report_unreached, say
+from presence_actors.cli.quantities import parse_share
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
@@ -72,7 +73,7 @@ def loss(
     address: Address = None,
 ) -> None:
     """Drop a fraction of the frames between two actors."""
-    share = _parse_fraction(fraction)
+    share = parse_share("loss", fraction)
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
     report_unreached(cluster.inject("loss", source, target, one_way=one_way, loss=share))
@@ -127,13 +128,3 @@ def _require_actors_elsewhere(zone: str, *names: str) -> None:
             state = StateFolder(state_dir_of(other)).read()
         if state is not None:
             find_seat(state.config, name)
-
-
-def _parse_fraction(text: str) -> float:
-    try:
-        value = float(text.removesuffix("%")) / (100 if text.endswith("%") else 1)
-    except ValueError:
-        value = -1.0
-    if not 0 <= value <= 1:
-        raise ConfigError("loss", text, "must be a fraction such as 5% or 0.05")
-    return value

@@ -99,7 +99,7 @@ def plan(  # noqa: PLR0913  # one for each option
         status_changes_per_s=_rate(
             "--status-changes", status_changes, most=limits.REQUESTS_PER_SECOND_MAX
         ),
-        session_s=quantities.parse_seconds("--session", session),
+        session_s=quantities.parse_span("--session", session.lower()) / 1_000,
         heartbeat_s=_HEARTBEAT_S,
         offline_watched=absent,
         offline_users=total - online,
@@ -109,7 +109,7 @@ def plan(  # noqa: PLR0913  # one for each option
         cores=_whole("--cores", cores, most=4_096),
         memory_bytes=quantities.parse_bytes("--memory", memory),
         network_bits_per_s=quantities.parse_bits("--network", network),
-        headroom=quantities.parse_share("--headroom", headroom),
+        headroom=quantities.parse_share("--headroom", headroom, bare_percent=True),
     )
     if not hardware.memory_bytes:
         raise ConfigError("--memory", memory, "must be more than 0")
@@ -159,10 +159,8 @@ def _count(name: str, text: str, *, least: int, most: int) -> float:
 
 
 def _whole(name: str, text: str, *, least: int = 1, most: int) -> int:
-    count = round(_count(name, text, least=least, most=most), 3)
-    if not count.is_integer():
-        raise ConfigError(name, text, "must be a whole number")
-    return int(count)
+    _count(name, text, least=least, most=most)
+    return quantities.parse_whole(name, text)
 
 
 def _rate(name: str, text: str, *, most: int) -> float:

@@ -1,11 +1,17 @@
-"""Parsing durations and times of day."""
+"""Parsing counts, rates, shares, durations and times of day."""
 
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from presence_actors.cli.quantities import parse_end, parse_span
+from presence_actors.cli.quantities import (
+    parse_count,
+    parse_end,
+    parse_rate,
+    parse_share,
+    parse_span,
+)
 from presence_actors.errors import ConfigError
 
 HOUR_MS = 3_600_000
@@ -46,3 +52,27 @@ def test_anything_else_is_refused(text: str) -> None:
         parse_end("--until", text, NOON_MS)
     with pytest.raises(ConfigError, match="with its unit, such as 90s"):
         parse_span("--timeout", text)
+
+
+@pytest.mark.parametrize(
+    "text", ["50M", "50m", "50,000,000", "50_000_000", "50 000 000", "5e7", "50 million", ".05B"]
+)
+def test_counts_are_read_as_people_write_them(text):
+    assert parse_count("n", text) == pytest.approx(50_000_000)
+
+
+@pytest.mark.parametrize("text", ["0.2/min", "12/h", "12 per hour", "1/5min", "288/day", ".2/M"])
+def test_rates_are_read_as_people_write_them(text):
+    assert parse_rate("r", text) == pytest.approx(1 / 300)
+
+
+def test_a_bare_number_is_a_percentage_only_on_request():
+    assert [parse_share("s", text) for text in ("35%", ".35", "35e-2", "1")] == [
+        0.35,
+        0.35,
+        0.35,
+        1,
+    ]
+    assert [parse_share("s", text, bare_percent=True) for text in ("35", "1")] == [0.35, 0.01]
+    with pytest.raises(ConfigError, match="from 0 to 100%"):
+        parse_share("s", "35")

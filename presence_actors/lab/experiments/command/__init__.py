@@ -10,6 +10,8 @@ from typing import Annotated, Any
 
 import typer
 
+from presence_actors.cli.options.flags import flag_of
+from presence_actors.cli.options.table import Option
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.command.parameters import (
     DEFAULTS,
@@ -65,19 +67,8 @@ def register(app: typer.Typer) -> None:
 def _flag(parameter: Parameter) -> inspect.Parameter:
     # The flag's own default is None, so that a file's value counts unless the flag is given.
     default = "" if parameter.is_switch else f" Default: {parameter.text(DEFAULTS)}."
-    option = typer.Option(
-        *parameter.flags,
-        help=parameter.help + default,
-        metavar=parameter.kind.metavar or None,
-        rich_help_panel=parameter.panel,
-    )
-    kind = bool if parameter.is_switch else list[str] if parameter.is_list else str
-    return inspect.Parameter(
-        parameter.name,
-        inspect.Parameter.KEYWORD_ONLY,
-        annotation=Annotated[kind | None, option],
-        default=None,
-    )
+    option = Option(parameter.name, parameter.kind, parameter.help + default, panel=parameter.panel)
+    return flag_of(option, parameter.flags)
 
 
 def experiment(

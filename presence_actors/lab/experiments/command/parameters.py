@@ -5,16 +5,25 @@ from __future__ import annotations
 import difflib
 import re
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from presence_actors.cli.options.table import SWITCH, Kind
 from presence_actors.cli.options.toml_file import KeyPath, plain_name, read_entries
-from presence_actors.cli.options.values import located
-from presence_actors.cli.quantities import parse_span, span_text
+from presence_actors.cli.options.values import KNOB, knob_values, located
+from presence_actors.cli.quantities import (
+    parse_choice,
+    parse_rate,
+    parse_share,
+    parse_span,
+    parse_whole,
+    span_text,
+)
 from presence_actors.config import parse_knob
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
@@ -26,28 +35,7 @@ Fields = dict[str, Any]
 
 DEFAULTS: Final = Experiment(topology="")
 
-_DECIMAL: Final = r"(\d{1,12}(?:\.\d{1,12})?|\.\d{1,12})"
-_MULTIPLES: Final = {"": 1, "k": 1_000, "m": 1_000_000}
-_PER_MINUTE: Final = {"": 1, "min": 1, "m": 1, "s": 60, "h": 1 / 60}
-_SWITCHES: Final = {"true": True, "yes": True, "false": False, "no": False}
 _SETTINGS: Final = ("settings", "knobs")
-
-
-@dataclass(frozen=True, slots=True)
-class _Kind:
-    metavar: str
-    #: Takes the parameter's name and a text. Raises `ConfigError`.
-    read: Callable[[str, str], Any]
-    write: Callable[[Any], str] = str
-
-
-def _count(name: str, text: str) -> int:
-    digits = re.sub(r"(?<=\d)[,_ ](?=\d{3}\b)", "", text.replace("_", ","))
-    if found := re.fullmatch(rf"{_DECIMAL} ?([km]?)", digits):
-        count = Decimal(found[1]) * _MULTIPLES[found[2]]
-        if count == int(count):
-            return int(count)
-    raise ConfigError(name, text, "must be a whole number, such as 200 or 100k")
 
 
 def _seed(name: str, text: str) -> int:
@@ -56,56 +44,34 @@ def _seed(name: str, text: str) -> int:
     return int(text)
 
 
-def _share(name: str, text: str) -> float:
-    found = re.fullmatch(rf"{_DECIMAL} ?(%?)", text)
-    if found is None or (share := Decimal(found[1]) / (100 if found[2] else 1)) > 1:
-        raise ConfigError(name, text, "must be a share from 0 to 100%, such as 20% or 0.2")
-    return float(share)
-
-
-def _rate(name: str, text: str) -> float:
-    found = re.fullmatch(rf"{_DECIMAL}(?: ?/ ?(min|m|s|h))?", text)
-    if found is None:
-        raise ConfigError(name, text, "must be a rate, such as 2/min or 30/h")
-    return round(float(found[1]) * _PER_MINUTE[found[2] or ""], 6)
+def _per_minute(name: str, text: str) -> float:
+    return round(60 * parse_rate(name, text, default_period="min"), 6)
 
 
 def _span(name: str, text: str) -> int:
     return 0 if re.fullmatch(r"0+ ?(ms|s)?", text) else parse_span(name, text)
 
 
-def _switch(name: str, text: str) -> bool:
-    if text not in _SWITCHES:
-        raise ConfigError(name, text, "must be true or false")
-    return _SWITCHES[text]
+def _choice(among: type[StrEnum]) -> Kind:
+    return Kind(str, partial(parse_choice, among), "|".join(among))
 
 
-def _choice(among: type[StrEnum]) -> _Kind:
-    def read(name: str, text: str) -> StrEnum:
-        if text not in list(among):
-            raise ConfigError(name, text, f"must be one of {', '.join(among)}")
-        return among(text)
-
-    return _Kind("|".join(among), read)
-
-
-def _several(kind: _Kind, metavar: str) -> _Kind:
+def _several(kind: Kind, metavar: str) -> Kind:
     def read(name: str, text: str) -> tuple[Any, ...]:
         parts = [part.strip() for part in text.split(",")]
         return tuple(dict.fromkeys(kind.read(name, part) for part in parts if part))
 
-    return _Kind(metavar, read, lambda values: ",".join(map(kind.write, values)))
+    return Kind(list[str], read, metavar, lambda values: ",".join(map(kind.write, values)))
 
 
 def _plain_number(number: float, *, times: int = 1) -> str:
     return f"{(Decimal(str(number)) * times).normalize():f}"
 
 
-_COUNT: Final = _Kind("N", _count)
-_SPAN: Final = _Kind("TIME", _span, lambda span_ms: span_text(span_ms) if span_ms else "0")
-_SHARE: Final = _Kind("SHARE", _share, lambda share: f"{_plain_number(share, times=100)}%")
-_RATE: Final = _Kind("RATE", _rate, lambda rate: f"{_plain_number(rate)}/min")
-_SWITCH: Final = _Kind("", _switch)
+_COUNT: Final = Kind(str, parse_whole, "N")
+_SPAN: Final = Kind(str, _span, "TIME", lambda span_ms: span_text(span_ms) if span_ms else "0")
+_SHARE: Final = Kind(str, parse_share, "SHARE", lambda share: f"{_plain_number(share, times=100)}%")
+_RATE: Final = Kind(str, _per_minute, "RATE", lambda rate: f"{_plain_number(rate)}/min")
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +79,7 @@ class Parameter:
     """One field of `Experiment` as users give it."""
 
     field: str
-    kind: _Kind
+    kind: Kind
     panel: str
     help: str
     #: A second name, for the flag and for the file.
@@ -132,7 +98,7 @@ class Parameter:
     @property
     def is_switch(self) -> bool:
         """Whether its flag takes no value."""
-        return self.kind is _SWITCH
+        return self.kind is SWITCH
 
     @property
     def is_list(self) -> bool:
@@ -153,10 +119,10 @@ _RUN, _FAULT, _LOAD, _COMPARE, _JUDGE = "Run", "Fault", "Workload", "Strategies"
 
 PARAMETERS: Final = (
     Parameter("on", _choice(Target), _RUN, "Virtual time, real actors, or network namespaces."),
-    Parameter("seed", _Kind("N", _seed), _RUN, "Determines the users' actions."),
+    Parameter("seed", Kind(str, _seed, "N"), _RUN, "Determines the users' actions."),
     Parameter("repeat", _COUNT, _RUN, "Runs, with consecutive seeds; gives medians."),
     Parameter("sites", _COUNT, _FAULT, "Number of sites; 0 for the topology's least."),
-    Parameter("one_zone", _SWITCH, _FAULT, "Make the sites nodes of one zone, and not zones."),
+    Parameter("one_zone", SWITCH, _FAULT, "Make the sites nodes of one zone, and not zones."),
     Parameter("duration_ms", _SPAN, _FAULT, "Length of the fault.", alias="for"),
     Parameter("warm_up_ms", _SPAN, _FAULT, "Time before the fault."),
     Parameter("cool_down_ms", _SPAN, _FAULT, "Time after the heal."),
@@ -192,12 +158,8 @@ def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
     """
     given = [(_BY_NAME[name], value) for name, value in flags.items() if value not in (None, False)]
     fields = {one.field: one.read(one.flags[0], value) for one, value in given}
-    settings: dict[str, int] = {}
-    for text in knobs:
-        name, equals, value = text.partition("=")
-        if not equals:
-            raise ConfigError("--knob", text, "must be name=duration, such as grace_connection=5s")
-        settings.update([parse_knob(name, value)])
+    values = knob_values(knobs, form="name=duration, such as grace_connection=5s")
+    settings = {key.removeprefix(KNOB): one.value for key, one in values.items()}
     return fields | {"settings": settings}
 
 

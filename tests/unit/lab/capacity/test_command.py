@@ -8,7 +8,6 @@ import pytest
 import typer
 
 from benchmarks.bench_plan import COSTS_FILE
-from presence_actors.cli import quantities
 from presence_actors.cli.commands import app
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from tests.command_line import run_here
@@ -18,18 +17,6 @@ def plan(*words: str) -> dict:
     done = run_here("plan", "--json", *words)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
-
-
-@pytest.mark.parametrize(
-    "text", ["50M", "50m", "50,000,000", "50_000_000", "50 000 000", "5e7", "50 million", ".05B"]
-)
-def test_counts_are_read_as_people_write_them(text):
-    assert quantities.parse_count("n", text) == pytest.approx(50_000_000)
-
-
-@pytest.mark.parametrize("text", ["0.2/min", "12/h", "12 per hour", "1/5min", "288/day", ".2/M"])
-def test_rates_are_read_as_people_write_them(text):
-    assert quantities.parse_rate("r", text) == pytest.approx(1 / 300)
 
 
 def test_the_options_reach_the_model():
