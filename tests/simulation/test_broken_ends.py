@@ -77,7 +77,7 @@ def test_i8_reports_a_wrong_last_seen(run: Run, monkeypatch: pytest.MonkeyPatch)
         return original(held, [(row, WallMs(at - 20_000)) for row, at in ended], wall)
 
     device = room_member(run)
-    monkeypatch.setattr("presence_actors.core.replica.machine.records_of_last_seen", early)
+    monkeypatch.setattr("presence_actors.core.replica.records.durable.records_of_last_seen", early)
     say_goodbye(run, device)
     wrong = list(end_checks.i8_last_seen_matches_departure(run.scene))
     assert wrong

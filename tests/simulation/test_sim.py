@@ -133,7 +133,7 @@ def test_an_exception_in_a_machine_is_a_violation(monkeypatch: pytest.MonkeyPatc
     def stumble(self: ReplicaMachine, *_: object) -> None:
         raise ZeroDivisionError(self.shard)
 
-    monkeypatch.setattr(ReplicaMachine, "_apply_operations", stumble)
+    monkeypatch.setattr(ReplicaMachine, "_on_operations", stumble)
     verdict = run_seed(0, Options(scenario="calm", people=2))
     assert verdict.outcome is Outcome.INVALID
     assert verdict.violation is not None

@@ -1,21 +1,175 @@
-"""Finds unreachable nodes, and the entries of lost gateways, old incarnations and retired zones."""
+"""Decides what a replica can vouch for: whether it is synced, and which nodes it reaches.
+
+Gateways are told both in a `Reach`. `Readiness` decides the first, and `Reachability` keeps the
+second up to date. `Orphans` finds the unreachable nodes, and the entries of lost gateways, old
+incarnations and retired zones.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from typing import Final
 
+import msgspec
+
 from crdt import Origin, Row
 from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.messages import Reach
+from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise, Reach
+from presence_actors.core.replica.context import Context
+from presence_actors.core.replica.departure import Membership
+from presence_actors.core.replica.gateways.attachments import AttachedGateways
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.replica.peers.gossip import Gossip, Peer
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.cursors import is_departed
 
-__all__ = ["Orphans"]
+__all__ = ["Orphans", "Reachability", "Readiness"]
+
+
+class Readiness:
+    """Decides when a replica is synced: by a ready peer, or because no peer can know more."""
+
+    def __init__(
+        self,
+        context: Context,
+        gossip: Gossip,
+        attached: AttachedGateways,
+        *,
+        first: bool,
+        has_disk: bool,
+    ) -> None:
+        self._context = context
+        self._gossip = gossip
+        self._attached = attached
+        self._is_first, self._has_disk = first, has_disk
+        self._started = context.now.instant
+        #: When the replica became ready.
+        self.since: Instant | None = self._started if context.is_ready else None
+
+    def note_delta(self, peer: Peer, delta: GossipDelta) -> bool:
+        """Record a merged delta. Return whether both maps have caught up with a ready peer."""
+        if delta.map == DURABLE:
+            # Its vector may have components without records, which we leave out.
+            is_level = peer.has_sent_records = not delta.more
+        else:
+            is_level = self._context.store.presence.vector.dominates(delta.seen)
+        if not (is_level and delta.ready):
+            return False
+        peer.transfers[delta.map].synchronised = True
+        return all(transfer.synchronised for transfer in peer.transfers)
+
+    def is_alone(self, *, awaits_handover: bool) -> bool:
+        """Return whether all replicas started together, and we have all that they can know."""
+        context = self._context
+        if context.is_ready:
+            return False
+        if self._has_disk and (awaits_handover or not self._gossip.all_sent_records()):
+            return False
+        if not self._gossip.all_restarted():
+            return False
+        # The gateways' announcements are authoritative. A new cluster has nothing to announce.
+        old_enough = context.now.instant - self._started >= context.knobs.startup_grace_ms
+        return self._is_first or (old_enough and self._attached.all_announced)
+
+    def note_ready(self) -> None:
+        """Record that the replica has synced."""
+        self._context.is_ready, self.since = True, self._context.now.instant
+
+
+class Reachability:
+    """Keeps the `Reach` of a replica up to date, and tells its gateways of each change."""
+
+    def __init__(
+        self,
+        context: Context,
+        gossip: Gossip,
+        attached: AttachedGateways,
+        liveness: GatewayLiveness,
+        readiness: Readiness,
+        *,
+        first: bool,
+    ) -> None:
+        self._context = context
+        self._gossip = gossip
+        self._attached = attached
+        self._liveness = liveness
+        self._readiness = readiness
+        self.orphans = Orphans(
+            context.node, context.store, liveness, knobs=context.knobs, started=context.now.wall
+        )
+        #: Whether a synced peer has said which gateways are silent, or none is expected to.
+        self._has_reports = first
+        #: {other zone: from when it may count as silent}, and the zones that are retired.
+        self.zones: dict[ZoneId, Instant] = {}
+        self.retired: list[ZoneId] = []
+        #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
+        self._calm_until = 0
+
+    def note_cluster(self, event: ClusterChanged, membership: Membership) -> None:
+        """Set the workers, gateways and zones that we expect to hear from."""
+        context, ready_at = self._context, self._readiness.since
+        self.orphans.note_resting(membership.resting, context.now)
+        self._liveness.note_cluster(event, context.now)
+        self._set_reach(msgspec.structs.replace(context.reach, members=membership.members))
+        # A zone that joins has time for its first gossip. Otherwise rooms would turn partial.
+        was_ready = ready_at is not None and ready_at < context.now.instant
+        wait_ms = context.knobs.unreachable_after_ms if was_ready else 0
+        due = Instant(context.now.instant + wait_ms)
+        self.zones = {zone: self.zones.get(zone, due) for zone in sorted(event.zones)}
+        self.retired, self._calm_until = event.retired, 0
+
+    def note_promise(self, sender: NodeId, promise: GossipPromise) -> None:
+        """Merge a peer's reports on gateways."""
+        context, origin = self._context, Origin(sender)
+        is_level = context.store.presence.vector.covers(origin, promise.seen[PRESENCE][origin])
+        reports = (*promise.holders, *promise.relayed)
+        self._liveness.note_reports(reports, context.now, is_level=is_level)
+        self._has_reports |= promise.ready and is_level
+
+    def is_calm(self, gateway_lag_ms: int) -> bool:
+        """Return whether a sweep would find no silence that cannot wait until `_calm_until`."""
+        context, knobs = self._context, self._context.knobs
+        if context.now.instant >= self._calm_until:
+            return False
+        silence_ms = context.now.instant - context.store.oldest_activity(self._gossip.known())
+        return silence_ms < knobs.peer_silence_ms and gateway_lag_ms < knobs.gateway_lease_ms
+
+    def expire_gateways(self) -> list[NodeId]:
+        """Find the silent gateways, and return those of our zone whose clients are overdue."""
+        now = self._context.now
+        self._attached.expire(now)
+        self.orphans.note_holders(now)
+        return self._liveness.sweep(now, self._context.store.has_entries)
+
+    def update(self, *, is_alone: bool, may_stamp: bool) -> None:
+        """Compute the reach at the end of a sweep. `is_alone` is the answer of `Readiness`."""
+        context, now, ready_at = self._context, self._context.now, self._readiness.since
+        if ready_at is not None:
+            waited_ms = now.instant - ready_at
+            self._has_reports |= is_alone or waited_ms >= context.knobs.peer_silence_ms
+        reach = self.orphans.reach(
+            now,
+            ready=context.is_ready and self._has_reports,
+            peers=self._gossip.known(),
+            unmet=self._gossip.unmet(),
+            zones=[zone for zone, due in self.zones.items() if due <= now.instant],
+        )
+        if is_alone and not context.is_ready:
+            reach = msgspec.structs.replace(reach, awaits_records=True)
+        has_trouble = reach.origins or self.zones or reach.holders
+        is_whole = reach.ready and may_stamp and not has_trouble
+        self._calm_until = now.instant + (context.knobs.peer_silence_ms if is_whole else 0)
+        self._set_reach(reach)
+
+    def _set_reach(self, reach: Reach) -> None:
+        if reach != self._context.reach:
+            self._context.reach = reach
+            for attachment in self._attached:
+                attachment.gather_reach(reach)
 
 
 class Orphans:

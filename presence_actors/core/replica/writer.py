@@ -1,20 +1,297 @@
-"""Resolves rows that a gateway wrote before it knew the user's intent."""
+"""Writes rows to a replica's store, and acts on every change, whether ours or a peer's.
+
+A change can cause another write. All of that loop is in `Writer`:
+
+    write -> publish -> _check_holders -> _end_unheld -> end -> write
+
+`write` stamps rows and merges them. `publish` buffers those that changed for their watchers.
+`_check_holders` finds live entries among them that their attached holder does not hold, such as a
+late row from a peer for a session that has left. `end` writes their tombstones, and the last-seen
+records of their users. Neither is a live entry, so the loop stops there.
+
+Two shorter ways lead back into `publish`: `_end_unheld` first merges the rows of entries that have
+moved to another gateway, and an `invisible` intent that lost to an older one is written again.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 import msgspec
 
-from crdt import Row
+from crdt import REMOVED, Key, Row
+from presence_actors.core.epochs import attachment_of, is_same_resume
+from presence_actors.core.ids import NodeId, is_newer, zone_of
+from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.replica.context import Context
+from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
+from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.replica.peers.gossip import Gossip
+from presence_actors.core.replica.records.durable import DurableRecords
+from presence_actors.core.replica.row_history import RowHistory
+from presence_actors.core.replica.store import Interest, MergeResult
+from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.values import (
+    FOR_ALL,
+    EndValue,
     IntentStatus,
+    LeaveReason,
     decode_end,
+    decode_entry,
     encode_value,
     entry_intent,
     is_unsure,
+    overdue_since,
     with_intent_of,
 )
 
-__all__ = ["resolve_unsure"]
+__all__ = ["Writer"]
+
+
+class Writer:
+    """Makes all writes of one replica, and publishes the result of each merge."""
+
+    def __init__(
+        self,
+        context: Context,
+        records: DurableRecords,
+        gossip: Gossip,
+        attached: AttachedGateways,
+        liveness: GatewayLiveness,
+        history: RowHistory | None,
+    ) -> None:
+        self._context = context
+        self._store = context.store
+        self._records = records
+        self._erasure = records.erasure
+        self._gossip = gossip
+        self._attached = attached
+        self._liveness = liveness
+        self._history = history
+        #: The position in the durable log up to which records must be saved without delay.
+        self.urgent_position = 0
+        #: How often live entries were dropped without a tombstone.
+        self.drops = 0
+        #: {key: reason} for unannounced entries, to be ended once our clock is usable.
+        self.deferred_ends: dict[Key, LeaveReason] = {}
+
+    # The loop.
+
+    def write(self, which: int, rows: Sequence[Row]) -> None:
+        """Stamp rows, merge them into a map, and publish the changes."""
+        if rows:
+            self.publish(which, self._store.write(which, rows, self._context.now))
+
+    def publish(self, which: int, result: MergeResult | None, *, gossips: bool = True) -> None:
+        """Pass changes to watchers and superseded holders, and schedule a gossip round."""
+        if result is None:
+            return
+        if result.gone:
+            self.publish_gone(result.gone)
+        if not result.has_changed:
+            return
+        now, is_ready = self._context.now, self._context.is_ready
+        if self._history is not None:
+            self._history.note(which, result, now, is_synced=is_ready)
+        rows = [row for row, _ in result.rows]
+        if which == DURABLE and (void := self._erasure.drop_arrived(rows, now)):
+            rows = [row for row in rows if row.key not in void]
+        if self._records.notifications is not None and is_ready:
+            self._records.notifications.note(which, rows, now)
+        for row in rows:
+            for_all = which == DURABLE and row.holder == FOR_ALL
+            for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
+                watcher.gather(which, row)
+        if which == PRESENCE:
+            self._check_holders(result.rows)
+        else:
+            self.write_urgent(self._records.invisible.note(rows))
+        if gossips:
+            self._gossip.want_round(now)
+
+    def _check_holders(self, changed: Sequence[tuple[Row, str]]) -> None:
+        """Tell gateways of rows that superseded theirs, and end rows that they do not hold."""
+        orphans: list[tuple[Row, AttachedGateway]] = []
+        for row, previous_holder in changed:
+            if previous_holder and previous_holder != row.holder:
+                self._note_superseded(row, previous_holder)
+            holder = self._attached.get(row.holder) if row.status else None
+            if holder is None or row.key in holder.keys:
+                continue
+            if attachment_of(row.epoch) > holder.number:
+                # The gateway has attached elsewhere, so our set of its keys is outdated.
+                self._attached.remove(holder.gateway)
+            elif holder.whole:
+                orphans.append((row, holder))
+        if orphans:
+            self._end_unheld(orphans)
+
+    def _end_unheld(self, rows: Sequence[tuple[Row, AttachedGateway]]) -> None:
+        """End entries that their gateways do not hold, except those that moved elsewhere.
+
+        A superseding row is merged only if the entry is stored here. Otherwise it could revive a
+        session that ended long ago and has no tombstone left.
+        """
+        later = [holder.superseded[row.key] for row, holder in rows if row.key in holder.superseded]
+        if later:
+            self.merge_forwarded(PRESENCE, later)
+        # The superseding row may have been refused, or be older than the stored one.
+        get_stored = self._store.presence.get
+        ended = [row for row, _ in rows if not later or get_stored(row.key) == row]
+        self.end(ended, LeaveReason.LEFT)
+
+    def end(self, rows: Sequence[Row], reason: LeaveReason) -> None:
+        """End entries on their holders' behalf, in one batch: same epoch, no holder."""
+        if not rows:
+            return
+        if not self._store.is_clock_usable(self._context.now):
+            self.deferred_ends.update((row.key, reason) for row in rows)
+            return
+        tombstones = [
+            row._replace(status=REMOVED, holder="", value=self._end_value(row, reason))
+            for row in rows
+        ]
+        self.write(PRESENCE, tombstones)
+        departures = [
+            (tombstone, self._last_contact(row))
+            for tombstone, row in zip(tombstones, rows, strict=True)
+            if self._erasure.leaves_last_seen(tombstone, row)
+        ]
+        self.write(DURABLE, self._records.for_departures(departures))
+
+    # Ways into the loop.
+
+    def write_entries(self, attachment: AttachedGateway, rows: Iterable[Row]) -> None:
+        """Write a holder's rows. Refuse outdated ones, and send back what superseded them."""
+        presence = self._store.presence
+        accepted: list[Row] = []
+        departures: list[tuple[Row, WallMs]] = []
+        for row in rows:
+            stored = presence.get(row.key)
+            if row.status:
+                attachment.keys[row.key] = None
+            else:
+                attachment.keys.pop(row.key, None)
+            if stored is not None and (
+                row.epoch < stored.epoch or (row.epoch == stored.epoch and not stored.live)
+            ):
+                attachment.keys.pop(row.key, None)
+                if row.live:
+                    attachment.gather_superseding(stored)
+                continue
+            written = resolve_unsure(row, stored, is_synced=self._context.is_ready)
+            if written is None:
+                attachment.keys.pop(row.key, None)
+                continue
+            if not row.status and stored is not None and not stored.status:
+                written = _ended_again(written, stored)
+            accepted.append(written)
+            if not written.status and self._erasure.leaves_last_seen(written, stored):
+                departures.append((written, _lost_at(written, stored) or self._context.now.wall))
+        self.write(PRESENCE, accepted)
+        if departures:
+            self.write(DURABLE, self._records.for_departures(departures))
+
+    def write_urgent(self, records: Sequence[Row]) -> None:
+        """Write records that a crash must not lose."""
+        if records:
+            self.write(DURABLE, records)
+            self.urgent_position = self._store.durable.log_position
+
+    def write_adopted(self, records: Sequence[Row]) -> None:
+        """Write many records in columns. Even without any, all records so far become urgent."""
+        if records:
+            result = self._store.write_records(records, self._context.now, self.interest())
+            self.publish(DURABLE, result)
+        self.urgent_position = self._store.durable.log_position
+
+    def merge_forwarded(self, which: int, rows: Sequence[Row]) -> None:
+        """Merge rows without a vector, since the gateway may lack other rows of their origin."""
+        if which == PRESENCE:
+            rows = [
+                row for row in rows if not self._store.is_too_old_to_forward(row, self._context.now)
+            ]
+        else:
+            rows = self._records.retention.admit(rows, self._context.now)
+        self.publish(which, self._store.merge_forwarded(which, rows, self._context.now))
+
+    def end_unannounced(self, attachment: AttachedGateway) -> None:
+        """End the gateway's stored entries that are missing from its complete announcement."""
+        stored = self._store.presence.holder_rows(attachment.gateway)
+        self._end_unheld([(row, attachment) for row in stored if row.key not in attachment.keys])
+
+    def end_deferred(self) -> None:
+        """Write the deferred tombstones, except for entries that have been announced since."""
+        deferred, self.deferred_ends = self.deferred_ends, {}
+        for key, reason in deferred.items():
+            row = self._store.presence.get(key)
+            holder = None if row is None else self._attached.get(row.holder)
+            if row is None or not row.live or holder is None or not holder.whole:
+                continue
+            if key not in holder.keys:
+                self.end([row], reason)
+
+    # Details of publishing.
+
+    def interest(self) -> Interest | None:
+        """Return which changes of a large delta concern gateways. Webhooks need all of them."""
+        notifies = self._records.notifications is not None and self._context.is_ready
+        return None if notifies else self._attached.interest(self._store.presence.columns.hasher)
+
+    def publish_gone(self, rows: Sequence[Row]) -> None:
+        """Send watchers the live rows that were dropped without a tombstone."""
+        self.drops += bool(rows)
+        for row in rows:
+            for watcher in self._attached.watchers_of(row.key[0]):
+                watcher.gather_gone(row)
+
+    def _note_superseded(self, row: Row, previous_holder: str) -> None:
+        loser = self._attached.get(previous_holder)
+        if loser is not None and row.key in loser.keys:
+            del loser.keys[row.key]
+            loser.gather_superseding(row)
+
+    # Details of ending.
+
+    def _last_contact(self, row: Row) -> WallMs:
+        reach = self._context.reach
+        is_predecessor = is_newer(self._context.node, row.origin)
+        contacts = (
+            self._store.last_activity(row.origin, self._context.now) if is_predecessor else None,
+            reach.origins.get(NodeId(row.origin)),
+            self._liveness.silent.get(NodeId(row.holder)),
+            reach.zones.get(zone_of(row.origin)),
+            overdue_since(row.value),
+        )
+        return min((at for at in contacts if at is not None), default=self._context.now.wall)
+
+    def _end_value(self, row: Row, reason: LeaveReason) -> bytes:
+        """Return a tombstone's value. A kick that the holder could not carry out is its reason."""
+        entry = decode_entry(row.value)
+        kick = end_request_of(self._store.presence.get, row, since=entry.since)
+        if kick is not None and kick.reason == LeaveReason.KICKED:
+            reason = kick.shown_reason
+        since = None if reason == LeaveReason.ERASED else entry.since
+        return encode_value(EndValue(reason, since=since, ephemeral=entry.ephemeral))
+
+
+def _lost_at(tombstone: Row, stored: Row | None) -> WallMs | None:
+    """Return when the connection was lost, if the tombstone ends a session past its grace."""
+    if stored is None or not is_same_resume(tombstone.epoch, stored.epoch):
+        return None
+    return overdue_since(stored.value) if stored.live else None
+
+
+def _ended_again(row: Row, stored: Row) -> Row:
+    """Return the tombstone to write over a stored tombstone.
+
+    It is written because the client may have returned in between, which only other replicas may
+    have seen. Within the same resume it keeps the stored reason, so that subscribers see only one.
+    """
+    if not is_same_resume(row.epoch, stored.epoch):
+        return row
+    return row._replace(value=stored.value)
 
 
 def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> Row | None:

@@ -1,4 +1,14 @@
-"""Tracks the gateways attached to a replica, and sends them the changes of their topics."""
+"""Tracks the gateways attached to a replica, and sends them the changes of their topics.
+
+Interest is registered per topic and gateway, never per subscriber. Each attachment buffers the
+newest version of each changed row until the next tick, or longer while its stream is full. A slow
+or absent gateway therefore costs at most the rows of its topics, and receives only the net change.
+
+Large updates are sent in parts, so that both sides can do other work in between. Changes go first,
+then newly requested topics. Small topics overtake the remainder of a large one.
+
+A worker has one stream to each incarnation of a gateway, for all its shards (`GatewayStreams`).
+"""
 
 from __future__ import annotations
 
@@ -7,6 +17,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+import msgspec
 import numpy as np
 
 from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
@@ -22,27 +33,21 @@ from presence_actors.core.limits import (
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
+    Attach,
     Changed,
     ErasureReport,
     GatewayReport,
+    Operations,
     Reach,
     Said,
 )
+from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.store import Interest
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
 from presence_actors.core.values import FOR_ALL
 
-__all__ = ["NO_VECTORS", "AttachedGateway", "AttachedGateways", "GatewayStreams"]
+__all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
 
-# Tracks the gateways attached to a replica, and sends them the changes of their topics.
-#
-# Interest is registered per topic and gateway, never per subscriber. Each attachment buffers the
-# newest version of each changed row until the next tick, or longer while its stream is full. A slow
-# or absent gateway therefore costs at most the rows of its topics, and receives only the net
-# change.
-#
-# Large updates are sent in parts, so that both sides can do other work in between. Changes go
-# first, then newly requested topics. Small topics overtake the remainder of a large one.
 
 _Outboxes = tuple[Outbox, Outbox]
 NO_VECTORS: Final = (VersionVector(), VersionVector())
@@ -292,6 +297,16 @@ class AttachedGateways:
         self._attachments[gateway] = attachment
         return attachment
 
+    def attach(self, message: Attach, stream: Stream | None, now: Now) -> AttachedGateway:
+        """Create the attachment that an announcement describes."""
+        attachment = self.add(message.gateway, message.number, stream, now)
+        attachment.whole = not message.more
+        attachment.cursors = message.cursors
+        attachment.resumed_topics = dict.fromkeys(message.topics)
+        attachment.keys = {row.key: None for row in message.rows if row.live}
+        attachment.superseded = {row.key: row for row in message.beaten}
+        return attachment
+
     def remove(self, gateway: NodeId) -> None:
         """Remove a gateway's attachment and its interest in topics."""
         attachment = self._attachments.pop(gateway, None)
@@ -377,8 +392,63 @@ class AttachedGateways:
             elif silent_ms >= self._knobs.gateway_lease_ms:
                 attachment.silent_since = attachment.silent_since or WallMs(now.wall - silent_ms)
 
+    # Feeding the gateways from the store.
 
-# The streams of a worker to its gateways: one for each gateway incarnation, for all shards.
+    def catch_up(self, attachment: AttachedGateway, context: Context) -> None:
+        """Buffer what a new attachment lacks: the records for all, its topics, and our reach.
+
+        Resumed topics are looked up in batches as segments are sent.
+        """
+        for row in context.store.durable.holder_rows(FOR_ALL):
+            if not attachment.cursors[DURABLE].covers(row.origin, row.stamp):
+                attachment.gather(DURABLE, row)
+        self._look_up_resumed(attachment, context)
+        attachment.gather_reach(context.reach)
+
+    def follow(self, attachment: AttachedGateway, body: Operations, context: Context) -> None:
+        """Change the topics that a gateway watches, and buffer what it asks for."""
+        for topic in body.watch:
+            self.watch(attachment, topic)
+            attachment.gather_topic(topic, context.store.maps, NO_VECTORS)
+        for topic in body.unwatch:
+            self.unwatch(attachment, topic)
+        if body.wants_vectors:
+            attachment.is_dirty = True
+
+    def send_changes(self, context: Context) -> bool:
+        """Send each gateway the next part of its buffer. Return whether more is due at once."""
+        has_more = False
+        for attachment in self._attachments.values():
+            if attachment.is_dirty and attachment.may_send:
+                self._send_changed(attachment, context)
+                if attachment.stream is None:  # Otherwise room in the stream sets the pace.
+                    has_more |= attachment.is_dirty
+        return has_more
+
+    def _send_changed(self, attachment: AttachedGateway, context: Context) -> None:
+        if attachment.resumed_topics:
+            self._look_up_resumed(attachment, context)
+        changed = attachment.take_changed(context.shard, context.store.vectors)
+        if attachment.stream is None:
+            context.send(name_of(attachment.gateway), changed)
+            return
+        if attachment.is_new:
+            attachment.is_new = False
+            changed = msgspec.structs.replace(changed, opens=attachment.number)
+        attachment.stream.queue(changed, is_part=attachment.is_dirty)
+
+    def _look_up_resumed(self, attachment: AttachedGateway, context: Context) -> None:
+        """Buffer the rows that the gateway lacks, for the next batch of its resumed topics.
+
+        The gateway watches these topics only from here on. Otherwise newer changes could overtake
+        the missing rows.
+        """
+        seen, durable_seen = attachment.cursors
+        stale = context.store.is_stale(seen, context.now)
+        cursors = (VersionVector() if stale else seen, durable_seen)
+        for topic in attachment.take_resumed_topics():
+            self.watch(attachment, topic)
+            attachment.gather_topic(topic, context.store.maps, cursors, full_resync=stale)
 
 
 class GatewayStreams:

@@ -1,4 +1,4 @@
-"""Schedules the gossip rounds of a replica, and selects the peers of each round.
+"""Schedules a replica's gossip rounds, selects their peers, and merges the gossip that arrives.
 
 `Transfer` decides which rows a peer lacks. A delta names the incarnation of its receiver. Otherwise
 a restarted receiver could accept a late final part without having the earlier parts.
@@ -11,11 +11,12 @@ has not reported its vectors yet.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from crdt import Origin, Stamp, VersionVector
 from presence_actors.config import Knobs
+from presence_actors.core.effects import Report
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import JITTER_MS, Instant, Now
 from presence_actors.core.messages import (
@@ -27,10 +28,11 @@ from presence_actors.core.messages import (
     GossipPromise,
     Position,
 )
+from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.peers.repair import Range, Transfer
-from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.replica.store import Interest, MergeResult, ShardStore
 
-__all__ = ["Gossip", "Peer"]
+__all__ = ["Gossip", "GossipReceiver", "Peer"]
 
 _NO_VECTOR: Final = VersionVector()
 _NO_POSITION: Final = Position(0)
@@ -407,3 +409,91 @@ class Gossip:
             more=step.more,
             urgent=step.urgent,
         )
+
+
+class GossipReceiver:
+    """Merges the deltas of peers in order, and answers them. Its state is in each `Transfer`.
+
+    Args:
+        context: The replica.
+        gossip: Its peers and rounds.
+        interest: Returns which changes of a large delta to report; None for all.
+    """
+
+    def __init__(
+        self, context: Context, gossip: Gossip, interest: Callable[[], Interest | None]
+    ) -> None:
+        self._context = context
+        self._store = context.store
+        self._gossip = gossip
+        self._interest = interest
+
+    def note_progress(
+        self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int
+    ) -> None:
+        """Record what a peer has of one map."""
+        transfer.note_seen(seen, Origin(sender))
+        if transfer.note_accepted(accepted, self._context.now.instant):
+            self._gossip.want_round(self._context.now)
+
+    def unpack(
+        self, transfer: Transfer, sender: NodeId, promise: GossipPromise, which: int
+    ) -> GossipDelta | None:
+        """Record what a promise reports of one map, and return its empty delta, if it has one."""
+        context = self._context
+        position, seen = promise.shards[context.shard][which], promise.seen[which]
+        self.note_progress(transfer, sender, seen, position.accepted)
+        if position.stretch is None:
+            if which == PRESENCE and not self._store.observe(promise.clock, context.now):
+                self._report_refusal(transfer, sender)
+            return None
+        return GossipDelta(
+            shard=context.shard,
+            receiver=context.node,
+            map=which,
+            base=promise.bases[which],
+            seen=seen,
+            clock=promise.clock,
+            stretch=position.stretch,
+            ready=promise.ready,
+            follows=position.follows,
+        )
+
+    def admit(self, transfer: Transfer, sender: NodeId, delta: GossipDelta) -> bool:
+        """Return whether a delta is the next in order. Tell the sender if one before it is lost."""
+        if delta.follows and delta.follows != transfer.accepted:
+            if delta.follows > transfer.accepted:
+                self.answer(sender, delta.map, delta.follows, accepted=False, lost=True)
+            return False
+        return True
+
+    def merge(self, transfer: Transfer, sender: NodeId, delta: GossipDelta) -> MergeResult | None:
+        """Merge a delta and return its changes. If it is refused, answer so and return None."""
+        refused_before = self._store.deltas_refused
+        result = self._store.merge(
+            delta, self._context.now, resync=transfer.resync, interest=self._interest
+        )
+        if result is None:
+            if self._store.deltas_refused > refused_before:
+                self._report_refusal(transfer, sender)
+            self.answer(sender, delta.map, delta.transfer, accepted=False)
+            return None
+        transfer.refused, transfer.accepted = None, max(transfer.accepted, delta.transfer)
+        return result
+
+    def answer(
+        self, peer: NodeId, which: int, number: int, *, accepted: bool, lost: bool = False
+    ) -> None:
+        """Acknowledge or refuse the delta with this number."""
+        context = self._context
+        seen = self._store.trusted(which, context.now)
+        ack = GossipAck(context.shard, peer, which, number, accepted, seen, lost)
+        context.send(name_of(peer), ack)
+
+    def _report_refusal(self, transfer: Transfer, sender: NodeId) -> None:
+        """Report only the first of a series of equal refusals, since the peer keeps retrying."""
+        error = self._store.refusal
+        if error is None or transfer.refused is type(error):
+            return
+        transfer.refused = type(error)
+        self._context.effects.append(Report("DeltaRefused", sender, str(error)))

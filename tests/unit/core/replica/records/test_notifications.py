@@ -101,7 +101,7 @@ def test_an_ephemeral_user_that_has_moved_gets_time_to_reappear(reason, statuses
     stage = Notifier()
     stage.writes(ALICE)
     stage.answers(*stage.waits(DEBOUNCE + 100))
-    stage.machine._notifications._returns_until = at(stage.at + 3 * DEBOUNCE).instant
+    stage.machine._records.notifications._returns_until = at(stage.at + 3 * DEBOUNCE).instant
     stage.writes(ALICE._replace(status=0, value=encode_value(EndValue(reason, ephemeral=True))))
     assert [one.status for one in stage.waits(DEBOUNCE + 100)] == statuses
 
