@@ -14,7 +14,8 @@ time is always an argument. Start reading at `lww_map`, which states the merge r
 `errors`           the exceptions
 =================  ================================================================
 
-The other modules implement storage, indexes and encoding for these.
+`table` stores the rows of a map. `key_hash` hashes keys, `columns` encodes rows, and `arrays` has
+the operations on numpy arrays.
 
 Merging must stay commutative, associative and idempotent (`tests/property/test_lattice_laws.py`).
 Plain and packed rows must give the same result, and a rejected delta must change nothing
@@ -37,7 +38,7 @@ from crdt.key_hash import KeyHasher
 from crdt.lww_map import LWWMap
 from crdt.packed_rows import PackedDelta, PackedRow, PackedRows
 from crdt.rows import REMOVED, Key, Row, Rows, epoch_move, epoch_resume, pack_epoch
-from crdt.table.leases import Handles
+from crdt.table.row_table import Handles
 from crdt.version_vector import Order, VersionVector
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""Operations on numpy arrays that keep large batches fast."""
+"""Array operations for large batches: records aligned to cache lines, and linear-time sorting."""
 
 from __future__ import annotations
 
@@ -7,20 +7,17 @@ from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar, overload
 import numpy as np
 
 if TYPE_CHECKING:
-    from numpy.typing import NDArray
+    from collections.abc import Iterator
+
+    from numpy.typing import ArrayLike, NDArray
+
+    Part: TypeAlias = slice[int | None, int | None, None]
 
 # Records of 64-bit words, which keep fields that are read together in one cache line.
 #
 # With one column per field, a row touches one cache line per column, and those misses dominate a
 # batch of scattered rows. So the fields that a merge compares form one 32-byte record, which never
 # straddles two lines. A `Field` presents one field of all records as a column.
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from numpy.typing import ArrayLike, NDArray
-
-    Part: TypeAlias = slice[int | None, int | None, None]
 
 Number = TypeVar("Number", np.uint64, np.uint32, np.uint16, np.uint8)
 Item = TypeVar("Item", np.int64, np.uint64)
@@ -130,11 +127,10 @@ class Field(Generic[Number]):
             self.column[where] = value
 
 
-# Sorts integers and finds duplicates in linear time.
+# Sorting integers and finding duplicates in linear time.
 #
 # For ten thousand or more 64-bit words, numpy's sort takes 25 to 35 ns per word. These functions
-# take
-# 2 to 15 ns, and a bootstrap passes each row through them three times.
+# take 2 to 15 ns, and a bootstrap passes each row through them three times.
 
 #: numpy's stable sort is a radix sort for 16-bit numbers.
 _DIGIT: Final = 16

@@ -16,7 +16,7 @@ from crdt.errors import BaseNotSeen, CrdtError, SecretDiffers, StampTooFar
 from crdt.hlc import COUNTER_BITS, STAMP_MAX, Origin, Stamp
 from crdt.packed_rows import PackedDelta, PackedRows
 from crdt.rows import REMOVED
-from crdt.table import leases
+from crdt.table import row_table
 from crdt.table.entries import Entries
 from crdt.table.merging import (
     HAD_NONE,
@@ -29,6 +29,7 @@ from crdt.table.merging import (
     require_statuses,
     seen_of,
 )
+from crdt.table.row_table import Handles
 from crdt.version_vector import VersionVector
 
 if TYPE_CHECKING:
@@ -457,17 +458,17 @@ class ColumnarMap:
 
     # Leases.
 
-    def handles(self, rows: NDArray[np.int64]) -> leases.Handles:
+    def handles(self, rows: NDArray[np.int64]) -> Handles:
         """Return handles for renewing the leases of rows in use."""
-        return leases.handles_of(self.entries.table, rows)
+        return row_table.handles_of(self.entries.table, rows)
 
-    def renew(self, handles: leases.Handles, until_ms: int) -> NDArray[np.int64]:
+    def renew(self, handles: Handles, until_ms: int) -> NDArray[np.int64]:
         """Renew leases until ``until_ms``, and return the indices of invalid handles."""
-        return leases.renew(self.entries.table, handles, until_ms)
+        return row_table.renew(self.entries.table, handles, until_ms)
 
     def run_out(self, instant_ms: int) -> NDArray[np.int64]:
         """Return the live rows with a lease that ended at or before an instant, ascending."""
-        return leases.run_out(self.entries.table, instant_ms)
+        return row_table.run_out(self.entries.table, instant_ms)
 
     # Garbage collection.
 

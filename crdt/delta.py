@@ -1,4 +1,22 @@
-"""Deltas, and what merging one has changed."""
+"""Deltas: the rows that changed between two version vectors.
+
+A delta (base, new, rows) guarantees that a map which has seen ``base`` and merges ``rows`` has seen
+``new``. A full state is a delta with an empty base. A local write is a delta too, so local and
+remote writes share one code path.
+
+Rows may lie above ``new``. They are merged, but do not count as seen. This lets a delta be sent in
+parts: every part but the last has ``new`` equal to ``base``, so only the last advances the vector.
+Truncating a delta and lowering ``new`` to match would be wrong, because a superseded write would
+count as seen and never be sent (see `tests/unit/crdt/test_counterexamples.py`).
+
+``clock`` is the sender's clock. It advances the receiver's clock even if there are no rows.
+
+On the wire a delta is a version byte and one MessagePack map without arrays. The encoding is
+canonical (sorted tables; the greatest row per key, sorted by key), so equal deltas have equal
+bytes.
+
+Merging a delta returns `Changes` for plain rows, and `Merged` for packed rows.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +35,6 @@ if TYPE_CHECKING:
 
     from crdt.rows import Row
 
-# Deltas: the rows that changed between two version vectors.
-#
-# A delta (base, new, rows) guarantees that a map which has seen ``base`` and merges ``rows`` has
-# seen ``new``. A full state is a delta with an empty base. A local write is a delta too, so local
-# and remote writes share one code path.
-#
-# Rows may lie above ``new``. They are merged, but do not count as seen. This lets a delta be sent
-# in parts: every part but the last has ``new`` equal to ``base``, so only the last advances the
-# vector. Truncating a delta and lowering ``new`` to match would be wrong, because a superseded
-# write would count as seen and never be sent (see `tests/unit/crdt/test_counterexamples.py`).
-#
-# ``clock`` is the sender's clock. It advances the receiver's clock even if there are no rows.
-#
-# On the wire a delta is a version byte and one MessagePack map without arrays. The encoding is
-# canonical (sorted tables; the greatest row per key, sorted by key), so equal deltas have equal
-# bytes.
 
 #: The first byte of an encoded delta.
 DELTA_VERSION: Final = 2
@@ -121,9 +123,6 @@ class Delta:
         return cls.from_wire(
             decode_map(data, version=DELTA_VERSION, size_max=size_max, what="delta")
         )
-
-
-# Results of a merge: `Changes` for plain rows, `Merged` for packed rows.
 
 
 @dataclass(frozen=True, slots=True, eq=False)

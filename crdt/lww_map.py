@@ -1,4 +1,38 @@
-"""The last-writer-wins map: the greatest version received for each key, and a version vector."""
+"""The last-writer-wins map: the greatest version received for each key, and a version vector.
+
+`LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
+alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
+equivalent of a local delta that sets the statuses of thousands of rows.)
+
+The rules of `apply`:
+
+1. A delta with a stamp further ahead than the drift bound is rejected. Otherwise one fast clock
+   would drag all others forward, and win every conflict until they caught up.
+2. A delta with an unseen base is rejected. Otherwise a lost delta would count as seen, and never be
+   sent again.
+3. Rows that the vector covers are skipped first. Otherwise a late message would bring back a row
+   that was removed and pruned.
+4. The greater (epoch, stamp, origin) wins. A maximum over a total order is commutative, associative
+   and idempotent by construction. Origins compare by name, never by a local number.
+5. The vector advances last, by all of ``delta.new`` at once. Otherwise the receiver of half a delta
+   would claim writes that it does not have.
+6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
+   peer that reached an earlier vector of this map through other replicas would never be sent it.
+7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
+   sender's rows of that origin replace the stored ones. Otherwise a row that ended meanwhile would
+   stay forever if its tombstone was already dropped. See `crdt.horizon`.
+
+These rules keep an invariant. If the vector covers a write, then the map stores that write or a
+greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
+vectors store equal rows wherever the vectors cover them.
+
+Writers must never decrease the epoch of an entry, even after its tombstone is dropped. A lower
+epoch would win on replicas that have dropped the tombstone, and lose on the others.
+
+Rows are stored in columns (`crdt.table`), behind two equivalent interfaces. `Rows` with full keys
+suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and suits
+thousands. The `Rows` interface sorts all results that have no natural order.
+"""
 
 from __future__ import annotations
 
@@ -26,44 +60,6 @@ if TYPE_CHECKING:
 
     from crdt.table.entries import Entries
 
-# The last-writer-wins map: the greatest version received for each key, and a version vector.
-#
-# `LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
-# alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
-# equivalent of a local delta that sets the statuses of thousands of rows.)
-#
-# The rules of `apply`:
-#
-# 1. A delta with a stamp further ahead than the drift bound is rejected. Otherwise one fast clock
-#    would drag all others forward, and win every conflict until they caught up.
-# 2. A delta with an unseen base is rejected. Otherwise a lost delta would count as seen, and never
-# be
-#    sent again.
-# 3. Rows that the vector covers are skipped first. Otherwise a late message would bring back a row
-#    that was removed and pruned.
-# 4. The greater (epoch, stamp, origin) wins. A maximum over a total order is commutative,
-# associative
-#    and idempotent by construction. Origins compare by name, never by a local number.
-# 5. The vector advances last, by all of ``delta.new`` at once. Otherwise the receiver of half a
-# delta
-#    would claim writes that it does not have.
-# 6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
-#    peer that reached an earlier vector of this map through other replicas would never be sent it.
-# 7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
-#    sender's rows of that origin replace the stored ones. Otherwise a row that ended meanwhile
-# would
-#    stay forever if its tombstone was already dropped. See `crdt.horizon`.
-#
-# These rules keep an invariant. If the vector covers a write, then the map stores that write or a
-# greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
-# vectors store equal rows wherever the vectors cover them.
-#
-# Writers must never decrease the epoch of an entry, even after its tombstone is dropped. A lower
-# epoch would win on replicas that have dropped the tombstone, and lose on the others.
-#
-# Rows are stored in columns (`crdt.table.entries`), behind two equivalent interfaces. `Rows` with full
-# keys suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and
-# suits thousands. The `Rows` interface sorts all results that have no natural order.
 
 _DIGEST_SIZE: Final = 16
 _EMPTY: Final = Rows.empty()
@@ -575,15 +571,12 @@ class LWWMap:
         return self._entries.sorted_rows(rows) if rows else _EMPTY
 
 
-# Converts a small packed delta to plain rows.
-#
-# A packed merge has a fixed cost on the order of 100 us, and most deltas between replicas have a
-# handful of rows. Those are unpacked and merged as plain rows (`crdt.lww_map`), which is cheaper
-# below about ten rows. Both paths reject the same input.
-
-
 def unpack(delta: PackedDelta, entries: Entries, hasher: KeyHasher, seen: VersionVector) -> Delta:
     """Return the delta with plain rows, omitting those that ``seen`` covers.
+
+    A packed merge has a fixed cost on the order of 100 us, and most deltas between replicas have a
+    handful of rows. Those are unpacked and merged as plain rows, which is cheaper below about ten
+    rows. Both paths reject the same input.
 
     Raises:
         SecretDiffers: The keys were hashed with a different secret.

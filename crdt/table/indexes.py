@@ -1,4 +1,8 @@
-"""Finds rows by key, by holder and by topic."""
+"""Finds rows by key, by a shared value and by topic, for whole batches at once.
+
+`KeyIndex` is a hash table, and `GroupIndex` a set of doubly linked lists stored in columns.
+`TopicIndex` combines the two: a topic is stored as just an 8-byte hash and the head of its list.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +17,6 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-# A hash table from hashed keys to rows that handles whole batches at once.
-#
-# It uses open addressing with buckets of four slots, so one gather of 32 bytes resolves almost
-# every lookup. A slot is ``tag << 32 | row``. The tag is the upper half of the key's last word and
-# is never zero. An empty slot (0) therefore matches nothing, and a slot XOR the wanted tag is a row
-# number exactly when the tags are equal. Matches are verified against the key column.
-#
-# If a bucket is full, the key overflows to the next one, and the full bucket counts it in
-# ``_over``. A lookup continues only past buckets with a nonzero count. A deletion clears the slot
-# and decrements the counts. Deletion markers would instead fill every bucket under churn, until a
-# miss scanned the whole table. With counts, the table is rebuilt only to grow.
-#
-# Row 0 is reserved and means "not found". The load factor is at most 9/16.
 
 _SLOTS: Final = 4
 _ROW_MASK: Final = (1 << 32) - 1
@@ -46,6 +37,18 @@ _FIRST: Final = np.array([-1, 0, 1, 0, 2, 0, 1, 0, 3, 0, 1, 0, 2, 0, 1, 0])
 
 class KeyIndex:
     """Maps hashed keys to row numbers.
+
+    It uses open addressing with buckets of four slots, so one gather of 32 bytes resolves almost
+    every lookup. A slot is ``tag << 32 | row``. The tag is the upper half of the key's last word
+    and is never zero. An empty slot (0) therefore matches nothing, and a slot XOR the wanted tag is
+    a row number exactly when the tags are equal. Matches are verified against the key column.
+
+    If a bucket is full, the key overflows to the next one, and the full bucket counts it in
+    ``_over``. A lookup continues only past buckets with a nonzero count. A deletion clears the slot
+    and decrements the counts. Deletion markers would instead fill every bucket under churn, until a
+    miss scanned the whole table. With counts, the table is rebuilt only to grow.
+
+    Row 0 is reserved and means "not found". The load factor is at most 9/16.
 
     The index does not copy keys. It reads them from the first words of the owner's records,
     uint64[rows, width]. The owner calls `use` when it reallocates the records.
@@ -359,19 +362,17 @@ def _capacity_of(buckets: int) -> int:
     return buckets * 9 // 4
 
 
-# Indexes rows by a shared value, using doubly linked lists stored in columns.
-#
-# Each row links to the next and the previous row of its group, and each group has a head. That
-# takes
-# 8 bytes per row, 4 per group, and no Python objects. Row 0 is reserved and terminates a list.
-#
-# A batch is linked at once: it is sorted by group, and each run is prepended to its group's list.
-
-_FIRST_LINKS: Final = np.zeros(1, dtype=np.int64)
+_FIRST_START: Final = np.zeros(1, dtype=np.int64)
 
 
 class GroupIndex:
     """Maps a group number to its rows, newest first.
+
+    Each row links to the next and the previous row of its group, and each group has a head. That
+    takes 8 bytes per row, 4 per group, and no Python objects. Row 0 is reserved and terminates a
+    list.
+
+    A batch is linked at once: it is sorted by group, and each run is prepended to its group's list.
 
     >>> index = GroupIndex(rows=8, groups=4)
     >>> index.add(np.array([3, 5, 6]), np.array([1, 2, 1]))
@@ -451,7 +452,7 @@ class GroupIndex:
         order = order_of(groups)
         places, of_group = rows.take(order), groups.take(order)
         end = places_where(of_group[1:] != of_group[:-1])
-        start = np.concatenate([_FIRST_LINKS, end + 1])
+        start = np.concatenate([_FIRST_START, end + 1])
         end = np.concatenate([end, np.array([len(rows) - 1])])
         of_group = of_group.take(end)
         heads = self._head.take(of_group)
@@ -519,8 +520,6 @@ def _longer(column: NDArray[np.uint32], count: int) -> NDArray[np.uint32]:
     longer[: len(column)] = column
     return longer
 
-
-# Indexes rows by topic. A topic is stored as just an 8-byte hash and the head of its list.
 
 _TOPICS_MIN: Final = 16
 

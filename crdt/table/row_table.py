@@ -1,4 +1,4 @@
-"""Allocates the columns of a map and tracks which rows are free.
+"""Allocates the columns of a map, and tracks which rows are free and which leases have expired.
 
 Here a *row* is a number: the index of one entry in every column, stable while the entry is stored.
 Row 0 is reserved. A failed lookup returns it, and it is older than every version. Freed rows are
@@ -15,16 +15,18 @@ Their columns are allocated on first use, so a map without them pays nothing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
 from crdt.arrays import Field, places_where, records_of, run_of
+from crdt.errors import CrdtError
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from crdt.rows import Key
+
 
 #: The lease of a row that has none.
 NEVER: Final = (1 << 32) - 1
@@ -335,3 +337,75 @@ def _column(capacity: int, kind: str, free: int) -> NDArray[np.uint64]:
 def absent(column: NDArray[np.object_]) -> NDArray[np.bool_]:
     """Return a mask of the items that are None."""
     return np.fromiter((item is None for item in column.tolist()), np.bool_, len(column))
+
+
+# Leases, which are stored in a column and renewed by handle.
+#
+# A lease is an expiry time in *ticks* of 100 ms on the caller's clock; 32 bits last 13 years.
+# Renewing a batch takes one gather, to validate the handles, and one scatter. Finding expired
+# leases takes one comparison over the column, however many there are.
+
+TICK_MS: Final = 100
+#: Leases scanned per pass, so that the temporaries stay in the CPU cache.
+_PASS: Final = 1 << 18
+
+
+class Handles(NamedTuple):
+    """Rows with their generations. Dropping a row invalidates its handle permanently."""
+
+    rows: NDArray[np.int64]
+    generations: NDArray[np.uint32]
+
+
+def tick_of(instant_ms: int) -> int:
+    """Return the first tick at or after an instant.
+
+    >>> tick_of(100), tick_of(101)
+    (1, 2)
+    """
+    tick = -(-instant_ms // TICK_MS)
+    if not 0 <= tick < NEVER:
+        raise CrdtError(
+            "tick_of", f"instant_ms is {instant_ms}", "count from a start within 13 years"
+        )
+    return tick
+
+
+def handles_of(table: RowTable, rows: NDArray[np.int64]) -> Handles:
+    """Return the handles of rows. Row 0 ("not found") gets an invalid handle."""
+    return Handles(rows, table.generations.take(rows) + (rows == 0))
+
+
+def renew(table: RowTable, handles: Handles, until_ms: int) -> NDArray[np.int64]:
+    """Renew leases until ``until_ms``, and return the indices of invalid handles."""
+    rows, generations = handles
+    tick = tick_of(until_ms)
+    # Rows are always in range, and bounds checks would take a third longer.
+    valid = table.generations.take(rows, mode="clip") == generations
+    if valid.all():
+        # Prefetch: scattered reads overlap, while scattered writes wait for each other. This makes
+        # a renewal a third cheaper on CPUs with a slow shared cache.
+        table.leases.take(rows, mode="clip")
+        table.leases[rows] = tick
+        return np.empty(0, dtype=np.int64)
+    table.leases[rows[valid]] = tick
+    return places_where(~valid)
+
+
+def run_out(table: RowTable, instant_ms: int) -> NDArray[np.int64]:
+    """Return the live rows with a lease that ended at or before an instant, ascending."""
+    if not 0 <= instant_ms < NEVER * TICK_MS:
+        raise CrdtError(
+            "run_out", f"instant_ms is {instant_ms}", "count from a start within 13 years"
+        )
+    tick = np.uint32(instant_ms // TICK_MS)
+    found = []
+    for start in range(0, table.end, _PASS):
+        expired = table.leases[start : min(start + _PASS, table.end)] <= tick
+        if expired.any():
+            found.append(places_where(expired) + start)
+    if not found:
+        return np.empty(0, dtype=np.int64)
+    rows = np.concatenate(found)
+    # A renewal that races with a removal leaves a lease on the tombstone.
+    return rows[table.statuses.take(rows) > 0]

@@ -13,7 +13,7 @@ told      1                        `NotifiedValue` (durable map)
 ========  =======================  =========================================
 
 The values of the durable map are stored on disk. A change to them needs a new version of the file
-format (`storage.schema`).
+format (`storage.tables`).
 """
 
 from __future__ import annotations

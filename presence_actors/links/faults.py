@@ -1,4 +1,11 @@
-"""Injects partitions, delay and loss into a hub's own links, per peer and direction."""
+"""Injects partitions, delay and loss into a hub's own links, per peer and direction.
+
+A partition is silent. It drops everything, including keep-alives and handshakes, and hides the end
+of a connection. It is therefore detected like a real one: by silence, and by connection attempts
+that time out. A partition in either direction prevents new connections.
+
+Faults are for experiments. A hub accepts them only if it listens on loopback.
+"""
 
 import asyncio
 import random
@@ -11,14 +18,6 @@ import msgspec
 from presence_actors.errors import RemoteProtocolError, UsageError
 from presence_actors.links.handshake import name_in_hello
 from presence_actors.links.link import HELLO, FrameReader, frame
-
-# Injects partitions, delay and loss into a hub's own links, per peer and direction.
-#
-# A partition is silent. It drops everything, including keep-alives and handshakes, and hides the
-# end of a connection. It is therefore detected like a real one: by silence, and by connection
-# attempts that time out. A partition in either direction prevents new connections.
-#
-# Faults are for experiments. A hub accepts them only if it listens on loopback.
 
 Direction = Literal["in", "out", "both"]
 OneWay = Literal["in", "out"]
@@ -112,18 +111,16 @@ def _keys(peer: str, direction: Direction) -> list[tuple[str, OneWay]]:
     return [(peer, one_way) for one_way in both if direction in ("both", one_way)]
 
 
-# Applies `LinkFaults` between one connection and its link machine.
-#
-# The gate acts on whole frames, so that the stream stays readable. It takes the peer's name from
-# the dialled target, or else from the peer's hello. A listener buffers its output until that hello
-# arrives, since a partition might apply. A seed's dialer does not, because one side must send
-# first.
-
 _T = TypeVar("_T")
 
 
 class FaultGate:
     """Drops and delays the frames of one connection.
+
+    The gate acts on whole frames, so that the stream stays readable. It takes the peer's name from
+    the dialled target, or else from the peer's hello. A listener buffers its output until that
+    hello arrives, since a partition might apply. A seed's dialer does not, because one side must
+    send first.
 
     Args:
         faults: The current faults.

@@ -1,4 +1,12 @@
-"""Manages all links of one process: listens, dials, and sends frames by node name."""
+"""Manages all links of one process: listens, dials, and sends frames by node name.
+
+There is one open link per node name. A new link replaces the existing one, since only the new one
+is known to be alive at both ends. However, an older incarnation cannot replace a newer one that is
+linked.
+
+New certificates apply to new links. An open link is closed, and so dialled again, only when the
+peer's certificate expires or a CA is removed from the bundle.
+"""
 
 import asyncio
 import ipaddress
@@ -19,53 +27,15 @@ from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.wire.peer import VERSIONS
 
-# Accepts incoming link connections.
-
-
-class Listener:
-    """Listens on one address.
-
-    Args:
-        make_connection: Creates the connection for each accepted socket.
-    """
-
-    def __init__(self, make_connection: Callable[[], LinkConnection]) -> None:
-        self._make_connection = make_connection
-        self._server: asyncio.Server | None = None
-
-    async def start(self, host: str, port: int) -> int:
-        """Start listening and return the bound port. Port 0 picks a free one.
-
-        Raises:
-            OSError: The address is in use or not local.
-        """
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(self._make_connection, host, port)
-        bound: int = self._server.sockets[0].getsockname()[1]
-        return bound
-
-    def stop(self) -> None:
-        """Stop accepting connections."""
-        if self._server is not None:
-            self._server.close()
-
-    async def wait_closed(self) -> None:
-        """Return once the socket is closed."""
-        if self._server is not None:
-            await self._server.wait_closed()
-
-
-# Keeps one target connected: dials, waits for the link to end, pauses, and dials again.
-#
-# A target is a node name with an address, or a *seed*, which is only an address. A seed's name is
-# learnt in the handshake. The dialer is idle while any link with that name is open.
-
 #: Pauses vary by this fraction, so that nodes that lose a peer together do not retry together.
 _JITTER = 0.2
 
 
 class Dialer:
     """Dials one address until stopped.
+
+    A target is a node name with an address, or a *seed*, which is only an address. A seed's name is
+    learnt in the handshake. The dialer is idle while any link with that name is open.
 
     Args:
         name: The expected node name; None for a seed.
@@ -205,15 +175,6 @@ class Dialer:
         return f"{host}:{port}: no connection within {self._limits.connect_ms} ms"
 
 
-# Manages all links of one process: listens, dials, and sends frames by node name.
-#
-# There is one open link per node name. A new link replaces the existing one, since only the new one
-# is known to be alive at both ends. However, an older incarnation cannot replace a newer one that
-# is linked.
-#
-# New certificates apply to new links. An open link is closed, and so dialled again, only when the
-# peer's certificate expires or a CA is removed from the bundle.
-
 _log = logging.getLogger(__name__)
 
 #: The number of distinct refusals remembered to deduplicate the log. The oldest is evicted.
@@ -317,7 +278,7 @@ class LinkHub:
         self._faults = faults
         self._rng = rng or random.Random()  # noqa: S311  # only for jitter
         self._clock: Clock = clock or SystemClock()
-        self._listener = Listener(lambda: self._make_connection(None, Side.LISTENER))
+        self._server: asyncio.Server | None = None
         self._dialers: dict[str, Dialer] = {}
         self._seed_dialers: dict[tuple[str, int], Dialer] = {}
         #: Addresses to dial without an expected name.
@@ -342,7 +303,10 @@ class LinkHub:
         if self._tls_folder is not None:
             self._certificates = CertificateFolder(self._tls_folder, zone_of(self._name))
         try:
-            self._port = await self._listener.start(self._host, self._port)
+            self._server = await asyncio.get_running_loop().create_server(
+                lambda: self._make_connection(None, Side.LISTENER), self._host, self._port
+            )
+            self._port = self._server.sockets[0].getsockname()[1]
         except OSError as error:
             raise ConfigError(
                 "links.port",
@@ -455,7 +419,8 @@ class LinkHub:
         if self._closed:
             return
         self._closed = True
-        self._listener.stop()
+        if self._server is not None:
+            self._server.close()
         if self._reloading is not None:
             self._reloading.cancel()
         for dialer in (*self._dialers.values(), *self._seed_dialers.values()):
@@ -473,7 +438,8 @@ class LinkHub:
             for connection in left:
                 connection.abort()
             await asyncio.gather(*(connection.gone.wait() for connection in left))
-        await self._listener.wait_closed()
+        if self._server is not None:
+            await self._server.wait_closed()
 
     # `ConnectionOwner` callbacks.
 

@@ -1,4 +1,20 @@
-"""Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts."""
+"""Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts.
+
+    start ──> WAITS_FOR_HELLO ──hello──> WAITS_FOR_PROOF ──proof──> OPEN
+                    │                          │                      │
+                    └─ refusal, fault, late ───┴── refusal, silence ──┴──> CLOSED
+
+Rules:
+
+1. Bytes and times go in, effects come out, in order; equal inputs give equal effects.
+2. Until its proof is verified, a peer is untrusted and limited to short frames.
+3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
+4. A closed machine stays closed and ignores all input.
+
+A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
+timestamps, so that the round trip is measured under load as well as when idle. After half that time
+it goes out with the next data, which saves both processes a wake-up.
+"""
 
 import struct
 from enum import Enum, auto
@@ -21,20 +37,24 @@ from presence_actors.links.handshake import (
 )
 
 __all__ = [
+    "HELLO",
     "PROTOCOL",
+    "TLS_HANDSHAKE",
     "FrameArrived",
+    "FrameReader",
     "LinkClosed",
     "LinkEffect",
     "LinkIdentity",
+    "LinkLimits",
     "LinkMachine",
     "LinkOpened",
     "LinkPeer",
     "LinkState",
     "Side",
     "WriteBytes",
+    "frame",
 ]
 
-# Timeouts and size limits of peer links.
 
 _KIB = 1024
 _MIB = 1024 * 1024
@@ -86,7 +106,7 @@ class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError("links.frame_bytes_max", self.frame_bytes_max, "must be below 2^32")
 
 
-# Splits a byte stream into frames: a four-byte length, a one-byte kind, and the payload.
+# Frames: a four-byte length, a one-byte kind, and the payload.
 #
 # The length is the payload's, big-endian. It is checked as soon as its four bytes arrive, so that a
 # peer cannot make this side buffer more than the limit.
@@ -202,29 +222,15 @@ class FrameReader:
         )
 
 
-# Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts.
-#
-#     start ──> WAITS_FOR_HELLO ──hello──> WAITS_FOR_PROOF ──proof──> OPEN
-#                     │                          │                      │
-#                     └─ refusal, fault, late ───┴── refusal, silence ──┴──> CLOSED
-#
-# Rules:
-#
-# 1. Bytes and times go in, effects come out, in order; equal inputs give equal effects.
-# 2. Until its proof is verified, a peer is untrusted and limited to short frames.
-# 3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
-# 4. A closed machine stays closed and ignores all input.
-#
-# A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
-# timestamps, so that the round trip is measured under load as well as when idle. After half that
-# time it goes out with the next data, which saves both processes a wake-up.
-
 #: A keep-alive, in ms: the sender's time, the time in the last keep-alive that it received, and how
 #: long ago it received that one.
 _KEEP_ALIVE: Final = struct.Struct(">QQQ")
 
 #: Up to this size a payload is joined to its header. Above it, a second chunk is cheaper.
 _COPIED_BYTES_MAX: Final = 4096
+
+
+# The machine and its effects.
 
 
 class LinkPeer(msgspec.Struct, frozen=True):

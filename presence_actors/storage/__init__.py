@@ -1,8 +1,8 @@
 """Keeps users' records in SQLite files, one per worker (docs/internals/file-format.md).
 
 Start with `driver`, which performs a worker's disk effects in a thread. `worker_disk` finds and
-repairs the files of a data folder, and `record_file` opens one. `schema` has the tables and their
-versions, and `tables` and `records` their encoding.
+repairs the files of a data folder, and `record_file` opens one. `tables` has the format and its
+versions. `moving` takes a file to another machine.
 
 `core.replica.persistence` decides what is saved, and when.
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from presence_actors.core.stored import ShardChanges, ShardKey, StoredShard
-from presence_actors.storage import schema, tables
+from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, translated_errors
 
 __all__ = [
@@ -66,10 +66,10 @@ class RecordFile:
             stack.callback(database.close)
             # Without shared memory, a full disk cannot keep the file from being read.
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
-            version = schema.version_of(database, path)
+            version = tables.version_of(database, path)
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA synchronous = NORMAL")
-            schema.migrate(database, version)
+            tables.migrate(database, version)
             # The first write transaction takes the lock.
             database.executescript("BEGIN IMMEDIATE; COMMIT")
             self._inodes = [part.stat().st_ino for part in parts_of(path)]
@@ -198,7 +198,7 @@ def require_readable(path: Path) -> None:
         translated_errors(),
         _connected_read_only(path) as database,
     ):
-        schema.version_of(database, path)
+        tables.version_of(database, path)
 
 
 @contextlib.contextmanager
@@ -212,13 +212,13 @@ def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
     with contextlib.ExitStack() as stack:
         with translated_errors():
             database = stack.enter_context(_connected_read_only(path))
-            version = schema.version_of(database, path)
+            version = tables.version_of(database, path)
             if not version:
                 raise FileDamaged("it is empty")
-            if not schema.is_current(version):
+            if not tables.is_current(version):
                 # A database without a name is a temporary file.
                 copy = sqlite3.connect("", isolation_level=None)
                 database.backup(stack.enter_context(contextlib.closing(copy)))
-                schema.migrate(copy, version)
+                tables.migrate(copy, version)
                 database = copy
         yield database

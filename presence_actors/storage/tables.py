@@ -1,4 +1,4 @@
-"""Converts between the tables of a record file and the types of `core.stored`."""
+"""The format of a record file: its tables, their migrations, and the encoding of `core.stored`."""
 
 import sqlite3
 import struct
@@ -7,6 +7,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from itertools import compress, repeat
 from operator import itemgetter
+from pathlib import Path
 from typing import Annotated, Any, Final
 from zlib import crc32
 
@@ -21,91 +22,101 @@ from presence_actors.core.shared.rules import holder_of, is_rule, rule_key
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 from presence_actors.runtime.gc_tuning import collector_paused
-from presence_actors.storage.errors import FileDamaged
+from presence_actors.storage.errors import FileDamaged, FileTooNew
 
 __all__ = [
-    "decode_records",
-    "decode_rule",
+    "MIGRATIONS",
     "delete_shard",
-    "encode_record",
+    "is_current",
     "is_empty",
-    "origin_id",
+    "migrate",
     "read_shard",
-    "seed_of",
     "shard_keys",
+    "version_of",
     "write_changes",
 ]
 
-# Encodes a record as one blob: epoch, stamp, origin, value and a checksum.
+# The schema and its versions.
 #
-# One blob is read several times faster than four columns. The epoch comes first and is big-endian,
-# so that SQL can compare two versions. SQLite has no checksums, and one bad value could crash every
-# gateway.
+# Users keep these files for years. Never edit a migration: append one, describe it in
+# docs/internals/file-format.md, and add a fixture to `tests/golden`.
 
-_HEAD: Final = struct.Struct(">QQq")
-_HEADS: Final = np.dtype([("epoch", ">u8"), ("stamp", ">u8"), ("origin", ">i8")])
-_CHECKSUM_BYTES: Final = 4
-#: The CRC-32 of any bytes that end in their own CRC-32.
-_RESIDUE: Final = 0x2144DF1C
+#: "PRES" in ASCII. It tells our files from other SQLite files.
+_APPLICATION_ID: Final = 0x50524553
+
+#: The script at index N leads from version N to N + 1. An empty file has version 0.
+MIGRATIONS: Final[list[str]] = [
+    """
+    CREATE TABLE shards (
+        shards INTEGER NOT NULL, shard INTEGER NOT NULL,
+        vector TEXT NOT NULL DEFAULT '{}', contacts TEXT NOT NULL DEFAULT '{}',
+        PRIMARY KEY (shards, shard)
+    ) WITHOUT ROWID;
+    CREATE TABLE origins (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
+    CREATE TABLE users (
+        shards INTEGER NOT NULL, shard INTEGER NOT NULL,
+        namespace TEXT NOT NULL, user TEXT NOT NULL,
+        intent BLOB, last_seen BLOB, notified BLOB,
+        PRIMARY KEY (shards, shard, namespace, user)
+    ) WITHOUT ROWID;
+    CREATE TABLE sessions (
+        shards INTEGER NOT NULL, shard INTEGER NOT NULL,
+        namespace TEXT NOT NULL, user TEXT NOT NULL, session TEXT NOT NULL,
+        origin TEXT NOT NULL, holder TEXT NOT NULL,
+        PRIMARY KEY (shards, shard, namespace, user, session)
+    ) WITHOUT ROWID;
+    """,
+    """
+    CREATE TABLE rules (
+        shards INTEGER NOT NULL, shard INTEGER NOT NULL,
+        namespace TEXT NOT NULL, user TEXT NOT NULL, kind TEXT NOT NULL,
+        record BLOB NOT NULL,
+        PRIMARY KEY (shards, shard, namespace, user, kind)
+    ) WITHOUT ROWID;
+    ALTER TABLE sessions ADD COLUMN generation INTEGER NOT NULL DEFAULT 0;
+    """,
+]
 
 
-@lru_cache(maxsize=1024)
-def origin_id(origin: str) -> int:
-    """Return the number that stands for an origin. It is a hash, so no counter is needed."""
-    return int.from_bytes(blake2b(origin.encode(), digest_size=8).digest(), "big", signed=True)
-
-
-def seed_of(topic: str) -> int:
-    """Return the start value of a user's checksums, which ties the records to the user."""
-    return crc32(topic.encode())
-
-
-def encode_record(row: Row) -> bytes:
-    """Encode a record."""
-    body = _HEAD.pack(row.epoch, row.stamp, origin_id(row.origin)) + row.value
-    seed = seed_of(row.key[0] + row.key[2] if is_rule(row) else row.key[0])
-    return body + crc32(body, seed).to_bytes(_CHECKSUM_BYTES, "little")
-
-
-def decode_rule(key: Key, blob: bytes, origins: Mapping[int, Origin]) -> Row:
-    """Decode a rule. Raise like `decode_records`."""
-    if crc32(blob, seed_of(key[0] + key[2])) != _RESIDUE:
-        raise ValueError("wrong checksum")
-    epoch, stamp, origin = _HEAD.unpack_from(blob)
-    value = blob[_HEAD.size : -_CHECKSUM_BYTES]
-    return Row(key, stamp, origins[origin], epoch, 1, holder_of(key[2]), value)
-
-
-def decode_records(
-    keys: list[Key], blobs: Sequence[bytes], seeds: Sequence[int], origins: Mapping[int, Origin]
-) -> Rows:
-    """Decode at least one record. All must be of one kind.
+def version_of(database: sqlite3.Connection, path: Path) -> int:
+    """Return the version of a file, without changing the file.
 
     Raises:
-        ValueError: A checksum is wrong.
-        KeyError: An origin is unknown.
+        FileDamaged: The file belongs to another program.
+        FileTooNew: This release does not know the version.
     """
-    if set(map(crc32, blobs, seeds)) != {_RESIDUE}:
-        raise ValueError("wrong checksum")
-    heads = np.array(blobs, dtype=f"S{_HEAD.size}").view(_HEADS)
-    epochs = heads["epoch"].astype(np.uint64)
-    ids, places = np.unique(heads["origin"].astype(np.int64), return_inverse=True)
-    names = np.array([origins[one] for one in ids.tolist()], dtype=np.object_)
-    holders = np.full(len(keys), "", dtype=np.object_)
-    if keys[0][2] == INTENT_KEY:
-        holders[epochs >= intent_epoch(1, 0)] = FOR_ALL
-    return Rows(
-        keys=keys,
-        stamps=heads["stamp"].astype(np.uint64),
-        origins=names.take(places).tolist(),
-        epochs=epochs,
-        statuses=np.ones(len(keys), dtype=np.uint8),
-        holders=holders.tolist(),
-        values=[*map(itemgetter(slice(_HEAD.size, -_CHECKSUM_BYTES)), blobs)],
-    )
+    version: int = database.execute("PRAGMA user_version").fetchone()[0]
+    if database.execute("PRAGMA application_id").fetchone()[0] != _APPLICATION_ID:
+        if version or database.execute("SELECT 1 FROM sqlite_master").fetchall():
+            raise FileDamaged("it is a database of another program")
+    elif version > len(MIGRATIONS):
+        raise FileTooNew(
+            f"{path} has format version {version}, and this release reads up to {len(MIGRATIONS)}",
+            remedy="use the release of presence-actors that wrote it; the file is unchanged",
+        )
+    return version
 
 
-# Converts between the tables of a record file and the types of `core.stored`.
+def is_current(version: int) -> bool:
+    """Return whether a file of this version needs no migration."""
+    return version == len(MIGRATIONS)
+
+
+def migrate(database: sqlite3.Connection, version: int) -> None:
+    """Bring a file to the current version. After a failure, the file has its old version."""
+    if not is_current(version):
+        database.executescript(
+            f"""
+            BEGIN;
+            {";".join(MIGRATIONS[version:])};
+            PRAGMA application_id = {_APPLICATION_ID};
+            PRAGMA user_version = {len(MIGRATIONS)};
+            COMMIT;
+            """
+        )
+
+
+# Writing and reading shards.
 
 _OF_SHARD: Final = "shards = ? AND shard = ?"
 _CONTENT: Final = ("users", "rules", "sessions")
@@ -269,3 +280,72 @@ def _decode_users(found: list[Any], origins: dict[int, Origin]) -> Rows:
             present = [*filter(None, blobs)]
             batches.append(decode_records(keys, present, [*compress(seeds, blobs)], origins))
     return Rows.concat(*batches)
+
+
+# A record is one blob: epoch, stamp, origin, value and a checksum.
+#
+# One blob is read several times faster than four columns. The epoch comes first and is big-endian,
+# so that SQL can compare two versions. SQLite has no checksums, and one bad value could crash every
+# gateway.
+
+_HEAD: Final = struct.Struct(">QQq")
+_HEADS: Final = np.dtype([("epoch", ">u8"), ("stamp", ">u8"), ("origin", ">i8")])
+_CHECKSUM_BYTES: Final = 4
+#: The CRC-32 of any bytes that end in their own CRC-32.
+_RESIDUE: Final = 0x2144DF1C
+
+
+@lru_cache(maxsize=1024)
+def origin_id(origin: str) -> int:
+    """Return the number that stands for an origin. It is a hash, so no counter is needed."""
+    return int.from_bytes(blake2b(origin.encode(), digest_size=8).digest(), "big", signed=True)
+
+
+def seed_of(topic: str) -> int:
+    """Return the start value of a user's checksums, which ties the records to the user."""
+    return crc32(topic.encode())
+
+
+def encode_record(row: Row) -> bytes:
+    """Encode a record."""
+    body = _HEAD.pack(row.epoch, row.stamp, origin_id(row.origin)) + row.value
+    seed = seed_of(row.key[0] + row.key[2] if is_rule(row) else row.key[0])
+    return body + crc32(body, seed).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def decode_rule(key: Key, blob: bytes, origins: Mapping[int, Origin]) -> Row:
+    """Decode a rule. Raise like `decode_records`."""
+    if crc32(blob, seed_of(key[0] + key[2])) != _RESIDUE:
+        raise ValueError("wrong checksum")
+    epoch, stamp, origin = _HEAD.unpack_from(blob)
+    value = blob[_HEAD.size : -_CHECKSUM_BYTES]
+    return Row(key, stamp, origins[origin], epoch, 1, holder_of(key[2]), value)
+
+
+def decode_records(
+    keys: list[Key], blobs: Sequence[bytes], seeds: Sequence[int], origins: Mapping[int, Origin]
+) -> Rows:
+    """Decode at least one record. All must be of one kind.
+
+    Raises:
+        ValueError: A checksum is wrong.
+        KeyError: An origin is unknown.
+    """
+    if set(map(crc32, blobs, seeds)) != {_RESIDUE}:
+        raise ValueError("wrong checksum")
+    heads = np.array(blobs, dtype=f"S{_HEAD.size}").view(_HEADS)
+    epochs = heads["epoch"].astype(np.uint64)
+    ids, places = np.unique(heads["origin"].astype(np.int64), return_inverse=True)
+    names = np.array([origins[one] for one in ids.tolist()], dtype=np.object_)
+    holders = np.full(len(keys), "", dtype=np.object_)
+    if keys[0][2] == INTENT_KEY:
+        holders[epochs >= intent_epoch(1, 0)] = FOR_ALL
+    return Rows(
+        keys=keys,
+        stamps=heads["stamp"].astype(np.uint64),
+        origins=names.take(places).tolist(),
+        epochs=epochs,
+        statuses=np.ones(len(keys), dtype=np.uint8),
+        holders=holders.tolist(),
+        values=[*map(itemgetter(slice(_HEAD.size, -_CHECKSUM_BYTES)), blobs)],
+    )

@@ -264,8 +264,8 @@ MUTANTS: Final = (
     Mutant(
         "drop a tombstone before the horizon",
         "presence_actors/core/replica/store.py",
-        "return self._horizon.drop_before(now.wall)",
-        "return self._horizon.drop_before(now.wall + self._horizon.horizon_ms)",
+        "self._horizon.drop_before(now.wall)",
+        "self._horizon.drop_before(now.wall + self._horizon.horizon_ms)",
         "tests/unit/core/replica/test_store.py",
     ),
     Mutant(

@@ -43,7 +43,7 @@ from crdt import (
     arrays,
     pack_stamp,
 )
-from crdt.table.leases import TICK_MS
+from crdt.table.row_table import TICK_MS
 from tests.long_runs import parts_of
 from tests.naive_map import NaiveMap
 from tests.strategies import delta_of, epochs, holders, statuses, values

@@ -1,4 +1,17 @@
-"""Decides which messages a worker takes from which node."""
+"""Decides which messages a worker takes from whom, so that a zone writes for its own gateways only.
+
+1. A gateway attaches in its own zone, under its own id, and writes only entries that it holds.
+2. Another zone sends only gossip, broadcasts and zone reports. It calls only its gateways silent.
+3. In gossip from another zone, an entry's holder is in the zone of the entry's origin.
+4. A replica takes news of an origin in its own zone from another zone only if it has no better
+   source. Zones relay between replicas that cannot reach each other, and return the rows of ended
+   incarnations. Neither can be told from a forgery, because rows are not signed.
+
+A refused message is dropped like a lost one. A relay that has only overtaken the direct path passes
+when it is repeated, since the replica has those rows by then.
+
+A row from another zone must also decode. Otherwise every process that read it would fail.
+"""
 
 from __future__ import annotations
 
@@ -47,50 +60,8 @@ from presence_actors.core.values import (
     overdue_since,
 )
 
-__all__ = ["Authorship", "is_readable"]
+__all__ = ["Authorship"]
 
-# Checks that a row from another zone decodes. Otherwise every process that read it would fail.
-
-_RECORDS: Final[dict[str, Callable[[bytes], object]]] = {
-    INTENT_KEY: decode_intent,
-    LAST_SEEN_KEY: decode_last_seen,
-    NOTIFIED_KEY: decode_notified,
-}
-
-
-def is_readable(which: int, row: Row) -> bool:
-    """Return whether the status and the value of a row fit its map and its kind."""
-    try:
-        if which == PRESENCE:
-            end_requests_in([row])
-            if row.live:
-                entry_status(row.status)
-                overdue_since(row.value)
-            (decode_entry if row.live else decode_end)(row.value)
-        elif is_marker(row):
-            marker_in(row)
-        elif is_receipt(row):
-            vector_in(row)
-        elif is_rule(row):
-            ends_at(row)
-        else:
-            _RECORDS[row.key[2]](row.value)
-    except (msgspec.DecodeError, ValueError, RecursionError):
-        return False
-    return True
-
-
-# Decides which messages a worker takes from whom, so that a zone writes for its own gateways only.
-#
-# 1. A gateway attaches in its own zone, under its own id, and writes only entries that it holds.
-# 2. Another zone sends only gossip, broadcasts and zone reports. It calls only its gateways silent.
-# 3. In gossip from another zone, an entry's holder is in the zone of the entry's origin.
-# 4. A replica takes news of an origin in its own zone from another zone only if it has no better
-#    source. Zones relay between replicas that cannot reach each other, and return the rows of ended
-#    incarnations. Neither can be told from a forgery, because rows are not signed.
-#
-# A refused message is dropped like a lost one. A relay that has only overtaken the direct path
-# passes when it is repeated, since the replica has those rows by then.
 
 #: The number of (sender, reason) pairs remembered, so that each is reported once.
 _REPORTED_MAX: Final = 256
@@ -289,3 +260,32 @@ def _rows_of(delta: GossipDelta, source: LWWMap) -> Iterator[Row]:
         if key is not None:
             stamp, origin = Stamp(row.stamp), Origin(row.origin)
             yield Row(key, stamp, origin, row.epoch, row.status, row.holder, row.value)
+
+
+_RECORDS: Final[dict[str, Callable[[bytes], object]]] = {
+    INTENT_KEY: decode_intent,
+    LAST_SEEN_KEY: decode_last_seen,
+    NOTIFIED_KEY: decode_notified,
+}
+
+
+def is_readable(which: int, row: Row) -> bool:
+    """Return whether the status and the value of a row fit its map and its kind."""
+    try:
+        if which == PRESENCE:
+            end_requests_in([row])
+            if row.live:
+                entry_status(row.status)
+                overdue_since(row.value)
+            (decode_entry if row.live else decode_end)(row.value)
+        elif is_marker(row):
+            marker_in(row)
+        elif is_receipt(row):
+            vector_in(row)
+        elif is_rule(row):
+            ends_at(row)
+        else:
+            _RECORDS[row.key[2]](row.value)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return False
+    return True

@@ -1,4 +1,15 @@
-"""Lists the replicas of a shard, and decides when one that leaves or rests can go."""
+"""Decides when a leaving or resting replica can go without a loss. It passes three states.
+
+* *Serving*, until every staying replica is synced, the gateways have changed over, another replica
+  is the bridge to other zones, and only silent gateways have entries with this replica's origin.
+* *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
+* *Released*: every staying replica covers that stamp, in memory and in its file. A vector advances
+  only with the end of the sender's log, so the stamp stands for all rows that this replica had.
+
+If a staying replica fails, this one serves again. If it writes again, it needs a new final stamp.
+
+`membership_of` derives from the zones' layouts which replicas leave, rest and stay.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +27,6 @@ from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from
 
 __all__ = ["Departure", "Membership", "membership_of"]
-
-# Derives the replicas of one shard, in all zones, from the zones' layouts.
 
 
 class Membership(NamedTuple):
@@ -57,19 +66,6 @@ def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Me
         retiring=tuple(retiring),
         staying=tuple(name for name in members_of(shard, ours) if name not in retiring),
     )
-
-
-# Decides when a leaving or resting replica can go without a loss. It passes three states.
-#
-# * *Serving*, until every staying replica is synced, the gateways have changed over, another
-# replica
-#   is the bridge to other zones, and only silent gateways have entries with this replica's origin.
-# * *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
-# * *Released*: every staying replica covers that stamp, in memory and in its file. A vector
-# advances
-#   only with the end of the sender's log, so the stamp stands for all rows that this replica had.
-#
-# If a staying replica fails, this one serves again. If it writes again, it needs a new final stamp.
 
 
 class Departure:

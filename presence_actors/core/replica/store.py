@@ -1,4 +1,13 @@
-"""Stores the two maps of a shard, the clock that stamps both, and the liveness of origins."""
+"""Stores the two maps of a shard, the clock that stamps both, and the liveness of origins.
+
+Local writes and deltas from peers go through the same merge, and only the changes that it returns
+have an effect. A few rows are merged as a list, and large or unusual deltas in columns. Rows are
+dropped by the rules of `crdt.horizon`, and only from the presence map. Intents and last-seen
+records have no tombstones; `records.erasure` drops them.
+
+A *bare* origin has live rows here but no component in the version vector. Its rows came from an
+unfinished transfer or were forwarded by a gateway.
+"""
 
 from __future__ import annotations
 
@@ -35,217 +44,8 @@ from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
 from presence_actors.core.shared.cursors import has_other_incarnation, is_departed, is_stale
 from presence_actors.errors import InvariantBroken
 
-__all__ = [
-    "NOTHING_MERGED",
-    "Interest",
-    "MergeResult",
-    "OriginResync",
-    "ShardStore",
-    "live_counts",
-    "result_of_batch",
-]
+__all__ = ["Interest", "MergeResult", "OriginResync", "ShardStore"]
 
-# The changes of a merge that concern gateways, and their extraction from a columnar batch.
-#
-# For a batch, a `Row` is built only if an attached gateway watches its topic, holds it, or held the
-# row that it replaced.
-
-
-class Interest(NamedTuple):
-    """The topics and gateways for which a replica extracts rows from a batch."""
-
-    #: The hashes of the watched topics, ascending.
-    topics: NDArray[np.uint64]
-    #: The attached gateways, and `FOR_ALL`, the holder that stands for every gateway (see
-    #: `core.gateway.topics.table`).
-    gateways: frozenset[str]
-
-
-class MergeResult(NamedTuple):
-    """The changes of a merge that concern gateways."""
-
-    #: Each changed row, with the holder of the live version that it replaced or "".
-    rows: Sequence[tuple[Row, str]]
-    #: Whether any row changed, including those omitted from `rows`.
-    has_changed: bool
-    #: Live rows that were dropped without a tombstone.
-    gone: Sequence[Row] = ()
-    #: Each changed row with the version that it replaced. Empty after a merge in columns.
-    versions: Sequence[tuple[Row, Row | None]] = ()
-
-
-NOTHING_MERGED: Final = MergeResult((), has_changed=False)
-
-
-def result_of_batch(
-    source: LWWMap, rows: PackedRows, merged: Merged, interest: Interest | None
-) -> MergeResult:
-    """Return the changes of a batch that `source` has just merged: all, or those of interest."""
-    gone = [row for row in merged.dropped or () if row.live]
-    replaced, places = merged.replaced, merged.places
-    if replaced is None:
-        return MergeResult((), has_changed=False, gone=gone)
-    chosen = np.arange(len(places))
-    if interest is not None:
-        wanted = _contained(rows.keys[:, 0].take(places), interest.topics)
-        is_attached = _among(rows.holders, interest.gateways).take(rows.holder_of.take(places))
-        wanted |= is_attached & (rows.statuses.take(places) > 0)
-        lost = _among(replaced.holders, interest.gateways).take(replaced.holder_of)
-        chosen = np.flatnonzero(wanted | lost & (replaced.statuses > 0))
-    holder_of = np.where(replaced.statuses > 0, replaced.holder_of, -1).take(chosen)
-    holders = [replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()]
-    changed = zip(source.rows_at(merged.rows.take(chosen)), holders, strict=True)
-    return MergeResult(list(changed), has_changed=True, gone=gone)
-
-
-def live_counts(rows: PackedRows, merged: Merged) -> dict[str, int]:
-    """Return the change in the number of live rows that a batch caused, by origin."""
-    counts: dict[str, int] = {}
-    replaced, places = merged.replaced, merged.places
-    if replaced is not None:
-        _add(counts, rows.origins, rows.origin_of.take(places)[rows.statuses.take(places) > 0], 1)
-        _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
-    return counts
-
-
-def _add(
-    counts: dict[str, int], names: tuple[str, ...], name_of: NDArray[np.int64], factor: int
-) -> None:
-    for name, count in zip(names, np.bincount(name_of, minlength=len(names)).tolist(), strict=True):
-        if count:
-            counts[name] = counts.get(name, 0) + factor * count
-
-
-def _among(names: tuple[str, ...], chosen: frozenset[str]) -> NDArray[np.bool_]:
-    return np.array([name in chosen for name in names], dtype=np.bool_)
-
-
-def _contained(hashes: NDArray[np.uint64], ascending: NDArray[np.uint64]) -> NDArray[np.bool_]:
-    """Return a mask of the hashes that occur in `ascending`."""
-    if not len(ascending):
-        return np.zeros(len(hashes), dtype=np.bool_)
-    places = np.searchsorted(ascending, hashes)
-    places[places == len(ascending)] = 0
-    found: NDArray[np.bool_] = ascending.take(places) == hashes
-    return found
-
-
-# Tracks a full resync of an origin's rows that arrives in several parts.
-#
-# When an origin has been silent for the horizon, its rows are replaced at the next contact with a
-# peer that still trusts it (`crdt.horizon`). The last part drops the stored rows that did not
-# arrive. The receiver must therefore remember the keys of all earlier parts, and verify that no
-# part is missing. Each part carries its range in the sender's change log, and the first starts at
-# 0.
-#
-# An interrupted transfer resumes, but only within the horizon. After that, a row of an early part
-# may have ended and lost its tombstone, and would be kept as live.
-
-_NO_KEYS: Final = np.empty((0, 2), dtype=np.uint64)
-
-
-class OriginResync:
-    """Tracks the parts received for one map from one incarnation of a peer.
-
-    >>> resync, origins, now = OriginResync(), [Origin("a/w0/1")], Instant(0)
-    >>> [resync.continues(after, origins, now, expires_ms=9) for after in (5, 0)]
-    [False, True]
-    """
-
-    __slots__ = ("_began", "_reached", "_received", "_skipped")
-
-    def __init__(self) -> None:
-        #: {origin to replace: {start of a part: hashed keys of the origin's rows in that part}}.
-        #: The parts are contiguous from position 0.
-        self._received: dict[Origin, dict[int, NDArray[np.uint64]]] = {}
-        #: The position reached in the sender's log.
-        self._reached = 0
-        #: When the first part arrived.
-        self._began = Instant(0)
-        #: Origins that had rows skipped here because they were considered dead and forgotten.
-        self._skipped: set[Origin] = set()
-
-    def continues(
-        self, after: int, origins: Collection[Origin], now: Instant, *, expires_ms: int
-    ) -> bool:
-        """Return whether a part that starts at `after` leaves no gap for these origins."""
-        if after == 0 or not origins:
-            return True
-        if now - self._began >= expires_ms:
-            return False
-        return after <= self._reached and all(origin in self._received for origin in origins)
-
-    def lacks_rows(
-        self,
-        after: int,
-        vectors: tuple[VersionVector, VersionVector],
-        seen: VersionVector,
-        forgotten: Collection[Origin],
-    ) -> bool:
-        """Return whether a delta between `vectors` depends on skipped rows. Skip `forgotten`.
-
-        An incarnation that started with its clock far behind looks dead until the clock is
-        corrected. A transfer from the start of the sender's log delivers the skipped rows again.
-        """
-        if after == 0:
-            self._skipped.clear()
-        if not self._skipped and not forgotten:
-            return False
-        base, new = vectors
-        lacking = self._skipped.difference(forgotten, seen.origins(), base.origins())
-        self._skipped.update(forgotten)
-        return not lacking.isdisjoint(new.origins())
-
-    def kept(self, after: int, origins: Collection[Origin]) -> NDArray[np.uint64]:
-        """Return the hashed keys of these origins' rows in earlier parts of the same transfer."""
-        if after == 0:
-            return _NO_KEYS  # The transfer restarts, so every row arrives again.
-        parts = [keys for origin in origins for keys in self._received.get(origin, {}).values()]
-        return np.concatenate([_NO_KEYS, *parts])
-
-    def note_range(
-        self, stretch: tuple[int, int], origins: Collection[Origin], now: Instant
-    ) -> None:
-        """Record the range of a merged part that passed `continues`."""
-        after, reached = stretch
-        if after == 0:
-            self._received, self._reached = {origin: {} for origin in origins}, reached
-            self._began = now
-        elif after > self._reached:
-            self._received, self._reached = {}, reached
-        else:
-            self._received = {origin: self._received[origin] for origin in origins}
-            self._reached = max(self._reached, reached)
-
-    def note_rows(self, after: int, rows: PackedRows, lost: NDArray[np.int64]) -> None:
-        """Record the rows of the part that starts at `after`. Its `lost` rows do not count."""
-        if not self._received:
-            return
-        origin_of = rows.origin_of.copy()
-        origin_of[lost] = -1
-        for number, name in enumerate(rows.origins):
-            parts = self._received.get(Origin(name))
-            if parts is None:
-                continue
-            keys = rows.keys[origin_of == number]
-            # A part may be retransmitted many times.
-            earlier = parts.get(after)
-            parts[after] = keys if earlier is None else _union(earlier, keys)
-
-
-def _union(earlier: NDArray[np.uint64], later: NDArray[np.uint64]) -> NDArray[np.uint64]:
-    return np.unique(np.concatenate([earlier, later]), axis=0)
-
-
-# Stores the two maps of a shard, the clock that stamps both, and the liveness of origins.
-#
-# Local writes and deltas from peers go through the same merge, and only the changes that it returns
-# have an effect. A few rows are merged as a list, and large or unusual deltas in columns. Rows are
-# dropped by the rules of `crdt.horizon`, and only from the presence map. Intents and last-seen
-# records have no tombstones; `erasure` drops them.
-#
-# A *bare* origin has live rows here but no component in the version vector. Its rows came from an
-# unfinished transfer or were forwarded by a gateway.
 
 _EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
@@ -411,10 +211,6 @@ class ShardStore:
         """Return whether a forwarded row is so old that its tombstone may have been dropped."""
         return row.stamp <= self._horizon.over_at(now.wall)
 
-    def tombstones_kept_since(self, now: Now) -> Stamp:
-        """Return the stamp before which tombstones may have been dropped."""
-        return self._horizon.drop_before(now.wall)
-
     def forget(
         self, now: Now, *, peers: Collection[NodeId], retired: Collection[ZoneId]
     ) -> tuple[list[Row], bool]:
@@ -424,7 +220,7 @@ class ShardStore:
         replica, or if its zone is retired. Its component is dropped with its last row.
         """
         dropped = self.presence.columns.drop_tombstones(
-            self.tombstones_kept_since(now), limit=DROPPED_ROWS_MAX
+            self._horizon.drop_before(now.wall), limit=DROPPED_ROWS_MAX
         )
         withheld = self.withheld(PRESENCE, now)
         vector, gone = self.trusted(PRESENCE, now), list[Row]()
@@ -784,3 +580,191 @@ class ShardStore:
             )
         if self.clock.last < self.presence.vector[self._origin]:
             raise InvariantBroken(f"{self._origin}: the clock is behind its own stamps")
+
+
+class Interest(NamedTuple):
+    """The topics and gateways for which a replica extracts rows from a batch."""
+
+    #: The hashes of the watched topics, ascending.
+    topics: NDArray[np.uint64]
+    #: The attached gateways, and `FOR_ALL`, the holder that stands for every gateway (see
+    #: `core.gateway.topics.table`).
+    gateways: frozenset[str]
+
+
+class MergeResult(NamedTuple):
+    """The changes of a merge that concern gateways."""
+
+    #: Each changed row, with the holder of the live version that it replaced or "".
+    rows: Sequence[tuple[Row, str]]
+    #: Whether any row changed, including those omitted from `rows`.
+    has_changed: bool
+    #: Live rows that were dropped without a tombstone.
+    gone: Sequence[Row] = ()
+    #: Each changed row with the version that it replaced. Empty after a merge in columns.
+    versions: Sequence[tuple[Row, Row | None]] = ()
+
+
+NOTHING_MERGED: Final = MergeResult((), has_changed=False)
+
+
+def result_of_batch(
+    source: LWWMap, rows: PackedRows, merged: Merged, interest: Interest | None
+) -> MergeResult:
+    """Return the changes of a batch that `source` has just merged: all, or those of interest.
+
+    A row is of interest if an attached gateway watches its topic, holds it, or held the row that it
+    replaced. No `Row` is built for the others.
+    """
+    gone = [row for row in merged.dropped or () if row.live]
+    replaced, places = merged.replaced, merged.places
+    if replaced is None:
+        return MergeResult((), has_changed=False, gone=gone)
+    chosen = np.arange(len(places))
+    if interest is not None:
+        wanted = _contained(rows.keys[:, 0].take(places), interest.topics)
+        is_attached = _among(rows.holders, interest.gateways).take(rows.holder_of.take(places))
+        wanted |= is_attached & (rows.statuses.take(places) > 0)
+        lost = _among(replaced.holders, interest.gateways).take(replaced.holder_of)
+        chosen = np.flatnonzero(wanted | lost & (replaced.statuses > 0))
+    holder_of = np.where(replaced.statuses > 0, replaced.holder_of, -1).take(chosen)
+    holders = [replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()]
+    changed = zip(source.rows_at(merged.rows.take(chosen)), holders, strict=True)
+    return MergeResult(list(changed), has_changed=True, gone=gone)
+
+
+def live_counts(rows: PackedRows, merged: Merged) -> dict[str, int]:
+    """Return the change in the number of live rows that a batch caused, by origin."""
+    counts: dict[str, int] = {}
+    replaced, places = merged.replaced, merged.places
+    if replaced is not None:
+        _add(counts, rows.origins, rows.origin_of.take(places)[rows.statuses.take(places) > 0], 1)
+        _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
+    return counts
+
+
+def _add(
+    counts: dict[str, int], names: tuple[str, ...], name_of: NDArray[np.int64], factor: int
+) -> None:
+    for name, count in zip(names, np.bincount(name_of, minlength=len(names)).tolist(), strict=True):
+        if count:
+            counts[name] = counts.get(name, 0) + factor * count
+
+
+def _among(names: tuple[str, ...], chosen: frozenset[str]) -> NDArray[np.bool_]:
+    return np.array([name in chosen for name in names], dtype=np.bool_)
+
+
+def _contained(hashes: NDArray[np.uint64], ascending: NDArray[np.uint64]) -> NDArray[np.bool_]:
+    """Return a mask of the hashes that occur in `ascending`."""
+    if not len(ascending):
+        return np.zeros(len(hashes), dtype=np.bool_)
+    places = np.searchsorted(ascending, hashes)
+    places[places == len(ascending)] = 0
+    found: NDArray[np.bool_] = ascending.take(places) == hashes
+    return found
+
+
+_NO_KEYS: Final = np.empty((0, 2), dtype=np.uint64)
+
+
+class OriginResync:
+    """Tracks the parts of a full resync, for one map and one incarnation of a peer.
+
+    When an origin has been silent for the horizon, its rows are replaced at the next contact with a
+    peer that still trusts it (`crdt.horizon`). The last part drops the stored rows that did not
+    arrive. The receiver must therefore remember the keys of all earlier parts, and verify that no
+    part is missing. Each part carries its range in the sender's change log, and the first starts at
+    0.
+
+    An interrupted transfer resumes, but only within the horizon. After that, a row of an early part
+    may have ended and lost its tombstone, and would be kept as live.
+
+    >>> resync, origins, now = OriginResync(), [Origin("a/w0/1")], Instant(0)
+    >>> [resync.continues(after, origins, now, expires_ms=9) for after in (5, 0)]
+    [False, True]
+    """
+
+    __slots__ = ("_began", "_reached", "_received", "_skipped")
+
+    def __init__(self) -> None:
+        #: {origin to replace: {start of a part: hashed keys of the origin's rows in that part}}.
+        #: The parts are contiguous from position 0.
+        self._received: dict[Origin, dict[int, NDArray[np.uint64]]] = {}
+        #: The position reached in the sender's log.
+        self._reached = 0
+        #: When the first part arrived.
+        self._began = Instant(0)
+        #: Origins that had rows skipped here because they were considered dead and forgotten.
+        self._skipped: set[Origin] = set()
+
+    def continues(
+        self, after: int, origins: Collection[Origin], now: Instant, *, expires_ms: int
+    ) -> bool:
+        """Return whether a part that starts at `after` leaves no gap for these origins."""
+        if after == 0 or not origins:
+            return True
+        if now - self._began >= expires_ms:
+            return False
+        return after <= self._reached and all(origin in self._received for origin in origins)
+
+    def lacks_rows(
+        self,
+        after: int,
+        vectors: tuple[VersionVector, VersionVector],
+        seen: VersionVector,
+        forgotten: Collection[Origin],
+    ) -> bool:
+        """Return whether a delta between `vectors` depends on skipped rows. Skip `forgotten`.
+
+        An incarnation that started with its clock far behind looks dead until the clock is
+        corrected. A transfer from the start of the sender's log delivers the skipped rows again.
+        """
+        if after == 0:
+            self._skipped.clear()
+        if not self._skipped and not forgotten:
+            return False
+        base, new = vectors
+        lacking = self._skipped.difference(forgotten, seen.origins(), base.origins())
+        self._skipped.update(forgotten)
+        return not lacking.isdisjoint(new.origins())
+
+    def kept(self, after: int, origins: Collection[Origin]) -> NDArray[np.uint64]:
+        """Return the hashed keys of these origins' rows in earlier parts of the same transfer."""
+        if after == 0:
+            return _NO_KEYS  # The transfer restarts, so every row arrives again.
+        parts = [keys for origin in origins for keys in self._received.get(origin, {}).values()]
+        return np.concatenate([_NO_KEYS, *parts])
+
+    def note_range(
+        self, stretch: tuple[int, int], origins: Collection[Origin], now: Instant
+    ) -> None:
+        """Record the range of a merged part that passed `continues`."""
+        after, reached = stretch
+        if after == 0:
+            self._received, self._reached = {origin: {} for origin in origins}, reached
+            self._began = now
+        elif after > self._reached:
+            self._received, self._reached = {}, reached
+        else:
+            self._received = {origin: self._received[origin] for origin in origins}
+            self._reached = max(self._reached, reached)
+
+    def note_rows(self, after: int, rows: PackedRows, lost: NDArray[np.int64]) -> None:
+        """Record the rows of the part that starts at `after`. Its `lost` rows do not count."""
+        if not self._received:
+            return
+        origin_of = rows.origin_of.copy()
+        origin_of[lost] = -1
+        for number, name in enumerate(rows.origins):
+            parts = self._received.get(Origin(name))
+            if parts is None:
+                continue
+            keys = rows.keys[origin_of == number]
+            # A part may be retransmitted many times.
+            earlier = parts.get(after)
+            parts[after] = keys if earlier is None else _union(earlier, keys)
+
+
+def _union(earlier: NDArray[np.uint64], later: NDArray[np.uint64]) -> NDArray[np.uint64]:
+    return np.unique(np.concatenate([earlier, later]), axis=0)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from crdt import Row
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
-from presence_actors.storage import schema
+from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, FileTooNew
 from presence_actors.storage.record_file import (
     RecordFile,
@@ -118,11 +118,11 @@ def test_the_page_on_the_format_has_every_table_and_column(tmp_path: Path) -> No
         query = "SELECT m.name, c.name FROM sqlite_master m, pragma_table_info(m.name) c"
         names = {name for pair in file._database.execute(query) for name in pair}
     assert [name for name in names if f"`{name}`" not in page] == []
-    assert f"| {len(schema.MIGRATIONS)} |" in page
+    assert f"| {len(tables.MIGRATIONS)} |" in page
 
 
 def test_an_old_file_is_migrated_but_an_old_backup_stays_as_it_is(folder, monkeypatch) -> None:
-    monkeypatch.setattr(schema, "MIGRATIONS", [*schema.MIGRATIONS, "CREATE TABLE later (x)"])
+    monkeypatch.setattr(tables, "MIGRATIONS", [*tables.MIGRATIONS, "CREATE TABLE later (x)"])
     with opened_to_read(folder / "killed.sqlite") as database:
         assert database.execute("SELECT * FROM later").fetchall() == []
         assert as_changes(read_content(database).shards) == CHANGES
@@ -135,7 +135,7 @@ def test_an_old_file_is_migrated_but_an_old_backup_stays_as_it_is(folder, monkey
 
 def test_a_failed_migration_leaves_the_old_version(folder: Path, monkeypatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(schema, "MIGRATIONS", [*schema.MIGRATIONS, "DELETE FROM users; NONSENSE"])
+        patch.setattr(tables, "MIGRATIONS", [*tables.MIGRATIONS, "DELETE FROM users; NONSENSE"])
         with pytest.raises(DiskError):
             RecordFile(folder / "closed.sqlite")
     assert as_changes(read_only(folder / "closed.sqlite").shards) == CHANGES
@@ -230,7 +230,7 @@ def test_a_file_keeps_the_last_version_with_the_greatest_epoch(user, versions) -
         Row(key, 2**63 + n, W0, epoch, 1, "", value) for n, (epoch, value) in enumerate(versions)
     ]
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
-        schema.migrate(database, 0)
+        tables.migrate(database, 0)
         for row in rows:
             write_changes(database, [ShardChanges(KEY, [row])])
         (stored,) = read_content(database).shards

@@ -1,4 +1,12 @@
-"""Selects the records that a replica takes from a file or a backup."""
+"""Selects the records that a replica *adopts*: writes again, with its own stamp and origin.
+
+A stamp means something only together with the vector of its shard. Records from another shard's
+file or from a backup therefore get new stamps. That changes no outcome, because the epoch alone
+orders the versions of a record.
+
+A file also notes which users have a session, so that last-seen times survive a crash. The next
+incarnation adopts these notes as records.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +46,6 @@ __all__ = [
     "restored_records",
     "sessions_since",
 ]
-
-# Selects the records that a replica *adopts*: writes again, with its own stamp and origin.
-#
-# A stamp means something only together with the vector of its shard. Records from another shard's
-# file or from a backup therefore get new stamps. That changes no outcome, because the epoch alone
-# orders the versions of a record.
 
 
 def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
@@ -131,7 +133,7 @@ def _superseding(row: Row, stored: Row) -> Row:
     return row._replace(epoch=epoch, holder=FOR_ALL if turn else "")
 
 
-# Notes on disk which users have a session, so that last-seen times survive a crash.
+# Session notes.
 #
 # A note says that a user was present at the last contact with the session's nodes. That stays true
 # whether or not the user is still connected, so the next incarnation writes it as the user's

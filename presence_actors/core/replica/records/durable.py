@@ -1,4 +1,4 @@
-"""Applies the other modules of this package to the durable map of one replica.
+"""Decides which records enter a replica's durable map, and which leave it.
 
 `DurableRecords` drops records itself, since a drop is neither published nor gossiped. Records that
 are to be written are returned unstamped, for `writer`.
@@ -30,7 +30,7 @@ __all__ = ["DurableRecords"]
 
 
 class DurableRecords:
-    """Decides which records enter the durable map, and which leave it."""
+    """Connects the erasure, retention, webhooks and `invisible` intents of one replica."""
 
     def __init__(self, context: Context, *, has_webhooks: bool, has_disk: bool) -> None:
         store, knobs, zone = context.store, context.knobs, zone_of(context.node)

@@ -1,4 +1,12 @@
-"""Drops the durable records that are void."""
+"""Drops the durable records that are *void*: erased, ended rules, and expired last-seen times.
+
+The durable map has no tombstones. Every replica applies the same test, and its vector still covers
+what it has dropped, so peers do not send that again. A void record that arrives anyway, from a
+file, a gateway or a peer, is dropped before it is published or saved.
+
+Stored records are found by a *sweep* along the change logs, since a marker does not tell its user.
+After a sweep for markers, the worker purges its file, and the replica writes a receipt.
+"""
 
 from __future__ import annotations
 
@@ -34,60 +42,8 @@ from presence_actors.core.values import (
     decode_last_seen,
 )
 
-__all__ = ["Erasure", "erased_by", "is_receipt", "receipt", "vector_in"]
+__all__ = ["Erasure", "is_receipt", "vector_in"]
 
-# Encodes *receipts*, by which a replica tells all others what it has erased.
-#
-# A receipt is a rule under the name of a worker. Its version vector covers the markers for which
-# the worker has no erased record of the shard left, in memory or in a file. It is valid in that
-# shard only, and so is neither handed over nor restored.
-
-
-class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The value of a receipt. Its first fields are those of any rule."""
-
-    ends: None
-    instead: None
-    vector: dict[Origin, Annotated[Stamp, msgspec.Meta(ge=0)]]
-
-
-_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
-_DECODER: Final = msgspec.msgpack.Decoder(_Value)
-
-
-def receipt(durable: LWWMap, worker: NodeName, vector: VersionVector, wall: WallMs) -> Row:
-    """Return an unstamped receipt that supersedes the stored one."""
-    key = rule_key("", ALL, ERASED_BY + worker)
-    stored = durable.get(key)
-    epoch = wall if stored is None else max(wall, stored.epoch + 1)
-    value = _ENCODER.encode(_Value(None, None, dict(vector.pairs())))
-    return Row(key, Stamp(0), Origin(""), epoch, 1, "", value)
-
-
-def is_receipt(row: Row) -> bool:
-    """Return whether a durable record is a receipt."""
-    return row.key[2].startswith(ERASED_BY)
-
-
-def erased_by(durable: LWWMap, worker: NodeName) -> VersionVector:
-    """Return the vector of a worker's receipt, which is empty without one."""
-    stored = durable.get(rule_key("", ALL, ERASED_BY + worker))
-    return VersionVector() if stored is None else vector_in(stored)
-
-
-def vector_in(row: Row) -> VersionVector:
-    """Decode a receipt."""
-    return VersionVector(_DECODER.decode(row.value).vector)
-
-
-# Drops the durable records that are *void*: erased, ended rules, and expired last-seen times.
-#
-# The durable map has no tombstones. Every replica applies the same test, and its vector still
-# covers what it has dropped, so peers do not send that again. A void record that arrives anyway,
-# from a file, a gateway or a peer, is dropped before it is published or saved.
-#
-# Stored records are found by a *sweep* along the change logs, since a marker does not tell its
-# user. After a sweep for markers, the worker purges its file, and the replica writes a receipt.
 
 #: The rows that one step of a sweep visits, and the time between two steps.
 _STEP_ROWS: Final = 250
@@ -338,3 +294,47 @@ class Erasure:
 def _end_of(record: Row) -> WallMs | None:
     """Return when a record ends."""
     return ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
+
+
+# Receipts, by which a replica tells all others what it has erased.
+#
+# A receipt is a rule under the name of a worker. Its version vector covers the markers for which
+# the worker has no erased record of the shard left, in memory or in a file. It is valid in that
+# shard only, and so is neither handed over nor restored.
+
+
+class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of a receipt. Its first fields are those of any rule."""
+
+    ends: None
+    instead: None
+    vector: dict[Origin, Annotated[Stamp, msgspec.Meta(ge=0)]]
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
+_DECODER: Final = msgspec.msgpack.Decoder(_Value)
+
+
+def receipt(durable: LWWMap, worker: NodeName, vector: VersionVector, wall: WallMs) -> Row:
+    """Return an unstamped receipt that supersedes the stored one."""
+    key = rule_key("", ALL, ERASED_BY + worker)
+    stored = durable.get(key)
+    epoch = wall if stored is None else max(wall, stored.epoch + 1)
+    value = _ENCODER.encode(_Value(None, None, dict(vector.pairs())))
+    return Row(key, Stamp(0), Origin(""), epoch, 1, "", value)
+
+
+def is_receipt(row: Row) -> bool:
+    """Return whether a durable record is a receipt."""
+    return row.key[2].startswith(ERASED_BY)
+
+
+def erased_by(durable: LWWMap, worker: NodeName) -> VersionVector:
+    """Return the vector of a worker's receipt, which is empty without one."""
+    stored = durable.get(rule_key("", ALL, ERASED_BY + worker))
+    return VersionVector() if stored is None else vector_in(stored)
+
+
+def vector_in(row: Row) -> VersionVector:
+    """Decode a receipt."""
+    return VersionVector(_DECODER.decode(row.value).vector)

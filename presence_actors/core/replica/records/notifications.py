@@ -1,4 +1,30 @@
-"""Decides which webhook notifications to send to app servers."""
+"""Decides which webhook notifications to send to app servers.
+
+A notification reports a user's new status (online, away, dnd, offline) once it has lasted for
+`webhook_debounce_ms`. A reconnect or a brief change causes none.
+
+The durable map has one record per user, with the last notification and its delivery state. A
+notification is due when the status differs from that record, so any replica can take over at any
+time.
+
+* The sender is the live replica with the smallest name in our zone. It writes the record when it
+  sends a notification (`ANNOUNCED`), and again when an app server accepts it (`ACCEPTED`).
+* Every zone sends each notification to its own receiver. The record lists the zones that have.
+* A replica that takes over resends an announced notification with the same id and number, so that
+  the receiver can deduplicate. If the status has changed by then, it uses the next number.
+* Numbers increase per user, and are at least the time of the user's newest row in seconds. They
+  therefore increase even if all replicas have lost the record.
+* During a partition two replicas may both send. If they used one number for two statuses, the
+  record becomes `DISPUTED`, and the current status is sent under the next number. If a sender has
+  died, the replica that gets its file finds this out.
+* A failed notification is retried with backoff, always with the current status. After
+  `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
+  inspect.
+* Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or the
+  replica is not synced). During a silence `offline` has `as_of`, which alone causes nothing.
+* After a restart of all replicas, `offline` waits until the user has had time to reconnect.
+* A forgotten user gets one last `offline` (`Farewells`), and no more until signing up again.
+"""
 
 from __future__ import annotations
 
@@ -59,18 +85,8 @@ from presence_actors.core.values import (
 from presence_actors.core.views import DeadNotice, NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = [
-    "ACCEPTED",
-    "DISPUTED",
-    "Delivery",
-    "Farewell",
-    "Farewells",
-    "Notifications",
-    "is_known_offline",
-    "notification",
-]
+__all__ = ["ACCEPTED", "DISPUTED", "Notifications", "is_known_offline"]
 
-# Builds a webhook notification, and keeps the state of its delivery.
 
 #: Enough to reach the longest backoff.
 _DOUBLINGS_MAX = NOTIFICATION_RETRY_MS_MAX.bit_length()
@@ -125,12 +141,6 @@ class Delivery:
         )
 
 
-# Remembers the last `offline` that app servers are owed for a forgotten user.
-#
-# No record may name that user, so each replica derives the *farewell* from the erased webhook
-# record, and keeps it in memory for the horizon. Replicas cannot tell each other of its delivery.
-# One that becomes the sender in that time sends it again, under the same id.
-
 #: A user's topic and name.
 _UserKey = tuple[str, str]
 
@@ -154,7 +164,12 @@ class Farewell:
 
 
 class Farewells:
-    """The farewells of one replica."""
+    """Remembers the last `offline` that app servers are owed for a forgotten user.
+
+    No record may name that user, so each replica derives the *farewell* from the erased webhook
+    record, and keeps it in memory for the horizon. Replicas cannot tell each other of its delivery.
+    One that becomes the sender in that time sends it again, under the same id.
+    """
 
     def __init__(self, kept_ms: int) -> None:
         self._kept_ms = kept_ms
@@ -190,34 +205,6 @@ class Farewells:
             else:
                 del self._by_user[key]
 
-
-# Decides which webhook notifications to send to app servers.
-#
-# A notification reports a user's new status (online, away, dnd, offline) once it has lasted for
-# `webhook_debounce_ms`. A reconnect or a brief change causes none.
-#
-# The durable map has one record per user, with the last notification and its delivery state. A
-# notification is due when the status differs from that record, so any replica can take over at any
-# time.
-#
-# * The sender is the live replica with the smallest name in our zone. It writes the record when it
-#   sends a notification (`ANNOUNCED`), and again when an app server accepts it (`ACCEPTED`).
-# * Every zone sends each notification to its own receiver. The record lists the zones that have.
-# * A replica that takes over resends an announced notification with the same id and number, so that
-#   the receiver can deduplicate. If the status has changed by then, it uses the next number.
-# * Numbers increase per user, and are at least the time of the user's newest row in seconds. They
-#   therefore increase even if all replicas have lost the record.
-# * During a partition two replicas may both send. If they used one number for two statuses, the
-#   record becomes `DISPUTED`, and the current status is sent under the next number. If a sender has
-#   died, the replica that gets its file finds this out.
-# * A failed notification is retried with backoff, always with the current status. After
-#   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
-#   inspect.
-# * Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or
-# the
-#   replica is not synced). During a silence `offline` has `as_of`, which alone causes nothing.
-# * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
-# * A forgotten user gets one last `offline` (`farewells`), and no more until signing up again.
 
 #: The rows, and the users, that one tick looks at.
 _STEP = 100

@@ -37,8 +37,6 @@ __all__ = [
     "rule_records",
 ]
 
-# Builds the records of the durable map: users' intents, last-seen times and rules.
-
 
 def intent_records(
     maps: tuple[LWWMap, LWWMap], intents: Iterable[Row], *, wall: WallMs, drift_ms_max: int
@@ -138,7 +136,7 @@ def last_seen_record(
     return Row((topic, user, LAST_SEEN_KEY), Stamp(0), Origin(""), epoch, 1, "", value)
 
 
-# Keeps an `invisible` intent from losing to an older intent that would reveal the user.
+# An `invisible` intent must not lose to an older intent that would reveal the user.
 #
 # The turn comes first in an intent's epoch. An older intent can have a greater turn if it comes
 # from the other side of a partition, or from a file that the cluster had lost. A replica that has

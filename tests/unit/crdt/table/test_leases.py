@@ -4,8 +4,7 @@ import numpy as np
 import pytest
 
 from crdt import CrdtError
-from crdt.table.leases import Handles, handles_of, renew, run_out, tick_of
-from crdt.table.row_table import NEVER, RowTable
+from crdt.table.row_table import NEVER, Handles, RowTable, handles_of, renew, run_out, tick_of
 
 
 def table_of(count: int) -> RowTable:
