@@ -3,7 +3,7 @@
 #     ray up cluster.yaml
 #     ray exec cluster.yaml 'presence up --address auto --machines 3'
 #
-# docs/machines.md says what the machines need, what happens when one is lost, and how to stop.
+# docs/operating.md says what the machines need, what happens when one is lost, and how to stop.
 #
 # One cluster is one zone: a single failure domain within one network. Never stretch it over an
 # unreliable link: if a partition outlasts Ray's health checks, Ray kills the actors on one side.

@@ -134,7 +134,9 @@ def test_each_example_says_what_one_will_see_and_is_short() -> None:
 def test_the_words_of_the_glossary_live_where_it_says() -> None:
     """Each row names a file that exists and that uses the word."""
     rows = re.findall(
-        r"^\| ([^|]+) \| [^|]+ \| (`[^|]+) \|$", text_of(ROOT / "docs/glossary.md"), re.MULTILINE
+        r"^\| ([^|]+) \| [^|]+ \| (`[^|]+) \|$",
+        text_of(ROOT / "docs/internals/glossary.md"),
+        re.MULTILINE,
     )
     broken = []
     for terms, places in rows:
@@ -158,5 +160,5 @@ def test_the_words_of_the_glossary_live_where_it_says() -> None:
             ]
             if not any(word in squeezed for word in words):
                 broken.append(f"{terms}: not a word of {place}")
-    assert len(rows) > 1, "docs/glossary.md has no table of terms"
+    assert len(rows) > 1, "docs/internals/glossary.md has no table of terms"
     assert not report(broken)

@@ -13,7 +13,7 @@ groups:
           description: >-
             The machine is down or cut off, and Ray restarts its processes elsewhere. `presence
             status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceRaySilent
         expr: max by (zone, subject) (presence_trouble{kind="ray_silent"}) > 0
@@ -24,7 +24,7 @@ groups:
           description: >-
             Ray's head is down or cut off. Clients are served, but no process can be restarted.
             `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceSupervisorMissing
         expr: max by (zone, subject) (presence_trouble{kind="supervisor_missing"}) > 0
@@ -35,7 +35,7 @@ groups:
           description: >-
             Ray has not restarted it. Clients are served, but a restarted process cannot rejoin.
             `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceChangeHalted
         expr: max by (zone, subject) (presence_trouble{kind="change_halted"}) > 0
@@ -46,7 +46,7 @@ groups:
           description: >-
             A step of `presence scale` or `presence restart --rolling` cannot finish. `presence
             status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceProcessSilent
         expr: max by (zone, subject) (presence_trouble{kind="process_silent"}) > 0
@@ -58,7 +58,7 @@ groups:
           description: >-
             The process is dead, hangs, or is cut off. Its shards have one replica less, and its
             clients move. `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceClockOff
         expr: max by (zone, subject) (presence_trouble{kind="clock_off"}) > 0
@@ -69,7 +69,7 @@ groups:
           description: >-
             The clock differs from the others by more than drift_ms_max, so replicas refuse each
             other's writes. `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceDiskFailing
         expr: max by (zone, subject) (presence_trouble{kind="disk"}) > 0
@@ -81,7 +81,7 @@ groups:
           description: >-
             The disk is full, read-only or stuck. The worker serves from memory. `presence status`
             has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceCertificateUnfit
         expr: max by (zone, subject) (presence_trouble{kind="certificate"}) > 0
@@ -93,7 +93,7 @@ groups:
           description: >-
             The certificate is in the last tenth of its life, or its new files are unusable.
             `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceLinkDown
         expr: max by (zone, subject) (presence_trouble{kind="link_down"}) > 0
@@ -104,7 +104,7 @@ groups:
           description: >-
             Both ends run, but the network or TLS keeps their link closed. `presence status` has the
             remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceZoneSilent
         expr: max by (zone, subject) (presence_trouble{kind="zone_silent"}) > 0
@@ -115,7 +115,7 @@ groups:
           description: >-
             That zone is down or cut off, so its users show as unreachable. `presence status` has
             the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceGatewayRefusing
         expr: max by (zone, subject) (presence_trouble{kind="refusing"}) > 0
@@ -127,7 +127,7 @@ groups:
           description: >-
             The gateway is full or out of file descriptors, too many clients connect at once, it
             has no public keys, or most tokens are invalid. `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceNotReady
         expr: max by (zone, subject) (presence_trouble{kind="not_ready"}) > 0
@@ -139,7 +139,7 @@ groups:
           description: >-
             The process cannot start, or its shards have not synced. `presence status` has the
             remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceReplicaLagging
         expr: max by (zone, subject) (presence_trouble{kind="lag"}) > 0
@@ -151,7 +151,7 @@ groups:
           description: >-
             Changes take longer than unreachable_after_ms to arrive, because of the network or the
             load. `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceDeltasRefused
         expr: max by (zone, subject) (presence_trouble{kind="deltas_refused"}) > 0
@@ -163,7 +163,7 @@ groups:
           description: >-
             A peer has another secret, or sends what it may not write. `presence status` has the
             remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceReplicasShareMachine
         expr: max by (zone, subject) (presence_trouble{kind="shared_machine"}) > 0
@@ -174,7 +174,7 @@ groups:
           description: >-
             A machine was lost, so the loss of this one would take all replicas of some shards.
             `presence status` has the remedy.
-          runbook: docs/troubleshooting.md#presence-status
+          runbook: docs/monitoring.md#presence-status
 
   # Problems that show only from outside, or only over time.
   - name: presence-trends

@@ -125,7 +125,7 @@ def version_mismatch(refusal: str, address: str) -> UsageError | None:
         remedy = f"install presence-actors here in an environment of Python {python}"
     return UsageError(
         f"the Ray at {address} is {ray} on Python {python}, and the one here is {our_ray} on "
-        f"Python {our_python}: both must be the same (to change them, see docs/takeover.md)",
+        f"Python {our_python}: both must be the same (to change them, see docs/changes.md)",
         remedy=remedy,
     )
 

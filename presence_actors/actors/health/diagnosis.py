@@ -29,7 +29,7 @@ __all__ = ["Trouble", "TroubleKind", "diagnose", "listed", "notes_of", "seconds"
 # Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O.
 #
 # Each trouble is one sentence with its cause and its remedy. Causes come before their consequences,
-# and a consequence that adds nothing is left out. docs/troubleshooting.md lists the rules.
+# and a consequence that adds nothing is left out. docs/monitoring.md lists the rules.
 
 #: A supervisor calls each actor at least every 15 s.
 _SUPERVISOR_SILENCE_MS: Final = 35_000

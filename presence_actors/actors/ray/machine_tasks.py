@@ -76,7 +76,7 @@ def _find_error(address: str, machine: str) -> UsageError | None:
         return UsageError(
             f"{release.python} on {address} has Ray {theirs.ray} on Python {theirs.python}, and "
             f"the cluster Ray {ours.ray} on Python {ours.python}",
-            remedy="install the same there; to change either, see docs/takeover.md",
+            remedy="install the same there; to change either, see docs/changes.md",
         )
     if theirs.digest != ours.digest:
         return UsageError(

@@ -1,5 +1,5 @@
 """The log of a zone: `lines` formats and parses it, `files` stores it, `handler` connects the two.
 
 Modules log through `logging`, with a format such as ``"LinkClosed peer=%s reason=%r"``: the name of
-the event, then its fields. `docs/logs.md` lists every event.
+the event, then its fields. `docs/monitoring.md` lists every event.
 """

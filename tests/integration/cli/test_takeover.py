@@ -1,4 +1,4 @@
-"""Types the commands of `docs/takeover.md` while clients are connected."""
+"""Types the commands of a takeover from `docs/changes.md` while clients are connected."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.receiver import WebhookReceiver
 from tests.project_files import ROOT, text_of
 
-PAGE = text_of(ROOT / "docs/takeover.md")
+PAGE = text_of(ROOT / "docs/changes.md").partition("\n## Change Ray or Python\n")[2]
 WEBHOOK_KEY = b"k" * 32
 STEP_SECONDS = 30
 #: Longer than `unreachable_after_ms`, so that a zone that is missed would show.

@@ -1,6 +1,6 @@
 """Machines lose power or their network, under a zone that `cluster.yaml` has set up.
 
-The tests share the zone, and each leaves it whole. The operator types what docs/machines.md says.
+The tests share the zone, and each leaves it whole. The operator types what docs/operating.md says.
 """
 
 import contextlib

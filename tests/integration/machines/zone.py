@@ -21,11 +21,11 @@ from tests.project_files import ROOT, text_of
 
 LAUNCHER = yaml.safe_load(text_of(ROOT / "cluster.yaml"))
 WEBHOOK_PORT = 8080
-PAGE = text_of(ROOT / "docs/machines.md")
+PAGE = text_of(ROOT / "docs/operating.md")
 
 
 def commands_under(heading: str) -> list[str]:
-    """Return the commands that a section of docs/machines.md tells the operator to type."""
+    """Return the commands that a section of docs/operating.md tells the operator to type."""
     section = re.search(rf"^#+ {heading}\n(.*?)(?=^#|\Z)", PAGE, re.MULTILINE | re.DOTALL)[1]
     return re.findall(r"^\$ (.+)$", section, re.MULTILINE)
 

@@ -1,4 +1,4 @@
-"""`presence logs`, the copy on standard error, and the list of events in `docs/logs.md`."""
+"""`presence logs`, the copy on standard error, and the list of events in `docs/monitoring.md`."""
 
 import ast
 import json
@@ -118,7 +118,8 @@ def logged_formats() -> Iterator[tuple[str, object]]:
 
 
 def test_each_event_has_a_name_and_fields_and_is_documented():
-    rows = re.findall(r"\n\| ((?:`[A-Z]\w+`(?:, )?)+) \|", text_of(ROOT / "docs/logs.md"))
+    section = text_of(ROOT / "docs/monitoring.md").partition("\n### Events\n")[2]
+    rows = re.findall(r"\n\| ((?:`[A-Z]\w+`(?:, )?)+) \|", section)
     documented = set(re.findall(r"\w+", " ".join(rows)))
     events, broken = {"LibraryMessage", "LinesLost"}, []
     for place, text in logged_formats():
@@ -129,6 +130,8 @@ def test_each_event_has_a_name_and_fields_and_is_documented():
             broken.append(f"{place}: no field may be named {', '.join(Entry._fields)}")
         elif found[1] != "%s":
             events.add(found[1])
-    broken += [f"docs/logs.md lacks a row for {event}" for event in sorted(events - documented)]
+    broken += [
+        f"docs/monitoring.md lacks a row for {event}" for event in sorted(events - documented)
+    ]
     broken += [f"no code logs {event}" for event in sorted(documented - events)]
     assert not report(broken)

@@ -12,21 +12,18 @@ DOCUMENT = Path(__file__).parents[4] / "docs" / "configuration.md"
 
 
 def test_each_setting_is_documented_with_its_default() -> None:
-    """The document lists exactly the settings of `Knobs`, in the same order."""
+    """The document lists exactly the settings of `Knobs`, each once."""
     rows = re.findall(r"^\| `(\w+_ms\w*)` \| (\d+) \|", DOCUMENT.read_text(), re.MULTILINE)
-    assert [(name, int(default)) for name, default in rows] == [
+    assert sorted((name, int(default)) for name, default in rows) == sorted(
         (name, getattr(Knobs(), name)) for name in Knobs.__struct_fields__
-    ]
+    )
 
 
 def test_each_option_of_up_is_documented() -> None:
-    text = "".join(
-        DOCUMENT.with_stem(page).read_text() for page in (DOCUMENT.stem, "tokens", "logs")
-    )
-    options = [*BY_NAME, "config", "knob", "limit", "timeout", "foreground"]
-    missing = [name for name in options if f"| `--{name.replace('_', '-')}" not in text]
-    assert not missing
-    assert "| `--no-wait`" in text
+    section = DOCUMENT.read_text().partition("\n## Options\n")[2].partition("\n## ")[0]
+    documented = [flag.replace("-", "_") for flag in re.findall(r"`--([a-z-]+)`", section)]
+    without_key = ["config", "knob", "limit", "timeout", "no_wait", "foreground", "machines"]
+    assert sorted(documented) == sorted([*BY_NAME, *without_key])
 
 
 def test_the_example_file_is_valid(tmp_path) -> None:

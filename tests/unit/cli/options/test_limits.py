@@ -15,7 +15,7 @@ from tests.project_files import ROOT, text_of
 
 
 def test_each_limit_is_documented_with_its_default() -> None:
-    text = text_of(ROOT / "docs/operating.md")
+    text = text_of(ROOT / "docs/configuration.md")
     rows = re.findall(r"^\| `((?:user|address)_\w+)` \| (\d+) \|", text, re.MULTILINE)
     assert {name: int(default) for name, default in rows} == msgspec.structs.asdict(AbuseLimits())
 

@@ -28,7 +28,7 @@ def test_the_model_predicts_the_checks_within_the_tolerances_but_for_one_known_m
     comparisons = list(compare(COSTS, MEASURED.checks))
     assert len(comparisons) == 3 * len(TERMS)
     missed = [(one.resource, round(one.error, 2)) for one in comparisons if not one.is_met]
-    # That of the friend lists, which docs/capacity.md names among its limits.
+    # That of the friend lists, which docs/operating.md names among its limits.
     assert missed == [("link_bytes", -0.36)]
 
 
