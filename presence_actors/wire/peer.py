@@ -166,7 +166,7 @@ _BODY: Final = cast(
 
 # --- the question that a gateway asks each seat about a user, and the seats' reports --------------
 
-#: The subject of the inquiry.
+#: The subject of this inquiry on a link.
 SUBJECT: Final = "explain"
 
 

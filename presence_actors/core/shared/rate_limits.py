@@ -1,7 +1,10 @@
 """Limits rates with token buckets that need no timer, and words the refusals.
 
-Broadcasts share sockets and links with presence. They are limited per client on the way in and
-per node on the way out, so that they cannot crowd out presence.
+A `TokenBucket` limits one sender. Broadcasts, which share sockets and links with presence, have one
+per client on the way in and one per node on the way out, so that they cannot crowd out presence.
+
+A `RateLimiter` limits many users or addresses. `MinuteQuota` applies it to one of the
+`AbuseLimits`, and `OverLimit` is the refusal.
 """
 
 from __future__ import annotations
@@ -20,6 +23,25 @@ __all__ = ["FULL_RETRY_MS", "MinuteQuota", "OverLimit", "RateLimiter", "TokenBuc
 
 #: The size of a broadcast beyond its strings: a frame and a list item.
 _OVERHEAD_BYTES = 32
+#: Shorter waits are rounding errors, which would refuse the last request of a burst.
+_ROUNDING_S = 1e-6
+#: Fewer buckets are not worth a search for the full ones.
+_SWEEP_FROM = 1_024
+#: The retry delay at a limit of open connections, where the real wait is unknown.
+FULL_RETRY_MS: Final = 10_000
+
+_RULES: Final = {
+    "user_connections": "a user may have {} connections",
+    "user_connects": "a user may connect {} times a minute",
+    "user_requests": "a user may send {} requests a minute",
+    "user_reads": "a user may send {} HTTP reads a minute",
+    "user_broadcasts": "a user may send {} broadcasts a minute",
+    "user_watched": "a user may watch {} different users a day",
+    "address_connections": "an address may have {} connections",
+    "address_connects": "an address may connect {} times a minute",
+    "address_requests": "an address may send {} HTTP requests a minute",
+    "address_frames": "an address may send {} frames a minute",
+}
 
 
 def size_of(broadcasts: Iterable[Said]) -> int:
@@ -61,12 +83,6 @@ class TokenBucket:
             return False
         self._spent += amount * 1_000
         return True
-
-
-#: Shorter waits are rounding errors, which would refuse the last request of a burst.
-_ROUNDING_S = 1e-6
-#: Fewer buckets are not worth a search for the full ones.
-_SWEEP_FROM = 1_024
 
 
 class RateLimiter:
@@ -124,23 +140,6 @@ class MinuteQuota:
             return 0
         wait_s = self._rates.wait_s(name, now_ms / 1_000, count=min(count, self._per_minute))
         return math.ceil(wait_s * 1_000)
-
-
-#: The retry delay at a limit of open connections, where the real wait is unknown.
-FULL_RETRY_MS: Final = 10_000
-
-_RULES: Final = {
-    "user_connections": "a user may have {} connections",
-    "user_connects": "a user may connect {} times a minute",
-    "user_requests": "a user may send {} requests a minute",
-    "user_reads": "a user may send {} HTTP reads a minute",
-    "user_broadcasts": "a user may send {} broadcasts a minute",
-    "user_watched": "a user may watch {} different users a day",
-    "address_connections": "an address may have {} connections",
-    "address_connects": "an address may connect {} times a minute",
-    "address_requests": "an address may send {} HTTP requests a minute",
-    "address_frames": "an address may send {} frames a minute",
-}
 
 
 class OverLimit(NamedTuple):

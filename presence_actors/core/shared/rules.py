@@ -86,11 +86,9 @@ __all__ = [
     "made_by",
     "marker_in",
     "marker_row",
-    "other_user_in",
     "revocation",
     "rule_key",
     "rule_over",
-    "switched_at",
     "switched_off",
     "switched_on",
 ]
@@ -137,7 +135,7 @@ def is_revocation(row: Row) -> bool:
     return row.key[2].startswith(REVOKED)
 
 
-def other_user_in(kind: str) -> str | None:
+def _other_user_in(kind: str) -> str | None:
     """Return the user that the kind of a rule names, if any."""
     if kind.startswith(REVOKED_WATCH):
         return kind.removeprefix(REVOKED_WATCH)
@@ -171,7 +169,7 @@ def is_on(switch: Row | None) -> bool:
     return switch is not None and not switch.epoch & 1
 
 
-def switched_at(switch: Row) -> WallMs:
+def _switched_at(switch: Row) -> WallMs:
     """Return when a switch was last switched on."""
     return WallMs(switch.epoch >> 1)
 
@@ -265,7 +263,7 @@ def made_by(record: Row) -> WallMs:
     if is_revocation(record):
         return WallMs(record.epoch // 1_000 * 1_000)  # A marker revokes its whole second, too.
     if is_rule(record):
-        return switched_at(record)
+        return _switched_at(record)
     # The epoch of a last-seen record has the layout of an intent's.
     return decode_notified(record.value).at if record.key[2] == NOTIFIED_KEY else made_at(record)
 
@@ -326,7 +324,7 @@ class Markers:
         """Return when any user that a record names was last forgotten, if ever."""
         topic, user, kind = key
         at = None if user == ALL else self.forgotten_at(topic, user)
-        if (named := other_user_in(kind)) is not None:
+        if (named := _other_user_in(kind)) is not None:
             other = self.forgotten_at(topic, named)
             return at if other is None else max(other, at or other)
         return at

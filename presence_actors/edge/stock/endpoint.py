@@ -21,8 +21,8 @@ from presence_actors.edge.sockets.upgrade import (
     UpgradeRequest,
     offered_protocols,
 )
-from presence_actors.wire.stock.channels import VerifyPermit
 from presence_actors.wire.stock.claims import PROTOCOL, bearer_in, is_orderly_close
+from presence_actors.wire.stock.dialog import VerifyPermit
 from presence_actors.wire.stock.frames import Quirks, Version, quirks_of, version_of
 from presence_actors.wire.stock.phoenix import PhoenixDialog
 from presence_actors.wire.stock.presence import Rooms

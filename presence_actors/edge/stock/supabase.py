@@ -29,7 +29,7 @@ from presence_actors.edge.http.responses import encode, failure, refusal
 from presence_actors.errors import Unavailable
 from presence_actors.wire.http_bodies import without_mark
 from presence_actors.wire.stock.broadcasts import BroadcastCache, broadcast_of, decode_broadcasts
-from presence_actors.wire.stock.channels import VerifyPermit
+from presence_actors.wire.stock.dialog import VerifyPermit
 from presence_actors.wire.stock.frames import BroadcastPayload, Quirks, Version
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.stock.supabase import SupabaseDialog, is_key

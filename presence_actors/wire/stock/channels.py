@@ -30,7 +30,6 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
-from presence_actors.wire.stock.claims import fields_of
 from presence_actors.wire.stock.frames import (
     JOIN,
     NO_QUIRKS,
@@ -48,26 +47,12 @@ from presence_actors.wire.stock.frames import (
 from presence_actors.wire.stock.presence import STATE, Rooms, Subscriber
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = [
-    "CHANNELS_MAX",
-    "Channel",
-    "Channels",
-    "Introduction",
-    "Turn",
-    "VerifyPermit",
-    "is_stale",
-    "join_ref_of",
-    "no_permits",
-    "permit_in",
-]
+__all__ = ["CHANNELS_MAX", "Channel", "Channels", "Introduction", "Turn", "is_stale", "join_ref_of"]
 
 CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
 
 #: The response in a plain "ok" reply.
 _EMPTY_RESPONSE: Final[object] = {}
-
-#: Returns the permit with this text, or raises `FrameRefused`.
-VerifyPermit = Callable[[str], Permit]
 
 Kind = Literal["join", "join_permit", "track", "untrack", "broadcast", "permit"]
 #: The requests that make up a join. The join is answered after the last of them.
@@ -320,16 +305,6 @@ class Channels:
             channel.missing += 1
         return self._last_id
 
-    def show_permit(self, frame: Frame, channel: Channel, verify: VerifyPermit) -> Turn:
-        """Handle the push `permit`, which extends a permission."""
-        try:
-            permit = permit_in(fields_of(frame.payload, "the payload of permit"), verify)
-        except FrameRefused as refused:
-            return self.refuse(frame, refused, channel)
-        if permit is None:
-            return self.refuse(frame, "the payload of permit needs the field permit", channel)
-        return Turn(permits=[(permit, self.ask("permit", channel, frame.ref))])
-
     def granted(self, request: int, *, joined: object) -> Turn:
         """Handle a granted request. `joined` is the response to a completed join."""
         pending = self._pending.pop(request, None)
@@ -417,9 +392,8 @@ class Channels:
         """Reply "ok" immediately."""
         return self._answer(frame, "ok", {}, channel)
 
-    def refuse(self, frame: Frame, why: FrameRefused | str, channel: Channel | None = None) -> Turn:
-        """Reply with an error, if the client expects a reply. A text stands for `bad_frame`."""
-        refused = FrameRefused(ErrorCode.BAD_FRAME, why) if isinstance(why, str) else why
+    def refuse(self, frame: Frame, refused: FrameRefused, channel: Channel | None = None) -> Turn:
+        """Reply with an error, if the client expects a reply."""
         turn = Turn()
         if _expects_reply(frame.ref, is_join=frame.event == JOIN):
             turn = self._answer(frame, "error", {"reason": refused.message}, channel)
@@ -438,25 +412,6 @@ class Channels:
             response=response,
         )
         return Turn(frames=[answer])
-
-
-def no_permits(_text: str) -> Permit:
-    """Refuse every permit. This is the default of a dialog."""
-    raise FrameRefused(ErrorCode.FORBIDDEN, "this connection takes no permits")
-
-
-def permit_in(fields: dict[str, object], verify: VerifyPermit) -> Permit | None:
-    """Return the verified `permit` of a payload, or None if it has none.
-
-    Raises:
-        FrameRefused: The permit is invalid.
-    """
-    text = fields.get("permit")
-    if text is None:
-        return None
-    if not isinstance(text, str):
-        raise FrameRefused(ErrorCode.BAD_FRAME, "a permit must be a string")
-    return verify(text)
 
 
 def _expects_reply(ref: Ref, *, is_join: bool) -> bool:

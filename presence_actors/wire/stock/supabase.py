@@ -1,4 +1,4 @@
-"""Translates one Supabase Realtime connection: Phoenix channels with Supabase's own events.
+"""The dialog with a client of Supabase Realtime: Phoenix channels with Supabase's own events.
 
 ::
 
@@ -21,8 +21,8 @@ on a reconnect (core/gateway/sessions/guest_slots.py).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final, Protocol, TypeGuard, cast
+from collections.abc import Callable, Mapping
+from typing import ClassVar, Final, TypeGuard, cast
 
 import msgspec
 
@@ -32,17 +32,11 @@ from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import (
     Broadcast,
     CloseCode,
-    Diff,
     Err,
     ErrorCode,
     Identity,
     Listen,
-    Ok,
-    ServerMessage,
-    Set,
-    Snap,
     Sub,
-    Unset,
 )
 from presence_actors.wire.permit_claims import is_legacy_key, is_permit
 from presence_actors.wire.stock.broadcasts import (
@@ -54,16 +48,16 @@ from presence_actors.wire.stock.broadcasts import (
 )
 from presence_actors.wire.stock.channels import (
     Channel,
-    Channels,
     Introduction,
     Turn,
-    VerifyPermit,
-    is_stale,
-    join_ref_of,
-    no_permits,
-    permit_in,
 )
-from presence_actors.wire.stock.claims import Claims, checked_meta, fields_of
+from presence_actors.wire.stock.claims import fields_of
+from presence_actors.wire.stock.dialog import (
+    ChannelDialog,
+    VerifyPermit,
+    no_permits,
+    unmatched_topic,
+)
 from presence_actors.wire.stock.frames import (
     BROADCAST,
     JOIN,
@@ -72,18 +66,14 @@ from presence_actors.wire.stock.frames import (
     Frame,
     Quirks,
     Version,
-    decode_frame,
     push_frame,
 )
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]
+__all__ = ["SupabaseDialog", "is_key", "room_of"]
 
 _KEY_PREFIXES: Final = ("sb_publishable_", "sb_secret_")
-_CONTROL_TOPIC: Final = "phoenix"
-_UNMATCHED: Final = "unmatched topic"
-_GRANTED: Final[dict[str, list[object]]] = {"postgres_changes": []}
 _RETRY_CODES: Final = (CloseCode.IDLE, CloseCode.TOO_SLOW, CloseCode.TOO_MANY)
 _SIGNED_OUT: Final = "the user has signed out: send an access_token"
 _EXPIRED: Final = "the token has expired: join with a newer one"
@@ -93,14 +83,6 @@ _NO_CHANGES: Final = "postgres_changes are not spoken here: this gateway has no 
 _NO_REPLAY: Final = "replay is not supported: broadcasts are not stored"
 _NO_REPLICATION: Final = "replication_ready is not supported: this gateway has no database"
 _NO_PERMISSION: Final = "a private channel needs a token with the claim rooms, or a permit for it"
-
-
-class Verify(Protocol):
-    """Verifies tokens."""
-
-    def __call__(self, token: str) -> Identity:
-        """Return the token's identity, or raise `FrameRefused`."""
-        ...
 
 
 def room_of(topic: str) -> str:
@@ -113,7 +95,7 @@ def room_of(topic: str) -> str:
         FrameRefused: The topic does not name a room.
     """
     if not topic.startswith(PREFIX):
-        raise FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED)
+        raise unmatched_topic()
     return channel_room(topic.removeprefix(PREFIX))
 
 
@@ -133,22 +115,16 @@ class _Config(msgspec.Struct, frozen=True, kw_only=True):
     token: str | None
 
 
-class SupabaseDialog:
+class SupabaseDialog(ChannelDialog):
     """Keeps the protocol state of one Supabase connection.
 
     Args:
-        version: The frame format.
         identity: The identity from the URL's token; None if that has expired or names no user.
-        params: The query parameters of the socket URL.
-        rooms: Room state shared by all Supabase and Phoenix connections of this gateway.
         broadcasts: Encoded broadcasts shared by all connections of this gateway.
-        verify: Verifies tokens that the client sends later.
-        quirks: How the client differs from the JavaScript one.
-        verify_permit: Verifies the permits of this connection.
-
-    Raises:
-        FrameRefused: A parameter is invalid.
+        verify: Returns the identity of a later token, or raises `FrameRefused`.
     """
+
+    _JOINED: ClassVar[Mapping[str, object]] = {"postgres_changes": []}
 
     def __init__(  # keyword-only
         self,
@@ -158,46 +134,36 @@ class SupabaseDialog:
         params: Mapping[str, str],
         rooms: Rooms,
         broadcasts: BroadcastCache,
-        verify: Verify,
+        verify: Callable[[str], Identity],
         quirks: Quirks = NO_QUIRKS,
         verify_permit: VerifyPermit = no_permits,
     ) -> None:
-        self._verify_permit = verify_permit
-        self._version = version
+        super().__init__(
+            version=version,
+            namespace=Namespace("") if identity is None else identity.namespace,
+            params=params,
+            rooms=rooms,
+            quirks=quirks,
+            verify_permit=verify_permit,
+        )
         self._identity = identity
         self._key_user = None if identity is None else identity.user
         #: The URL's token, and the newest login token. They are equal unless a user has signed in.
         self._apikey = self._token = params.get("apikey", "")
-        self._claims = Claims.of(params)
         self._broadcasts = broadcasts
         self._verify = verify
         self._quirks = quirks
         #: Identifies the client across connections. Set by the first join.
         self._family: str | None = None
-        self._introduced = False
-        self._channels = Channels(
-            version=version,
-            namespace=Namespace("") if identity is None else identity.namespace,
-            rooms=rooms,
-            quirks=quirks,
-        )
 
     # Frames from the client.
 
-    def receive(self, data: str | bytes) -> Turn:
-        """Handle a text frame (str) or a binary frame (bytes).
-
-        Raises:
-            FrameRefused: The frame is too malformed to reply to.
-        """
-        frame = decode_frame(self._version, data)
-        if frame.refusal is not None:
-            return self._channels.refuse(frame, frame.refusal)
+    def _on_frame(self, frame: Frame) -> Turn:
         if not self._signs_out(frame):
-            return self._on_frame(frame)
+            return super()._on_frame(frame)
         self._identity, self._token, self._introduced = None, self._apikey, False
         emptied = self._channels.empty_all()
-        turn = self._on_frame(frame)
+        turn = super()._on_frame(frame)
         return msgspec.structs.replace(turn, frames=emptied + turn.frames, signed_out=True)
 
     def _signs_out(self, frame: Frame) -> bool:
@@ -212,39 +178,15 @@ class SupabaseDialog:
             return self._identity is not None and self._identity.user != self._key_user
         return isinstance(token, str) and is_key(token)
 
-    def _on_frame(self, frame: Frame) -> Turn:
-        if frame.topic == _CONTROL_TOPIC:
-            if frame.event == "heartbeat":
-                return self._heartbeat(frame)
-            return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
-        if frame.event == JOIN:
-            return self._join(frame)
-        channel = self._channel_of(frame.topic)
+    def _route(self, frame: Frame) -> tuple[Frame, Channel | None]:
+        try:
+            channel = self._channels.get(room_of(frame.topic))
+        except FrameRefused:
+            channel = None
         if channel is None and isinstance(frame.payload, BroadcastPayload):
             channel = self._channels.joined_with(frame.join_ref)
             frame = frame if channel is None else _repair_broadcast(frame, frame.payload, channel)
-        if frame.event == "phx_leave":
-            return self._leave(frame, channel)
-        if channel is None:
-            return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
-        if is_stale(frame, channel):
-            return Turn()
-        try:
-            return self._push(frame, channel)
-        except FrameRefused as refused:
-            return self._channels.refuse(frame, refused, channel)
-
-    def close_code(self, code: int) -> int:
-        """Return 1013 where the client should retry. The Swift client gives up from 4000 on."""
-        return CloseCode.BUSY if code in _RETRY_CODES else code
-
-    def closed(self) -> None:
-        """Release all channels after the connection has closed."""
-        self._channels.forget_all()
-
-    def _heartbeat(self, frame: Frame) -> Turn:
-        # Supabase's Python client sends no ref but still expects a reply, also without a ref.
-        return self._channels.accept(frame)
+        return frame, channel
 
     def _push(self, frame: Frame, channel: Channel) -> Turn:
         if self._identity is None and frame.event != "access_token":
@@ -256,31 +198,22 @@ class SupabaseDialog:
                 return self._broadcast(frame, channel)
             case "access_token":
                 return self._access_token(frame, channel)
-            case "permit":
-                return self._channels.show_permit(frame, channel, self._verify_permit)
             case _:
-                return self._channels.refuse(frame, f"unknown event {frame.event[:40]!r}", channel)
+                return super()._push(frame, channel)
 
     def _join(self, frame: Frame) -> Turn:
+        room = room_of(frame.topic)
+        config = _config(frame.payload)
+        old = self._replaced_by_join(room)
+        permit = self._permit_in(fields_of(frame.payload, "a join"))
+        permits = [*filter(None, [permit, self._permit_of(config.token)])]
+        needs_grants = config.is_private and not any(
+            one.grants.allows(Action.WATCH, room) for one in permits
+        )
+        identity = self._identify(config.token, needs_grants=needs_grants)
+
         channels = self._channels
-        frame = msgspec.structs.replace(frame, join_ref=join_ref_of(frame))
         turn = Turn()
-        try:
-            room = room_of(frame.topic)
-            config = _config(frame.payload)
-            old = channels.get(room)
-            if old is None and channels.are_full:
-                return channels.refuse(
-                    frame, FrameRefused(ErrorCode.TOO_MANY, "too many channels joined")
-                )
-            permit = permit_in(fields_of(frame.payload, "a join"), self._verify_permit)
-            permits = [*filter(None, [permit, self._permit_of(config.token)])]
-            needs_grants = config.is_private and not any(
-                one.grants.allows(Action.WATCH, room) for one in permits
-            )
-            identity = self._identify(config.token, needs_grants=needs_grants)
-        except FrameRefused as refused:
-            return channels.refuse(frame, refused)
         if old is not None:
             if self._version is not Version.V1:
                 # Omitted in version 1, where a client could apply it to the channel just joined.
@@ -299,40 +232,24 @@ class SupabaseDialog:
             turn.messages.append(Sub(id=channels.ask("join", channel, frame.ref), topics=[room]))
         return turn
 
-    def _leave(self, frame: Frame, channel: Channel | None) -> Turn:
-        if channel is None:
-            return self._channels.accept(frame)
-        if is_stale(frame, channel):
-            return Turn()
-        turn = self._channels.accept(frame, channel)
-        if not self._quirks.misreads_close or self._version is not Version.V1:
-            # The Swift and Kotlin clients wait for `phx_close`. The Python client would apply it to
-            # a rejoined channel, because version 1 has no `join_ref` in this frame.
-            turn.frames.append(self._channels.encode_close(channel))
-        turn.messages = self._channels.close(channel, left=True)
-        return turn
+    def _closes_after_leave(self) -> bool:
+        # The Swift and Kotlin clients wait for `phx_close`. The Python client would apply it to a
+        # rejoined channel, because version 1 has no `join_ref` in this frame.
+        return not self._quirks.misreads_close or self._version is not Version.V1
 
     def _presence(self, frame: Frame, channel: Channel) -> Turn:
         fields = fields_of(frame.payload, "the payload of presence")
-        channels = self._channels
         match str(fields.get("event")).lower():
             case "track":
-                meta = checked_meta(fields.get("payload", {}))
-                turn = Turn()
+                turn = self._track(frame, channel, fields.get("payload", {}))
                 if not channel.is_subscribed:
-                    channels.subscribe(channel)
-                    turn.messages.append(Sub(topics=[channel.room]))
-                channel.tracked = meta
-                request = channels.ask("track", channel, frame.ref)
-                turn.messages.append(Set(id=request, topic=channel.room, meta=meta))
+                    self._channels.subscribe(channel)
+                    turn.messages.insert(0, Sub(topics=[channel.room]))
                 return turn
             case "untrack":
-                # Sent even if nothing is tracked: an earlier connection may have left an entry.
-                channel.tracked = None
-                request = channels.ask("untrack", channel, frame.ref)
-                return Turn(messages=[Unset(id=request, topic=channel.room)])
+                return self._untrack(frame, channel)
             case _:
-                return channels.refuse(frame, "a presence event must be track or untrack", channel)
+                raise FrameRefused(ErrorCode.BAD_FRAME, "a presence event must be track or untrack")
 
     def _broadcast(self, frame: Frame, channel: Channel) -> Turn:
         broadcast = checked_broadcast(frame.payload, topic=channel.topic)
@@ -439,26 +356,9 @@ class SupabaseDialog:
 
     # Messages from the machine.
 
-    def on_message(self, message: ServerMessage) -> Turn:
-        """Translate a message from the machine for this client."""
-        match message:
-            case Ok(id=int(request)):
-                return self._channels.granted(request, joined=_GRANTED)
-            case Err(id=int(request)):
-                return self._channels.denied(request, message)
-            case Err(code=ErrorCode.KICKED):
-                return Turn(frames=self._channels.close_all())
-            case Err(code=ErrorCode.TOKEN_EXPIRED):
-                return Turn(reconnect=_EXPIRED)
-            case Err(message=reason):
-                return self._channels.lose_access(
-                    message, lambda channel: self._system_error(channel, reason)
-                )
-            case Snap() | Diff():
-                return self._channels.publish(message)
-            case _:
-                # This protocol has no equivalent of welcome, view, goaway and the like.
-                return Turn()
+    def close_code(self, code: int) -> int:
+        """Return 1013 where the client should retry. The Swift client gives up from 4000 on."""
+        return CloseCode.BUSY if code in _RETRY_CODES else code
 
     def on_broadcast(self, broadcast: Said) -> Turn:
         """Translate a broadcast for this client, if it has joined the room."""
@@ -474,13 +374,12 @@ class SupabaseDialog:
             return Turn(frames=[encoded], binary=True)
         return Turn(frames=[push_frame(self._version, channel.join_ref, encoded)])
 
-    # Helpers.
-
-    def _channel_of(self, topic: str) -> Channel | None:
-        try:
-            return self._channels.get(room_of(topic))
-        except FrameRefused:
-            return None
+    def _lose_access(self, refusal: Err) -> Turn:
+        if refusal.code is ErrorCode.TOKEN_EXPIRED:
+            return Turn(reconnect=_EXPIRED)
+        return self._channels.lose_access(
+            refusal, lambda channel: self._system_error(channel, refusal.message)
+        )
 
     def _system_error(self, channel: Channel, message: str) -> bytes:
         fields = {"extension": "system", "status": "error", "message": message}

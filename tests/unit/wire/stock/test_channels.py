@@ -8,6 +8,7 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Snap, Unlisten, Unse
 from presence_actors.wire.stock.channels import CHANNELS_MAX, Channels, is_stale, join_ref_of
 from presence_actors.wire.stock.frames import Frame, Version
 from presence_actors.wire.stock.presence import Rooms
+from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import LOBBY, NAMESPACE, diff, entry, snap
 
 
@@ -114,7 +115,7 @@ def test_a_frame_without_a_ref_gets_no_reply() -> None:
     """Heartbeats and joins are the exceptions."""
     found = channels()
     one = found.open(LOBBY, LOBBY, "5", "5")
-    assert found.refuse(frame("5", None), "no").frames == []
+    assert found.refuse(frame("5", None), FrameRefused(ErrorCode.BAD_FRAME, "no")).frames == []
     for kind, answers in (("track", 0), ("join", 1)):
         asked = found.ask(kind, one, None)
         assert len(found.granted(asked, joined={}).frames) == answers
