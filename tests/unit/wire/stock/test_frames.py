@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.wire.stock.frames import Version, decode_frame, encode_json, version_of
 from tests.golden.phoenix_frames import CLIENT_V1, CLIENT_V2, server_frames
+from tests.project_files import ROOT
 
-GOLDEN = Path(__file__).parents[2] / "golden"
+GOLDEN = ROOT / "tests" / "golden"
 
 
 @pytest.mark.parametrize(

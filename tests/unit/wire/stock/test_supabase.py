@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -30,6 +29,7 @@ from presence_actors.wire.stock.supabase import is_key
 from tests.golden import supabase_frames as golden
 from tests.phoenix_wire import Line, diff, entry, frames_of, snap
 from tests.phoenix_wire import line as phoenix_line
+from tests.project_files import ROOT
 from tests.supabase_wire import ALICE, LOBBY, join_params, line, said
 
 OK = {"status": "ok", "response": {}}
@@ -520,7 +520,7 @@ def test_api_keys_are_distinguished_from_tokens() -> None:
 
 # --- golden frames ------------------------------------------------------------------------------
 
-GOLDEN = Path(__file__).parents[2] / "golden"
+GOLDEN = ROOT / "tests" / "golden"
 
 
 @pytest.mark.parametrize("version", list(Version))
