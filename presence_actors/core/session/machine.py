@@ -136,8 +136,8 @@ class SessionMachine:
         self._handshake = Handshake(token, device)
         self._clock = ServerClock()
         self._rng = rng
-        self._requests = Requests(status)
         self._presence = PresenceState()
+        self._requests = Requests(status, self._presence)
 
         self._phase = Phase.WAITING
         #: Whether a connection to an unresponsive gateway is still open.
@@ -147,9 +147,7 @@ class SessionMachine:
         #: When to resend temporarily refused requests.
         self._retry_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
-        self._permits = Permits(
-            self._clock, rng, lambda topic: self._requests.is_in_use(topic, self._presence)
-        )
+        self._permits = Permits(self._clock, rng, self._requests.is_in_use)
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
@@ -313,7 +311,7 @@ class SessionMachine:
         if code == _TOO_BIG:
             # Resending the frame would close the next connection too.
             reason = reason if error or lost.reason else "a frame was too big for the gateway"
-            effects = self._requests.fail_sent(ErrorCode.TOO_BIG, reason, self._presence)
+            effects = self._requests.fail_sent(ErrorCode.TOO_BIG, reason)
             effects += self._permits.end(ErrorCode.TOO_BIG, reason)
         drained = code == CloseCode.DRAIN or self._gateways.goaway is not None
         return [*effects, *self._schedule_reconnect(now, reason, drained=drained)]
@@ -516,7 +514,7 @@ class SessionMachine:
             return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
         effects: list[SessionEffect] = [Tell(event=event) for event in self._presence.take(message)]
         if isinstance(message, Diff) and self._presence.fails_checksum(message):
-            effects.extend(self._requests.resubscribe(message.topic, self._presence))
+            effects.extend(self._requests.resubscribe(message.topic))
         return self._track_sent(effects, now)
 
     def _on_welcome(self, welcome: Welcome, now: Now) -> list[SessionEffect]:
@@ -544,7 +542,6 @@ class SessionMachine:
         restated = self._permits.restate(now.instant)
         self._requests.awaits_permits = self._permits.is_holding
         restated += self._requests.restate(
-            self._presence,
             resumed=resumed,
             reported_status=self._handshake.reported_status(self._used_at),
             now=welcome.server_ms,
@@ -557,7 +554,7 @@ class SessionMachine:
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
         if isinstance(answer.id, str):
             return [*self._permits.answer(answer, now.instant), *self._advance_permits(now)]
-        effects, retry_ms = self._requests.answer(answer, self._presence)
+        effects, retry_ms = self._requests.answer(answer)
         if retry_ms is not None:
             retry_at = Instant(now.instant + max(retry_ms, _RETRY_MS_MIN))
             self._retry_at = min(retry_at, self._retry_at or retry_at)
@@ -567,7 +564,7 @@ class SessionMachine:
         if error.id is not None:
             return self._on_answer(error, now)
         if error.topic is not None:
-            return self._requests.lose_permission(error, error.topic, self._presence)
+            return self._requests.lose_permission(error, error.topic)
         is_established = self._phase is Phase.STANDING
         if error.code is ErrorCode.FORBIDDEN and is_established:
             # Of the frames without an id, only the renewal of a token can be forbidden.
@@ -598,7 +595,6 @@ class SessionMachine:
                 effects = self._requests.take(
                     asked.request,
                     message,
-                    self._presence,
                     connected=self._phase is Phase.STANDING
                     or (self._has_fallback and self._phase is not Phase.GREETING),
                     now=self._clock.at(now.instant),

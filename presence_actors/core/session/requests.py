@@ -89,9 +89,15 @@ class _Room:
 
 
 class Requests:
-    """Tracks the standing and the pending requests of one session."""
+    """Tracks the standing and the pending requests of one session.
 
-    def __init__(self, status: str) -> None:
+    Args:
+        status: The initial status of the device.
+        presence: Has the subscriptions, with the cursors from which a gateway can resume them.
+    """
+
+    def __init__(self, status: str, presence: PresenceState) -> None:
+        self._presence = presence
         self._rooms: dict[str, _Room] = {}
         self._status = status
         #: Keyed by frame id, in request order.
@@ -146,7 +152,6 @@ class Requests:
         self,
         request: RequestId,
         message: Request,
-        presence: PresenceState,
         *,
         connected: bool,
         now: WallMs | None = None,
@@ -157,7 +162,7 @@ class Requests:
         A join carries the server time, if known. Otherwise a join that is resent after a lost
         answer would get a later `since`.
         """
-        refusal = self._refusal(message, presence)
+        refusal = self._refusal(message)
         if refusal is not None:
             return [Resolve(request=request, answer=refusal)]
         flight = _InFlight(message, [request], at=at)
@@ -170,28 +175,26 @@ class Requests:
             case Unset(topic=topic):
                 flight.left = self._rooms.pop(topic)
             case Sub(topics=topics, users=users):
-                flight.new_topics, flight.new_users = presence.add(topics, users)
+                flight.new_topics, flight.new_users = self._presence.add(topics, users)
                 asked = self._next_id if connected else None
-                presence.set_options(
+                self._presence.set_options(
                     topics, request=asked, counts=message.counts, keys=message.keys
                 )
             case Unsub(topics=topics, users=users):
-                presence.drop(topics, users)
+                self._presence.drop(topics, users)
             case _:
                 pass
         identifier = self._enqueue(flight)
         is_held = self._awaits_retry or self.awaits_permits
         return [self._send(identifier, flight)] if connected and not is_held else []
 
-    def answer(
-        self, answer: Ok | Err, presence: PresenceState
-    ) -> tuple[list[SessionEffect], int | None]:
+    def answer(self, answer: Ok | Err) -> tuple[list[SessionEffect], int | None]:
         """Apply an answer. Return its effects and, after a temporary refusal, a delay in ms."""
         flight = self._flights.get(answer.id) if isinstance(answer.id, int) else None
         if flight is None or not flight.sent:
             return [], None
         message = flight.message
-        if isinstance(message, Sub) and _still_watched(message, presence) is None:
+        if isinstance(message, Sub) and self._still_watched(message) is None:
             answer = Ok(id=answer.id or 0)  # Unsubscribed before the answer arrived.
         if isinstance(answer, Err):
             # Retry a `sub`: a room that is already watched ignores frames until it is accepted.
@@ -208,19 +211,17 @@ class Requests:
                 answer = Ok(id=answer.id or 0)
         self._flights = {key: kept for key, kept in self._flights.items() if kept is not flight}
         if isinstance(flight.message, Sub) and isinstance(answer.id, int):
-            presence.note_answer(flight.message.topics, answer.id)
+            self._presence.note_answer(flight.message.topics, answer.id)
         if isinstance(answer, Err) and flight.standing and answer.topic is not None:
-            return self._restatement_forbidden(flight, answer, answer.topic, presence), None
+            return self._restatement_forbidden(flight, answer, answer.topic), None
         if isinstance(answer, Err) and flight.standing and flight.requests:
             again = self._fall_back(flight)
             return [*self._resolve(flight, answer), *again], None
-        events = self._settle(flight, answer, presence)
+        events = self._settle(flight, answer)
         tells: list[SessionEffect] = [Tell(event=event) for event in events]
         return [*self._resolve(flight, answer), *tells], None
 
-    def lose_permission(
-        self, error: Err, topic: str, presence: PresenceState
-    ) -> list[SessionEffect]:
+    def lose_permission(self, error: Err, topic: str) -> list[SessionEffect]:
         """Drop the entry or the subscription that the gateway has ended."""
         if error.action is Action.JOIN and topic in self._rooms:
             # An unanswered `set` may still succeed, and its answer decides.
@@ -231,19 +232,19 @@ class Requests:
                 self._rooms[topic].meta = None
             else:
                 del self._rooms[topic]
-        elif error.action is Action.WATCH and presence.watches(topic):
-            presence.drop_topic(topic)
+        elif error.action is Action.WATCH and self._presence.watches(topic):
+            self._presence.drop_topic(topic)
         else:
             return []
         return [Tell(event=RefusalHappened(topic, error.code, error.message, error.action))]
 
     def _restatement_forbidden(
-        self, flight: _InFlight, error: Err, topic: str, presence: PresenceState
+        self, flight: _InFlight, error: Err, topic: str
     ) -> list[SessionEffect]:
         """Drop the forbidden topic. It has failed a whole `sub`, so ask again for the others."""
-        effects = [*self._resolve(flight, error), *self.lose_permission(error, topic, presence)]
+        effects = [*self._resolve(flight, error), *self.lose_permission(error, topic)]
         message = flight.message
-        rest = _still_watched(message, presence) if isinstance(message, Sub) else None
+        rest = self._still_watched(message) if isinstance(message, Sub) else None
         if isinstance(message, Sub) and rest is not None:
             again = _InFlight(
                 msgspec.structs.replace(rest, cursor=message.cursor), [], standing=True
@@ -251,12 +252,12 @@ class Requests:
             effects.append(self._send(self._enqueue(again), again))
         return effects
 
-    def is_in_use(self, topic: str, presence: PresenceState) -> bool:
+    def is_in_use(self, topic: str) -> bool:
         """Return whether the session is in a room, is leaving it, or watches the topic."""
         leaves = (flight.message for flight in self._flights.values() if flight.left)
         return (
             topic in self._rooms
-            or presence.watches(topic)
+            or self._presence.watches(topic)
             or any(isinstance(one, Unset) and one.topic == topic for one in leaves)
         )
 
@@ -278,9 +279,9 @@ class Requests:
         self._awaits_retry = False
         return [self._send(key, flight) for key, flight in self._flights.items() if not flight.sent]
 
-    def resubscribe(self, topic: str, presence: PresenceState) -> list[SessionEffect]:
+    def resubscribe(self, topic: str) -> list[SessionEffect]:
         """Subscribe to a room again without a cursor, to get a snapshot."""
-        flight = _InFlight(Sub(topics=[topic], keys=presence.keys(topic)), [], standing=True)
+        flight = _InFlight(Sub(topics=[topic], keys=self._presence.keys(topic)), [], standing=True)
         return [self._send(self._enqueue(flight), flight)]
 
     def note_disconnected(self) -> None:
@@ -291,7 +292,6 @@ class Requests:
 
     def restate(
         self,
-        presence: PresenceState,
         *,
         resumed: bool,
         reported_status: str,
@@ -302,7 +302,6 @@ class Requests:
         """Resend the status, rooms, subscriptions and pending intent on a new connection.
 
         Args:
-            presence: The subscriptions, with the cursors from which the gateway can resume.
             resumed: Whether the session was resumed. The entries of a new session begin at `now`.
             reported_status: The status that the hello has already reported.
             now: The server time.
@@ -313,7 +312,7 @@ class Requests:
         before, self._flights = self._flights, {}
         resolves: list[SessionEffect] = []
         for flight in before.values():
-            done = self._done_by_restating(flight, presence)
+            done = self._done_by_restating(flight)
             if done is not None:
                 resolves.extend(self._resolve(flight, done))
         idle_ms = at - used_at
@@ -327,20 +326,18 @@ class Requests:
             if not resumed:
                 room.since = now
             self._restate_room(topic, room, before)
-        self._restate_subs(presence, before)
+        self._restate_subs(before)
         self._restate_intent(before, now, at)
         return [*resolves, *self.send_unsent()]
 
-    def fail_sent(
-        self, code: ErrorCode, message: str, presence: PresenceState
-    ) -> list[SessionEffect]:
+    def fail_sent(self, code: ErrorCode, message: str) -> list[SessionEffect]:
         """Fail the sent but unanswered requests, because one of them closed the connection."""
         effects: list[SessionEffect] = []
         for key, flight in list(self._flights.items()):
             if flight.sent and not flight.standing:
                 error = Err(id=key, code=code, message=message)
                 # Discard the events, since each request gets the error anyway.
-                self._settle(flight, error, presence)
+                self._settle(flight, error)
                 effects.extend(self._resolve(flight, error))
                 del self._flights[key]
         return effects
@@ -359,9 +356,7 @@ class Requests:
 
     # --- applying answers -------------------------------------------------------------------------
 
-    def _settle(
-        self, flight: _InFlight, answer: Ok | Err, presence: PresenceState
-    ) -> list[Presence]:
+    def _settle(self, flight: _InFlight, answer: Ok | Err) -> list[Presence]:
         message = flight.message
         if isinstance(message, Set) and isinstance(answer, Ok):
             self._status = message.status or self._status
@@ -373,7 +368,7 @@ class Requests:
             case Sub() if isinstance(answer, Err):
                 topics = message.topics if flight.standing else flight.new_topics
                 users = message.users if flight.standing else flight.new_users
-                presence.drop(topics, users)
+                self._presence.drop(topics, users)
                 if flight.standing:
                     names = [*topics, *(f"user:{user}" for user in users)]
                     return [RefusalHappened(name, answer.code, answer.message) for name in names]
@@ -416,13 +411,13 @@ class Requests:
 
     # --- restating --------------------------------------------------------------------------------
 
-    def _done_by_restating(self, flight: _InFlight, presence: PresenceState) -> Ok | Err | None:
+    def _done_by_restating(self, flight: _InFlight) -> Ok | Err | None:
         """Return the answer to a request that has become obsolete, or None to resend it."""
         match flight.message:
             case Unsub():
                 # A new connection starts without subscriptions.
                 return Ok(id=0)
-            case Sub() if not _still_watched(flight.message, presence):
+            case Sub() if not self._still_watched(flight.message):
                 return Ok(id=0)
             case Unset(topic=topic) if topic in self._rooms:
                 # Left and joined again in the meantime.
@@ -483,38 +478,38 @@ class Requests:
         flight.repeated, flight.message = True, unset
         self._enqueue(flight)
 
-    def _restate_subs(self, presence: PresenceState, before: dict[int, _InFlight]) -> None:
-        topics, users = set(presence.topics), set(presence.users)
+    def _restate_subs(self, before: dict[int, _InFlight]) -> None:
+        topics, users = set(self._presence.topics), set(self._presence.users)
         for flight in before.values():
             message = flight.message
             if not isinstance(message, Sub) or not flight.requests:
                 continue
             # It may never have been accepted, so it stays a separate request.
-            wanted = _still_watched(message, presence)
+            wanted = self._still_watched(message)
             if wanted is not None:
                 topics.difference_update(flight.new_topics)
                 users.difference_update(flight.new_users)
                 flight.message = wanted
                 self._enqueue(flight)
         by_options: dict[tuple[str | None, bool, KeyRange | None], list[str]] = {}
-        for topic in presence.topics:
+        for topic in self._presence.topics:
             if topic in topics:
                 options = (
-                    presence.cursor(topic),
-                    presence.wants_counts(topic),
-                    presence.keys(topic),
+                    self._presence.cursor(topic),
+                    self._presence.wants_counts(topic),
+                    self._presence.keys(topic),
                 )
                 by_options.setdefault(options, []).append(topic)
         for (cursor, counts, keys), group in by_options.items():
             for part in in_parts(group):
                 sub = Sub(topics=part, cursor=cursor, counts=counts, keys=keys)
                 self._enqueue(_InFlight(sub, [], standing=True))
-        for part in in_parts([user for user in presence.users if user in users]):
+        for part in in_parts([user for user in self._presence.users if user in users]):
             self._enqueue(_InFlight(Sub(users=part), [], standing=True))
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _refusal(self, message: Request, presence: PresenceState) -> Err | None:
+    def _refusal(self, message: Request) -> Err | None:
         """Return the error for a request that can be refused locally, or None."""
         if self.pending >= REQUESTS_PENDING_MAX:
             return Err(
@@ -533,13 +528,20 @@ class Requests:
                 return Err(
                     code=ErrorCode.NOT_JOINED, message=f"{topic} is not joined: join it first"
                 )
-            case Sub(topics=topics, users=users) if not presence.has_space(topics, users):
+            case Sub(topics=topics, users=users) if not self._presence.has_space(topics, users):
                 return Err(
                     code=ErrorCode.TOO_MANY,
                     message="too many rooms and users are watched: stop watching some",
                 )
             case _:
                 return None
+
+    def _still_watched(self, message: Sub) -> Sub | None:
+        topics = [topic for topic in message.topics if topic in self._presence.topics]
+        users = [user for user in message.users if user in self._presence.users]
+        if not (topics or users):
+            return None
+        return Sub(topics=topics, users=users, counts=message.counts, keys=message.keys)
 
     def _pending_sets(self, topic: str) -> list[_InFlight]:
         return [
@@ -559,14 +561,6 @@ class Requests:
 
     def _resolve(self, flight: _InFlight, answer: Ok | Err) -> list[SessionEffect]:
         return [Resolve(request=request, answer=answer) for request in flight.requests]
-
-
-def _still_watched(message: Sub, presence: PresenceState) -> Sub | None:
-    topics = [topic for topic in message.topics if topic in presence.topics]
-    users = [user for user in message.users if user in presence.users]
-    if not (topics or users):
-        return None
-    return Sub(topics=topics, users=users, counts=message.counts, keys=message.keys)
 
 
 def in_parts(names: list[str]) -> list[list[str]]:
