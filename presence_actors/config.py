@@ -1,8 +1,8 @@
 """Defines every setting with its unit, default and constraint. Never reads the environment.
 
-`Knobs.check` enforces the constraints. `load_knobs` builds `Knobs` from a mapping of strings, such
-as the ``PRESENCE_KNOB_*`` variables, which only `cli` reads. Users write ``10s`` or ``250ms``; code
-uses integer milliseconds.
+`Knobs.check` enforces the constraints. `parse_knob` reads one override, such as a
+``PRESENCE_KNOB_*`` variable, which `cli` passes in. Users write ``10s`` or ``250ms``; code uses
+integer milliseconds.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from presence_actors.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
     from crdt.horizon import Horizon
 
@@ -31,10 +31,12 @@ __all__ = [
     "LogFormat",
     "LogLevel",
     "SocketLibrary",
-    "load_knobs",
+    "knob_spellings",
     "load_limits",
     "parse_address",
     "parse_duration",
+    "parse_knob",
+    "parse_limits",
     "parse_network",
 ]
 
@@ -563,16 +565,6 @@ def parse_duration(name: str, text: str) -> int:
     if len(text) > _DURATION_CHARACTERS_MAX or not _DURATION.fullmatch(text.strip()):
         raise ConfigError(name, text, "must be a duration such as 250ms, 10s, 5m or 1h30m")
     return round(sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text)))
-
-
-def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -> Knobs:
-    """Build `Knobs` from overrides such as ``{"PRESENCE_KNOB_CLIENT_LEASE": "60s"}``.
-
-    Raises:
-        ConfigError: A setting is unknown, is not a duration, or violates a constraint.
-    """
-    keys = [key for key in sorted(settings) if key.startswith(prefix)]
-    return Knobs(**dict(parse_knob(key, settings[key], prefix=prefix) for key in keys)).check()
 
 
 def knob_spellings() -> dict[str, str]:

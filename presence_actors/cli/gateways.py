@@ -213,7 +213,7 @@ async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None
     Raises:
         PresenceError: The gateway does not respond, or refuses the request.
     """
-    from presence_actors.wire.native import FrameRefused, room_topic
+    from presence_actors.wire.validation import FrameRefused, room_topic
 
     try:
         topic = room_topic(room)

@@ -18,10 +18,10 @@ from presence_actors.core.limits import META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
 from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit
 from presence_actors.errors import Unavailable, UsageError
-from presence_actors.wire.native import FrameRefused, decode_client, encode_client, room_topic
+from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import check_values
 from presence_actors.wire.permit_claims import expiry_of
-from presence_actors.wire.validation import identifier
+from presence_actors.wire.validation import FrameRefused, identifier, room_topic
 
 __all__ = [
     "PermitRenewals",

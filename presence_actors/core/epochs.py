@@ -19,8 +19,9 @@ from __future__ import annotations
 from typing import Final
 
 from crdt import Row, epoch_move, epoch_resume, pack_epoch
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.instants import WallMs
-from presence_actors.core.values import IntentStatus, decode_intent
+from presence_actors.core.values import decode_intent
 
 __all__ = [
     "ATTACHMENTS_MAX",

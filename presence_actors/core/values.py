@@ -1,6 +1,6 @@
-"""Encodes and decodes the value and the status byte of a row.
+"""Encodes and decodes the value and the status byte of a row, and turns rows into clients' entries.
 
-Both are opaque to the map in `crdt/`. Only this module interprets them.
+Value and status byte are opaque to the map in `crdt/`. Only this module interprets them.
 
 ========  =======================  =========================================
 key       status byte              value

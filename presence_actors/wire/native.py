@@ -18,31 +18,27 @@ from typing import Final, cast
 import msgspec
 
 from presence_actors.core.vocabulary import ClientMessage, ErrorCode, Ping, ServerMessage
-from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.native_messages import (
-    SERVER_TYPES,
-    VERSION,
     DuplicateField,
+    FrameType,
+    check_newer_type,
     check_size,
-    closing_code,
-    is_representable,
     message_of,
     unique_fields,
 )
-from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, room_topic
+from presence_actors.wire.validation import (
+    LONE_SURROGATE,
+    FrameRefused,
+    is_representable,
+)
 
 __all__ = [
     "SUBPROTOCOL",
-    "VERSION",
-    "FrameRefused",
     "NativeAdapter",
-    "closing_code",
     "decode_client",
     "decode_server",
     "encode_client",
     "encode_server",
-    "encode_server_bytes",
-    "room_topic",
 ]
 
 SUBPROTOCOL: Final = "presence.v1.json"
@@ -53,13 +49,7 @@ _PING_BYTES_MAX: Final = 64
 _ENCODER: Final = msgspec.json.Encoder()
 _PING: Final = msgspec.json.Decoder(Ping)
 _SERVER: Final = msgspec.json.Decoder(ServerMessage)
-
-
-class _Kind(msgspec.Struct, frozen=True):
-    type: str
-
-
-_KIND: Final = msgspec.json.Decoder(_Kind)
+_TYPE: Final = msgspec.json.Decoder(FrameType)
 
 
 # --- a gateway's side ---------------------------------------------------------------------------
@@ -68,11 +58,6 @@ _KIND: Final = msgspec.json.Decoder(_Kind)
 def encode_server(message: ServerMessage) -> str:
     """Encode a message to a client."""
     return _ENCODER.encode(message).decode()
-
-
-def encode_server_bytes(message: ServerMessage) -> bytes:
-    """Encode a message to a client as UTF-8 bytes."""
-    return _ENCODER.encode(message)
 
 
 class NativeAdapter:
@@ -183,18 +168,5 @@ def decode_server(frame: str | bytes) -> ServerMessage | None:
     try:
         return cast("ServerMessage", _SERVER.decode(frame))
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        if _is_of_unknown_type(frame):
-            return None
-        raise RemoteProtocolError(
-            peer="gateway",
-            code="bad_frame",
-            reason=f"sent a frame that is not valid {SUBPROTOCOL} ({error})",
-            remedy="check that the address is that of a presence gateway",
-        ) from error
-
-
-def _is_of_unknown_type(frame: str | bytes) -> bool:
-    try:
-        return _KIND.decode(frame).type not in SERVER_TYPES
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return False
+        check_newer_type(frame, error, _TYPE.decode, SUBPROTOCOL)
+        return None

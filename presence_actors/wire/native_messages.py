@@ -6,7 +6,9 @@ MessagePack, and each passes a dictionary to `message_of`.
 
 from __future__ import annotations
 
-from typing import Final, cast, get_args
+import contextlib
+from collections.abc import Callable
+from typing import Final, TypeVar, cast, get_args
 
 import msgspec
 
@@ -32,12 +34,14 @@ from presence_actors.core.vocabulary import (
     KeyRange,
     Patch,
     Ping,
+    ServerMessage,
     Set,
     ShowPermit,
     Sub,
     Unset,
     Unsub,
 )
+from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.validation import (
     FrameRefused,
     check_exact,
@@ -50,13 +54,13 @@ from presence_actors.wire.validation import (
 
 __all__ = [
     "CURSOR_CHARACTERS_MAX",
-    "SERVER_TYPES",
     "VERSION",
     "DuplicateField",
+    "FrameType",
+    "check_newer_type",
     "check_size",
     "check_values",
     "closing_code",
-    "is_representable",
     "message_of",
     "unique_fields",
 ]
@@ -84,23 +88,9 @@ _ENTRY_STATUSES: Final = tuple(status.word for status in EntryStatus)
 #: Both "" and "online" clear the intent.
 _INTENT_STATUSES: Final = ("", "online", *(status.value for status in IntentStatus if status.value))
 
-SERVER_TYPES: Final = frozenset(
-    {
-        "welcome",
-        "ok",
-        "err",
-        "snap",
-        "diff",
-        "count",
-        "lag",
-        "status",
-        "statuses",
-        "doubt",
-        "view",
-        "pong",
-        "goaway",
-    }
-)
+_SERVER_TYPES: Final = frozenset(kind.__struct_config__.tag for kind in get_args(ServerMessage))
+
+_Frame = TypeVar("_Frame", bound=str | bytes)
 
 _CLOSING: Final = {
     ErrorCode.BAD_VERSION: 4400,
@@ -114,6 +104,31 @@ _CLOSING: Final = {
 def closing_code(code: ErrorCode) -> int | None:
     """Return the close code for this error, or None if the connection stays open."""
     return _CLOSING.get(code)
+
+
+class FrameType(msgspec.Struct, frozen=True):
+    """The one field that every frame has."""
+
+    type: str
+
+
+def check_newer_type(
+    frame: _Frame, error: Exception, decode: Callable[[_Frame], FrameType], subprotocol: str
+) -> None:
+    """Check that a gateway's frame has failed with `error` only because its type is unknown.
+
+    Raises:
+        RemoteProtocolError: The frame has a known type, or none.
+    """
+    with contextlib.suppress(msgspec.DecodeError, UnicodeError, RecursionError):
+        if decode(frame).type not in _SERVER_TYPES:
+            return
+    raise RemoteProtocolError(
+        peer="gateway",
+        code="bad_frame",
+        reason=f"sent a frame that is not valid {subprotocol} ({error})",
+        remedy="check that the address is that of a presence gateway",
+    ) from error
 
 
 class DuplicateField(ValueError):

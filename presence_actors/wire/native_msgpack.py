@@ -12,16 +12,15 @@ import msgpack
 import msgspec
 
 from presence_actors.core.vocabulary import ClientMessage, ErrorCode, Ping, ServerMessage
-from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.native_messages import (
-    SERVER_TYPES,
     DuplicateField,
+    FrameType,
+    check_newer_type,
     check_size,
-    is_representable,
     message_of,
     unique_fields,
 )
-from presence_actors.wire.validation import FrameRefused
+from presence_actors.wire.validation import FrameRefused, is_representable
 
 __all__ = [
     "SUBPROTOCOL",
@@ -36,19 +35,13 @@ SUBPROTOCOL: Final = "presence.v1.msgpack"
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _SERVER: Final = msgspec.msgpack.Decoder(ServerMessage)
+_TYPE: Final = msgspec.msgpack.Decoder(FrameType)
 #: A heartbeat, by far the most common frame: a map of one field, or of two with `t`.
 _PLAIN_PING: Final = _ENCODER.encode({"type": "ping"})
 _PING_WITH_T: Final = b"\x82" + _PLAIN_PING[1:] + _ENCODER.encode("t")
 _NUMBER: Final = msgspec.msgpack.Decoder(int | float)
 #: Types common to MessagePack and JSON (a bool is an int). This excludes bytes and extensions.
 _JSON_KINDS: Final = (int, float, str, list, dict)
-
-
-class _Kind(msgspec.Struct, frozen=True):
-    type: str
-
-
-_KIND: Final = msgspec.msgpack.Decoder(_Kind)
 
 
 # --- a gateway's side ---------------------------------------------------------------------------
@@ -163,18 +156,5 @@ def decode_server(frame: bytes) -> ServerMessage | None:
     try:
         return cast("ServerMessage", _SERVER.decode(frame))
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        if _is_of_unknown_type(frame):
-            return None
-        raise RemoteProtocolError(
-            peer="gateway",
-            code="bad_frame",
-            reason=f"sent a frame that is not valid {SUBPROTOCOL} ({error})",
-            remedy="check that the address is that of a presence gateway",
-        ) from error
-
-
-def _is_of_unknown_type(frame: bytes) -> bool:
-    try:
-        return _KIND.decode(frame).type not in SERVER_TYPES
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return False
+        check_newer_type(frame, error, _TYPE.decode, SUBPROTOCOL)
+        return None

@@ -69,7 +69,7 @@ from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.event_stream import mark_event
-from presence_actors.wire.native import closing_code
+from presence_actors.wire.native_messages import closing_code
 from presence_actors.wire.stock.channels import Introduction, Turn
 from presence_actors.wire.validation import FrameRefused
 

@@ -38,16 +38,14 @@ from presence_actors.core.vocabulary import (
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.native import (
     SUBPROTOCOL,
-    VERSION,
-    FrameRefused,
     NativeAdapter,
-    closing_code,
     decode_client,
     decode_server,
     encode_client,
     encode_server,
-    encode_server_bytes,
 )
+from presence_actors.wire.native_messages import VERSION, closing_code
+from presence_actors.wire.validation import FrameRefused
 from tests.golden.frames import NATIVE_CLIENT, NATIVE_SERVER
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "native-v1"
@@ -115,7 +113,7 @@ def test_the_adapter_decodes_and_encodes() -> None:
     adapter = NativeAdapter()
     message = NATIVE_SERVER["ok"]
     assert adapter.decode('{"type":"bye"}') == NATIVE_CLIENT["bye"]
-    assert adapter.encode(message) == encode_server_bytes(message) == b'{"type":"ok","id":1}'
+    assert adapter.encode(message) == b'{"type":"ok","id":1}'
 
 
 def test_bytes_and_text_are_read_alike() -> None:

@@ -6,11 +6,10 @@ from presence_actors.core.vocabulary import ErrorCode, Ping, Sub
 from presence_actors.wire.native_messages import (
     DuplicateField,
     closing_code,
-    is_representable,
     message_of,
     unique_fields,
 )
-from presence_actors.wire.validation import FrameRefused
+from presence_actors.wire.validation import FrameRefused, is_representable
 
 
 def test_fields_become_a_message_with_normalised_ids() -> None:

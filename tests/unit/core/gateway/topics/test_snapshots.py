@@ -16,7 +16,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.shared.cursors import write_cursor
 from presence_actors.core.vocabulary import KeyRange, Snap, Sub
-from presence_actors.wire.native import encode_server_bytes
+from presence_actors.wire.native import encode_server
 from tests.unit.core.builders import G1, SHARD, W0, W1, end, entry, stamp
 from tests.unit.core.gateway.gateway_stage import Stage, told
 from tests.unit.core.gateway.topics.test_rooms import view
@@ -29,7 +29,7 @@ def parts_of(room: RoomView, keys: KeyRange | None = None) -> list[Snap]:
 
 def sizes(parts: list[Snap]) -> list[int]:
     """Return the encoded size of each part in bytes."""
-    return [len(encode_server_bytes(part)) for part in parts]
+    return [len(encode_server(part).encode()) for part in parts]
 
 
 def test_large_metas_need_more_parts() -> None:
