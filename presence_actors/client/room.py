@@ -10,14 +10,7 @@ from presence_actors.client.arguments import PermitSource
 from presence_actors.client.events import EventStream, RoomEvent, Status, status_of
 from presence_actors.core.entries import Meta
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.vocabulary import (
-    Entry,
-    KeyRange,
-    Ok,
-    Patch,
-    Set,
-    ViewFrame,
-)
+from presence_actors.core.vocabulary import Entry, KeyRange, Ok, Patch, Set, ViewFrame
 from presence_actors.errors import UsageError
 
 __all__ = ["Room", "Watch"]

@@ -39,12 +39,7 @@ from presence_actors.core.session.interface import (
     SessionEvent,
 )
 from presence_actors.core.stored import StoredShard
-from presence_actors.core.vocabulary import (
-    Broadcast,
-    ClientMessage,
-    Identity,
-    Talk,
-)
+from presence_actors.core.vocabulary import Broadcast, ClientMessage, Identity, Talk
 
 __all__ = [
     "ActRequested",

@@ -26,11 +26,7 @@ from presence_actors.wire.native_messages import (
     message_of,
     unique_fields,
 )
-from presence_actors.wire.validation import (
-    LONE_SURROGATE,
-    FrameRefused,
-    is_representable,
-)
+from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, is_representable
 
 __all__ = [
     "SUBPROTOCOL",

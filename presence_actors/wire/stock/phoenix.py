@@ -16,23 +16,10 @@ from __future__ import annotations
 from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.messages import Said
-from presence_actors.core.vocabulary import (
-    Err,
-    Set,
-    Sub,
-    Unset,
-    Unsub,
-)
-from presence_actors.wire.stock.channels import (
-    Channel,
-    Introduction,
-    Turn,
-)
+from presence_actors.core.vocabulary import Err, Set, Sub, Unset, Unsub
+from presence_actors.wire.stock.channels import Channel, Introduction, Turn
 from presence_actors.wire.stock.claims import checked_meta, fields_of
-from presence_actors.wire.stock.dialog import (
-    ChannelDialog,
-    unmatched_topic,
-)
+from presence_actors.wire.stock.dialog import ChannelDialog, unmatched_topic
 from presence_actors.wire.stock.frames import Frame
 from presence_actors.wire.validation import ROOM, FrameRefused, room_topic
 

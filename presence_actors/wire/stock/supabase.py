@@ -46,11 +46,7 @@ from presence_actors.wire.stock.broadcasts import (
     checked_broadcast,
     goes_binary,
 )
-from presence_actors.wire.stock.channels import (
-    Channel,
-    Introduction,
-    Turn,
-)
+from presence_actors.wire.stock.channels import Channel, Introduction, Turn
 from presence_actors.wire.stock.claims import fields_of
 from presence_actors.wire.stock.dialog import (
     ChannelDialog,
