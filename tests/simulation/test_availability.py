@@ -6,55 +6,55 @@ import pytest
 
 from presence_actors.core.vocabulary import Intent, Set
 from presence_actors.lab.sim.plan import is_worker
-from presence_actors.lab.sim.run import Run
-from presence_actors.lab.sim.swarm.availability import Side, Tally, merge_tallies, tally_lines
+from presence_actors.lab.sim.swarm.scenario import Swarm
+from presence_actors.lab.sim.verdict import Side, Tally, merge_tallies, tally_lines
 from tests.simulation.healthy_run import healthy_run, pass_time, room_member
 
 pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
-def run() -> Run:
+def swarm() -> Swarm:
     """Return a healthy run with no operations counted yet."""
-    run = healthy_run()
-    pass_time(run, 500)
-    run.availability.observe()
-    run.availability._sides.clear()
-    return run
+    swarm = healthy_run()
+    pass_time(swarm, 500)
+    swarm.availability.observe()
+    swarm.availability._sides.clear()
+    return swarm
 
 
-def test_answers_count_for_the_side_on_which_they_were_asked_for(run: Run) -> None:
+def test_answers_count_for_the_side_on_which_they_were_asked_for(swarm: Swarm) -> None:
     """One intent in a calm period, one with one of two workers reachable, and one with none.
 
     ```
     g0 --intent--> w0, w1      g0 --intent--> w0 (w1 is cut off)      g0 --intent--> X ... heal
     ```
     """
-    device = room_member(run)
-    gateway = run.scene.gateway_of(device)
-    workers = [name for name in run.plan.hosts if is_worker(name)]
+    device = room_member(swarm)
+    gateway = swarm.scene.gateway_of(device)
+    workers = [name for name in swarm.plan.hosts if is_worker(name)]
     assert gateway is not None
     assert len(workers) == 2
 
     def choose(span_ms: int) -> None:
-        device.ask(Intent(status="dnd"), run.world.elapsed_ms)
-        run.world.run(span_ms)
-        run.scene.observe()
-        run.availability.observe()
+        device.ask(Intent(status="dnd"), swarm.world.elapsed_ms)
+        swarm.world.run(span_ms)
+        swarm.scene.observe()
+        swarm.availability.observe()
 
     choose(500)
     # End the calm period, as an injected fault would.
-    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
-    home = run.world.processes[gateway].machine.inspect().attachments[0].worker  # type: ignore[union-attr]
-    run.world.cut([gateway], [name for name in workers if name != home])
+    swarm.scene.periods.calm_since_ms = swarm.world.elapsed_ms + 500
+    home = swarm.world.processes[gateway].machine.inspect().attachments[0].worker  # type: ignore[union-attr]
+    swarm.world.cut([gateway], [name for name in workers if name != home])
     choose(500)
-    run.world.cut([gateway], workers)
-    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
+    swarm.world.cut([gateway], workers)
+    swarm.scene.periods.calm_since_ms = swarm.world.elapsed_ms + 500
     choose(500)
-    run.world.heal()
-    run.world.run(5_000)
-    run.scene.observe()
-    choices = run.availability.tallies()["choices"]
+    swarm.world.heal()
+    swarm.world.run(5_000)
+    swarm.scene.observe()
+    choices = swarm.availability.tallies()["choices"]
     assert {side: (one.asked, one.answered) for side, one in choices.items()} == {
         Side.CALM: (1, 1),
         Side.FEW: (1, 1),
@@ -67,32 +67,32 @@ def test_answers_count_for_the_side_on_which_they_were_asked_for(run: Run) -> No
     assert late >= 500
 
 
-def test_a_request_interrupted_by_a_disconnect_is_excluded(run: Run) -> None:
+def test_a_request_interrupted_by_a_disconnect_is_excluded(swarm: Swarm) -> None:
     """So is a request made while disconnected. Neither was refused."""
-    device = room_member(run)
-    device.ask(Set(status="away"), run.world.elapsed_ms)
-    run.world.drop(device.client)
-    device.down(run.world.elapsed_ms)
-    device.ask(Set(status="dnd"), run.world.elapsed_ms)
-    run.world.run(2_000)
-    run.scene.observe()
-    run.availability.observe()
+    device = room_member(swarm)
+    device.ask(Set(status="away"), swarm.world.elapsed_ms)
+    swarm.world.drop(device.client)
+    device.down(swarm.world.elapsed_ms)
+    device.ask(Set(status="dnd"), swarm.world.elapsed_ms)
+    swarm.world.run(2_000)
+    swarm.scene.observe()
+    swarm.availability.observe()
     assert [op.was_interrupted for op in device.ops[-2:]] == [True, True]
-    assert run.availability.tallies() == {}
+    assert swarm.availability.tallies() == {}
 
 
-def test_an_operation_that_was_not_answered_is_counted_as_asked(run: Run) -> None:
+def test_an_operation_that_was_not_answered_is_counted_as_asked(swarm: Swarm) -> None:
     """The gateway reaches no worker, so the outcome is still unknown."""
-    device = room_member(run)
-    gateway = run.scene.gateway_of(device)
+    device = room_member(swarm)
+    gateway = swarm.scene.gateway_of(device)
     assert gateway is not None
-    run.world.cut([name for name in run.plan.hosts if is_worker(name)], [gateway])
-    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
-    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
-    run.world.run(500)
-    run.scene.observe()
-    run.availability.observe()
-    tallies = run.availability.tallies()
+    swarm.world.cut([name for name in swarm.plan.hosts if is_worker(name)], [gateway])
+    swarm.scene.periods.calm_since_ms = swarm.world.elapsed_ms + 500
+    device.ask(Intent(status="dnd"), swarm.world.elapsed_ms)
+    swarm.world.run(500)
+    swarm.scene.observe()
+    swarm.availability.observe()
+    tallies = swarm.availability.tallies()
     assert tally_lines(tallies) == ["choices, no replica in reach: 0 of 1 answered"]
 
 

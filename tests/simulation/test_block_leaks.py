@@ -34,14 +34,14 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.permissions.watchers import TappedWorld
-from presence_actors.lab.sim.plan import Plan
+from presence_actors.lab.sim.plan import RunPlan
 
 pytestmark = pytest.mark.simulation
 
 LOBBY, YARD = ROOMS = ["room:lobby", "room:yard"]
 SUB = Sub(topics=ROOMS, users=["ann", "bob"])
 EVE = Identity("default", "eve")
-PLAN = Plan(
+PLAN = RunPlan(
     seed=1,
     zones=["a"],
     workers=2,

@@ -33,9 +33,11 @@ from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import is_worker
 from presence_actors.lab.sim.plan_generator import draw_plan
-from presence_actors.lab.sim.run import Outcome, Run
+from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.swarm import end_checks, watcher_checks
-from presence_actors.lab.sim.swarm.scenario import Violation
+from presence_actors.lab.sim.swarm.ground_truth import settled_intent
+from presence_actors.lab.sim.swarm.scenario import Swarm
+from presence_actors.lab.sim.verdict import Outcome, Violation
 from tests.simulation.healthy_run import (
     CALM,
     healthy_run,
@@ -49,23 +51,23 @@ pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
-def run() -> Run:
+def swarm() -> Swarm:
     """Return a healthy run without violations."""
-    run = healthy_run()
-    assert pass_time(run, 3_000) == []
-    return run
+    swarm = healthy_run()
+    assert pass_time(swarm, 3_000) == []
+    return swarm
 
 
-def workers(run: Run) -> list[NodeName]:
+def workers(swarm: Swarm) -> list[NodeName]:
     """Return the names of all workers."""
-    return list(filter(is_worker, run.plan.hosts))
+    return list(filter(is_worker, swarm.plan.hosts))
 
 
-def choose(run: Run, device: Device, status: str) -> None:
+def choose(swarm: Swarm, device: Device, status: str) -> None:
     """Set an intent and wait for the acknowledgement."""
-    device.ask(Intent(status=status), run.world.elapsed_ms)
-    run.world.run(500)
-    run.scene.observe()
+    device.ask(Intent(status=status), swarm.world.elapsed_ms)
+    swarm.world.run(500)
+    swarm.scene.observe()
     (op,) = device.intents[-1:]
     assert op.outcome is CallOutcome.OK
 
@@ -76,10 +78,10 @@ def row_of(replica: ReplicaMachine, device: Device) -> Row | None:
     return replica.maps()[PRESENCE].get((f"default/user:{user}", user, str(device.session)))
 
 
-def bring_back(run: Run, replica: ReplicaMachine, row: Row) -> None:
+def bring_back(swarm: Swarm, replica: ReplicaMachine, row: Row) -> None:
     """Revive a session on one replica, with an unknown gateway as its holder."""
     presence = replica.maps()[PRESENCE]
-    wall = run.world.now.wall
+    wall = swarm.world.now.wall
     delta = presence.put(
         keys=[row.key],
         epochs=[pack_epoch(9, 0)],
@@ -95,32 +97,32 @@ def bring_back(run: Run, replica: ReplicaMachine, row: Row) -> None:
 # Invariants.
 
 
-def test_i4_reports_a_change_that_no_replica_has(run: Run) -> None:
+def test_i4_reports_a_change_that_no_replica_has(swarm: Swarm) -> None:
     """The device's meta differs from its entry until the gateway's partition heals."""
-    assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
-    device = room_member(run)
-    gateway, room = run.scene.gateway_of(device), device.client.machine.rooms[0]
+    assert list(end_checks.i4_nothing_acknowledged_is_lost(swarm.scene)) == []
+    device = room_member(swarm)
+    gateway, room = swarm.scene.gateway_of(device), device.client.machine.rooms[0]
     assert gateway is not None
-    run.world.cut(workers(run), [gateway])
+    swarm.world.cut(workers(swarm), [gateway])
     device.client.ask(Patch(topic=room, meta={"n": 77}))
-    run.world.run(200)
-    wrong = list(end_checks.i4_nothing_acknowledged_is_lost(run.scene))
+    swarm.world.run(200)
+    wrong = list(end_checks.i4_nothing_acknowledged_is_lost(swarm.scene))
     assert wrong
     assert all(f"{device.name} shows {{'n': 77}} in {room}, but its row" in what for what in wrong)
-    assert {what.partition(":")[0] for what in wrong} <= set(workers(run))
-    run.world.heal()
-    run.world.run(3_000)
-    assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
+    assert {what.partition(":")[0] for what in wrong} <= set(workers(swarm))
+    swarm.world.heal()
+    swarm.world.run(3_000)
+    assert list(end_checks.i4_nothing_acknowledged_is_lost(swarm.scene)) == []
 
 
 def test_i4_reports_an_intent_that_was_acknowledged_and_lost(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gateway writes a different intent than the requested one."""
-    device = room_member(run)
-    choose(run, device, "dnd")
-    run.world.run(3_000)
-    assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
+    device = room_member(swarm)
+    choose(swarm, device, "dnd")
+    swarm.world.run(3_000)
+    assert list(end_checks.i4_nothing_acknowledged_is_lost(swarm.scene)) == []
     original = intents.intent_row
     monkeypatch.setattr(
         "presence_actors.core.gateway.sessions.intents.intent_row",
@@ -128,80 +130,80 @@ def test_i4_reports_an_intent_that_was_acknowledged_and_lost(
             key, Intent(status="away"), made, restated=restated
         ),
     )
-    choose(run, device, "")
-    run.world.run(3_000)
-    wrong = list(end_checks.i4_nothing_acknowledged_is_lost(run.scene))
+    choose(swarm, device, "")
+    swarm.world.run(3_000)
+    wrong = list(end_checks.i4_nothing_acknowledged_is_lost(swarm.scene))
     user = device.persona.user
     assert wrong
     assert all(f"{user} chose nothing at " in what and "'away'" in what for what in wrong)
 
 
-def test_i5_reports_a_session_that_is_back_after_a_goodbye(run: Run) -> None:
+def test_i5_reports_a_session_that_is_back_after_a_goodbye(swarm: Swarm) -> None:
     """One replica stores the tombstone and then revives the session."""
-    device = room_member(run)
+    device = room_member(swarm)
     name, replica = next(
-        (name, replica) for name, replica in run.scene.replicas() if row_of(replica, device)
+        (name, replica) for name, replica in swarm.scene.replicas() if row_of(replica, device)
     )
     before = row_of(replica, device)
     assert before is not None
     device.client.ask(Bye())
-    device.go(Gone.BYE, run.world.elapsed_ms)
-    assert pass_time(run, 2_000) == []
-    assert list(end_checks.i5_no_entry_after_leaving(run.scene)) == []
-    bring_back(run, replica, before)
-    run.scene.observe()
-    violation = run.checkers.step()
+    device.go(Gone.BYE, swarm.world.elapsed_ms)
+    assert pass_time(swarm, 2_000) == []
+    assert list(end_checks.i5_no_entry_after_leaving(swarm.scene)) == []
+    bring_back(swarm, replica, before)
+    swarm.scene.observe()
+    violation = swarm.checkers.step()
     assert violation is not None
     assert violation.invariant == "I5"
-    assert violation.at_ms == run.world.elapsed_ms
+    assert violation.at_ms == swarm.world.elapsed_ms
     assert violation.what[0].startswith(f"{name}: {device.persona.user} said goodbye and is back")
-    (wrong,) = end_checks.i5_no_entry_after_leaving(run.scene)
+    (wrong,) = end_checks.i5_no_entry_after_leaving(swarm.scene)
     assert wrong.startswith(f"{name}: {device.name} is absent but has an entry")
 
 
-def test_i6_reports_a_reader_that_goes_back_in_time(run: Run) -> None:
+def test_i6_reports_a_reader_that_goes_back_in_time(swarm: Swarm) -> None:
     """Only the device can change its entry, so the test makes it send an older number."""
-    device = room_member(run)
+    device = room_member(swarm)
     room = device.client.machine.rooms[0]
     device.client.ask(Patch(topic=room, meta={"n": 77}))
-    assert pass_time(run, 1_000) == []
+    assert pass_time(swarm, 1_000) == []
     device.client.ask(Patch(topic=room, meta={"n": 3}))
-    messages = pass_time(run, 1_000)
+    messages = pass_time(swarm, 1_000)
     user = device.persona.user
     assert reported(messages, "I6", f"saw change 77 of {user} in {room}, and at ")
 
 
 def test_i8_reports_a_user_visible_long_after_vanishing(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gateway keeps sessions for an hour, so the final check also finds a stale entry."""
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
-    device = room_member(run)
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant + 3_600_000))
+    device = room_member(swarm)
     device.client.vanish()
-    device.go(Gone.VANISHED, run.world.elapsed_ms)
-    knobs = run.plan.knobs
-    assert pass_time(run, knobs.grace_connection_ms) == []
-    messages = pass_time(run, 2 * (knobs.client_lease_ms + knobs.grace_connection_ms))
+    device.go(Gone.VANISHED, swarm.world.elapsed_ms)
+    knobs = swarm.plan.knobs
+    assert pass_time(swarm, knobs.grace_connection_ms) == []
+    messages = pass_time(swarm, 2 * (knobs.client_lease_ms + knobs.grace_connection_ms))
     assert reported(messages, "I8", f"sees {device.persona.user} long after the user left")
-    wrong = list(end_checks.i8_no_ghost_is_left(run.scene))
+    wrong = list(end_checks.i8_no_ghost_is_left(swarm.scene))
     assert wrong
     assert all(f"{device.name} is absent but has an entry" in what for what in wrong)
 
 
-def test_i10_reports_a_duplicate_join(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_i10_reports_a_duplicate_join(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client emits a join for every update."""
     monkeypatch.setattr(
         presence_state,
         "_upserted",
         lambda topic, _, entry: [JoinHappened(topic=topic, entry=entry)],
     )
-    device = room_member(run)
+    device = room_member(swarm)
     device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
-    messages = pass_time(run, 1_000)
+    messages = pass_time(swarm, 1_000)
     assert reported(messages, "I10", f"that {device.persona.user} joined twice")
 
 
-def test_i10_reports_a_duplicate_leave(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_i10_reports_a_duplicate_leave(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client emits every leave twice."""
     original = presence_state._removed
 
@@ -209,28 +211,28 @@ def test_i10_reports_a_duplicate_leave(run: Run, monkeypatch: pytest.MonkeyPatch
         return [*original(*arguments)] * 2  # type: ignore[arg-type]
 
     monkeypatch.setattr(presence_state, "_removed", twice)
-    device = room_member(run)
+    device = room_member(swarm)
     device.client.ask(Bye())
-    device.go(Gone.BYE, run.world.elapsed_ms)
-    messages = pass_time(run, 1_000)
+    device.go(Gone.BYE, swarm.world.elapsed_ms)
+    messages = pass_time(swarm, 1_000)
     assert reported(messages, "I10", f"that {device.persona.user} left twice")
 
 
 def test_i2_reports_replicas_that_do_not_agree_soon(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replicas stop gossiping for several seconds of a calm period."""
     for method in ("deltas", "promises"):
         monkeypatch.setattr(Gossip, method, lambda *_, **__: [])
-    device = room_member(run)
+    device = room_member(swarm)
     device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
-    run.world.run(500)
-    run.scene.periods.calm_since_ms = run.world.elapsed_ms
-    messages = pass_time(run, 10_000)
+    swarm.world.run(500)
+    swarm.scene.periods.calm_since_ms = swarm.world.elapsed_ms
+    messages = pass_time(swarm, 10_000)
     assert reported(messages, "I2", "differ")
 
 
-def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_i7_reports_leaves_of_present_users(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica gives up a live gateway. The immediate return of its users is no excuse.
 
     Neither is a device's early arrival, or an earlier downtime.
@@ -240,66 +242,66 @@ def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.Monkey
     def hasty(liveness: GatewayLiveness, *arguments: Any) -> list[NodeId]:
         return [*original(liveness, *arguments), *(one.gateway for one in liveness.reports())]
 
-    assert pass_time(run, 10_000) == []
+    assert pass_time(swarm, 10_000) == []
     monkeypatch.setattr(GatewayLiveness, "sweep", hasty)
     # Otherwise the gateway's refutation would arrive before a leave is published.
     monkeypatch.setattr(
         PublishSchedule, "add", lambda own, view, now, **_: own.hurry(view.topic, now)
     )
-    messages = pass_time(run, 2_000)
+    messages = pass_time(swarm, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 
 
 def test_i7_reports_a_session_that_ends_before_its_grace(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The device reconnects within the grace period, but gets a new session."""
-    device = room_member(run)
-    assert pass_time(run, 10_000) == []
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant))
-    run.world.drop(device.client)
-    messages = pass_time(run, 3_000)
+    device = room_member(swarm)
+    assert pass_time(swarm, 10_000) == []
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant))
+    swarm.world.drop(device.client)
+    messages = pass_time(swarm, 3_000)
     assert reported(messages, "I7", f"that {device.name} left ")
 
 
 def test_a_checker_counts_only_if_it_evaluated_a_case() -> None:
     """Before any device arrives, most invariants have no case to evaluate."""
-    run = Run(draw_plan(2, CALM))
-    run.scene.observe()
-    assert run.checkers.step() is None
-    assert set(run.checkers.by_invariant) <= {"I1", "I3", "I11"}
+    swarm = Swarm(draw_plan(2, CALM))
+    swarm.scene.observe()
+    assert swarm.checkers.step() is None
+    assert set(swarm.checkers.by_invariant) <= {"I1", "I3", "I11"}
 
 
 def test_i7_reports_a_reachable_user_marked_unreachable(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An unrelated partition, between the gateway and a worker it does not use, is no excuse."""
-    watcher = next(device for device in run.history.devices if device.persona.watches)
-    gateway = run.scene.gateway_of(watcher)
+    watcher = next(device for device in swarm.history.devices if device.persona.watches)
+    gateway = swarm.scene.gateway_of(watcher)
     assert gateway is not None
-    (home,) = run.scene.homes_of(gateway)
-    (other,) = [name for name in workers(run) if name != home]
-    run.world.cut([other], [gateway])
+    (home,) = swarm.scene.homes_of(gateway)
+    (other,) = [name for name in workers(swarm) if name != home]
+    swarm.world.cut([other], [gateway])
     original = Orphans.reach
 
     def doubtful(orphans: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
         reach = original(orphans, now, peers=peers, **others)
         return msgspec.structs.replace(reach, origins=dict.fromkeys(peers, now.wall))
 
-    assert pass_time(run, 25_000) == []
+    assert pass_time(swarm, 25_000) == []
     monkeypatch.setattr(Orphans, "reach", doubtful)
-    messages = pass_time(run, 25_000)
+    messages = pass_time(swarm, 25_000)
     assert reported(messages, "I7", f"but a path exists; blocked: [('{gateway}', '{other}'), ")
 
     # The first report may be about either gateway, depending on which one publishes first.
-    run.world.run(2_000)
-    run.scene.observe()
-    later = watcher_checks.i7_connected_users_are_reachable(run.scene, run.checkers.reach)
+    swarm.world.run(2_000)
+    swarm.scene.observe()
+    later = watcher_checks.i7_connected_users_are_reachable(swarm.scene, swarm.checkers.reach)
     assert any(what.startswith(f"{watcher.name} at {gateway} sees ") for what in later)
 
 
 def test_i13_reports_offline_from_an_unsynced_replica(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restarted replica is partitioned from its peers but reports that it is synced.
 
@@ -311,15 +313,17 @@ def test_i13_reports_offline_from_an_unsynced_replica(
     monkeypatch.setattr(
         Orphans, "reach", lambda *given, **others: original(*given, **{**others, "ready": True})
     )
-    watcher, other = [device for device in run.history.devices if device.persona.watches]
-    gateway = run.scene.gateway_of(watcher)
+    watcher, other = [device for device in swarm.history.devices if device.persona.watches]
+    gateway = swarm.scene.gateway_of(watcher)
     assert gateway is not None
-    home = workers(run)[0]
-    run.world.cut([home, gateway], [name for name in run.plan.hosts if name not in (home, gateway)])
-    run.world.kill(home, restart_after_ms=100)
-    run.world.run(2_000)
+    home = workers(swarm)[0]
+    swarm.world.cut(
+        [home, gateway], [name for name in swarm.plan.hosts if name not in (home, gateway)]
+    )
+    swarm.world.kill(home, restart_after_ms=100)
+    swarm.world.run(2_000)
     watcher.client.ask(Sub(users=[other.persona.user]))
-    messages = run_checker(run, 20_000, watcher_checks.i13_no_offline_from_unsynced_replicas)
+    messages = run_checker(swarm, 20_000, watcher_checks.i13_no_offline_from_unsynced_replicas)
     assert any(
         what.startswith(f"{watcher.name} saw at ")
         and f"that {other.persona.user} is offline, from {home}/" in what
@@ -328,28 +332,28 @@ def test_i13_reports_offline_from_an_unsynced_replica(
 
 
 def test_i18_reports_an_event_for_an_invisible_user(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Gateways store the intent but keep publishing the user's entries."""
     monkeypatch.setattr(SessionRegistry, "apply_intent", lambda *_: None)
     monkeypatch.setattr(InvisibleUsers, "merge", lambda *_: None)
-    device = room_member(run)
+    device = room_member(swarm)
     user, room = device.persona.user, device.client.machine.rooms[0]
-    choose(run, device, "invisible")
-    assert pass_time(run, 6_000) == []
+    choose(swarm, device, "invisible")
+    assert pass_time(swarm, 6_000) == []
     device.client.ask(Patch(topic=room, meta={"n": 77}))
-    messages = pass_time(run, 1_000)
+    messages = pass_time(swarm, 1_000)
     assert reported(messages, "I18", f"for {user}, invisible since ")
-    wrong = list(end_checks.i18_invisible_users_look_offline(run.scene))
+    wrong = list(end_checks.i18_invisible_users_look_offline(swarm.scene))
     assert any(f"sees invisible user {user} in {room}" in what for what in wrong)
     assert any(f"{user} is invisible, and has " in what for what in wrong)
 
 
 def test_i18_reports_the_status_of_an_invisible_user(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gateway computes a user's status without the intent."""
-    device = room_member(run)
+    device = room_member(swarm)
     user = device.persona.user
     original = user_status.fold_user
     monkeypatch.setattr(
@@ -361,46 +365,46 @@ def test_i18_reports_the_status_of_an_invisible_user(
             **others,
         ),
     )
-    choose(run, device, "invisible")
-    run.world.run(3_000)
-    wrong = list(end_checks.i18_invisible_users_look_offline(run.scene))
+    choose(swarm, device, "invisible")
+    swarm.world.run(3_000)
+    wrong = list(end_checks.i18_invisible_users_look_offline(swarm.scene))
     assert any(f"sees invisible user {user}:" in what for what in wrong)
 
 
-def test_i16_reports_an_operation_that_is_never_answered(run: Run) -> None:
+def test_i16_reports_an_operation_that_is_never_answered(swarm: Swarm) -> None:
     """At the end nothing may be pending."""
-    device = room_member(run)
-    gateway = run.scene.gateway_of(device)
+    device = room_member(swarm)
+    gateway = swarm.scene.gateway_of(device)
     assert gateway is not None
-    assert list(end_checks.i16_nothing_waits(run.scene)) == []
-    run.world.cut(workers(run), [gateway])
-    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
-    run.world.run(1_000)
-    assert f"{device.name} waits for 1 answers" in list(end_checks.i16_nothing_waits(run.scene))
+    assert list(end_checks.i16_nothing_waits(swarm.scene)) == []
+    swarm.world.cut(workers(swarm), [gateway])
+    device.ask(Intent(status="dnd"), swarm.world.elapsed_ms)
+    swarm.world.run(1_000)
+    assert f"{device.name} waits for 1 answers" in list(end_checks.i16_nothing_waits(swarm.scene))
 
 
-def test_a_violation_names_the_invariant_the_time_and_the_error(run: Run) -> None:
+def test_a_violation_names_the_invariant_the_time_and_the_error(swarm: Swarm) -> None:
     """The violation is also the last line of the time line."""
     violation = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
     assert str(violation) == "I6 at 1500 ms: one thing\n    another"
-    run._phases = lambda: violation
-    verdict = run.execute()
+    swarm.steps, swarm.check_end = list, lambda: violation
+    verdict = Run(swarm).execute()
     assert verdict.outcome is Outcome.INVALID
-    assert run.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
+    assert swarm.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
 
 
-def test_i4_allows_an_invisible_intent_to_win_over_a_concurrent_one(run: Run) -> None:
+def test_i4_allows_an_invisible_intent_to_win_over_a_concurrent_one(swarm: Swarm) -> None:
     """Of two intents on opposite sides of a partition, the invisible one wins even if older."""
-    device = room_member(run)
-    choose(run, device, "invisible")
-    run.scene.periods.calm_since_ms = run.world.elapsed_ms
+    device = room_member(swarm)
+    choose(swarm, device, "invisible")
+    swarm.scene.periods.calm_since_ms = swarm.world.elapsed_ms
     for choice in device.intents:
         choice.answered_ms = choice.invoked_ms
-    run.world.run(2_500)
-    choose(run, device, "dnd")
-    assert watcher_checks.settled_intent(run.scene, device.persona.user) is None
-    assert watcher_checks.was_invisible(run.scene, device.persona.user, run.scene.now_ms + 1)
-    run.world.run(3_500)
-    choose(run, device, "away")
-    settled = watcher_checks.settled_intent(run.scene, device.persona.user)
+    swarm.world.run(2_500)
+    choose(swarm, device, "dnd")
+    assert settled_intent(swarm.scene, device.persona.user) is None
+    assert watcher_checks.was_invisible(swarm.scene, device.persona.user, swarm.scene.now_ms + 1)
+    swarm.world.run(3_500)
+    choose(swarm, device, "away")
+    settled = settled_intent(swarm.scene, device.persona.user)
     assert settled is device.intents[-1]

@@ -15,7 +15,8 @@ from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import Outcome, run_seed
+from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.verdict import Outcome
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, in_room, leaves, statuses, watch
 

@@ -23,8 +23,8 @@ from presence_actors.lab.sim.plan import is_gateway, is_worker
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.swarm import end_checks, replica_checks, watcher_checks
-from presence_actors.lab.sim.swarm import replica_checks as cost_checks
 from presence_actors.lab.sim.swarm.replica_checks import ReplicaCheckState
+from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.scene import Scene
 from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
 
@@ -34,42 +34,42 @@ CALM = Options(scenario="calm", people=8, app=False)
 
 
 @pytest.fixture
-def run() -> Run:
+def swarm() -> Swarm:
     """Return a healthy run after its warm-up."""
-    run = Run(draw_plan(2, CALM))
-    run.workload.begin()
-    run.world.network.meter = TrafficMeter(frozenset(run.plan.core))
+    swarm = Swarm(draw_plan(2, CALM))
+    swarm.workload.begin()
+    swarm.world.network.meter = TrafficMeter(frozenset(swarm.plan.core))
     for _ in range(40):
-        run.world.run(500)
-        run.scene.observe()
-    run.workload.quiesce()
-    run.world.run(2_000)
-    run.scene.observe()
-    return run
+        swarm.world.run(500)
+        swarm.scene.observe()
+    swarm.workload.quiesce()
+    swarm.world.run(2_000)
+    swarm.scene.observe()
+    return swarm
 
 
-def room_member(run: Run) -> Device:
+def room_member(swarm: Swarm) -> Device:
     """Return a device that is in a room."""
     return next(
-        device for device in run.history.devices if device.is_up and device.client.machine.rooms
+        device for device in swarm.history.devices if device.is_up and device.client.machine.rooms
     )
 
 
-def calm_since_the_beginning(run: Run) -> None:
+def calm_since_the_beginning(swarm: Swarm) -> None:
     """Make the whole run count as one calm period."""
-    run.scene.periods.calm_since_ms = 0
-    run.scene.steps = 0
+    swarm.scene.periods.calm_since_ms = 0
+    swarm.scene.steps = 0
 
 
 # Events.
 
 
 def test_i6_allows_an_older_change_marked_unreachable(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the mark it is a violation, unless a zombie worker is running."""
-    watcher = next(iter(run.scene.watchers()))
-    at_ms = run.scene.now_ms
+    watcher = next(iter(swarm.scene.watchers()))
+    at_ms = swarm.scene.now_ms
 
     def change(number: int) -> UpdateHappened:
         entry = Entry(
@@ -87,7 +87,7 @@ def test_i6_allows_an_older_change_marked_unreachable(
         view = ViewHappened("room:a", Quality.PARTIAL, ["a/w0"], WallMs(1), list(unreachable))
         events = (change(7), WelcomeHappened("a/g0", resumed=True), view, change(3))
         state.events = [(watcher, at_ms, event) for event in events]
-        return list(watcher_checks.i6_readers_never_go_back(run.scene, state))
+        return list(watcher_checks.i6_readers_never_go_back(swarm.scene, state))
 
     assert messages("e1") == []
     assert [wrong.partition(" saw ")[2] for wrong in messages("e2")] == [
@@ -98,16 +98,16 @@ def test_i6_allows_an_older_change_marked_unreachable(
 
 
 def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_silent(
-    run: Run,
+    swarm: Swarm,
 ) -> None:
     """The device moved to another gateway, which a reader behind a partition cannot know.
 
     If the row has been rewritten since, the origin of the newer change is unknown.
     """
-    watcher = next(iter(run.scene.watchers()))
+    watcher = next(iter(swarm.scene.watchers()))
     row = next(
         row
-        for _, replica in run.scene.replicas()
+        for _, replica in swarm.scene.replicas()
         for row in replica.maps()[PRESENCE].all_rows()
         if row.live and "n" in decode_entry(row.value).meta
     )
@@ -126,52 +126,54 @@ def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_sile
         view = ViewHappened(room, Quality.PARTIAL, [silent], None, [])
         events = (change(newest), view, change(newest - 1))
         state.events = [(watcher, at_ms, event) for event in events]
-        return list(watcher_checks.i6_readers_never_go_back(run.scene, state))
+        return list(watcher_checks.i6_readers_never_go_back(swarm.scene, state))
 
-    now_ms = run.scene.now_ms
+    now_ms = swarm.scene.now_ms
     assert messages(name_of(row.origin), now_ms) == []
     assert messages("a/w9", now_ms) != []
     assert messages("a/w9", 1) == []
 
 
-def test_i6_allows_an_older_change_if_the_newer_one_died_with_an_isolated_node(run: Run) -> None:
+def test_i6_allows_an_older_change_if_the_newer_one_died_with_an_isolated_node(
+    swarm: Swarm,
+) -> None:
     """Apart from its worker, a gateway survives and announces the newer change again."""
     entry = Entry(
         ref="e1", key=UserId("alice"), status="online", device="web", since=WallMs(1), meta={}
     )
     for nodes, death_ms, is_allowed in ((True, 9, True), (True, -1, False), (False, 9, False)):
-        run.scene.plan = msgspec.structs.replace(run.plan, nodes=nodes)
-        run.scene.periods.isolated_death_ms = death_ms
-        assert watcher_checks._died_with_its_node(run.scene, entry, 7) == is_allowed
+        swarm.scene.plan = msgspec.structs.replace(swarm.plan, nodes=nodes)
+        swarm.scene.periods.isolated_death_ms = death_ms
+        assert watcher_checks._died_with_its_node(swarm.scene, entry, 7) == is_allowed
 
 
 # Retained state.
 
 
-def test_i14_reports_a_tombstone_that_is_never_dropped(run: Run) -> None:
+def test_i14_reports_a_tombstone_that_is_never_dropped(swarm: Swarm) -> None:
     """Time advances without waking any machine, so the tombstone is never dropped."""
-    room_member(run).client.ask(Bye())
-    run.world.run(500)
-    calm_since_the_beginning(run)
-    assert list(cost_checks.i14_tombstones_are_dropped(run.scene)) == []
-    run.world.instant = Instant(run.world.instant + 10 * run.plan.retention_ms)
-    wrong = list(cost_checks.i14_tombstones_are_dropped(run.scene))
+    room_member(swarm).client.ask(Bye())
+    swarm.world.run(500)
+    calm_since_the_beginning(swarm)
+    assert list(replica_checks.i14_tombstones_are_dropped(swarm.scene)) == []
+    swarm.world.instant = Instant(swarm.world.instant + 10 * swarm.plan.retention_ms)
+    wrong = list(replica_checks.i14_tombstones_are_dropped(swarm.scene))
     assert wrong
     assert "keeps a tombstone for" in wrong[0]
-    run.scene.steps = 1
-    assert list(cost_checks.i14_tombstones_are_dropped(run.scene)) == []
+    swarm.scene.steps = 1
+    assert list(replica_checks.i14_tombstones_are_dropped(swarm.scene)) == []
 
 
-def test_i14_reports_a_session_without_a_connection(run: Run) -> None:
+def test_i14_reports_a_session_without_a_connection(swarm: Swarm) -> None:
     """The session is kept during the grace period and released after it."""
-    assert list(cost_checks.i14_unused_state_is_released(run.scene)) == []
-    device = room_member(run)
+    assert list(replica_checks.i14_unused_state_is_released(swarm.scene)) == []
+    device = room_member(swarm)
     device.client.vanish()
-    run.world.run(100)
-    (wrong,) = cost_checks.i14_unused_state_is_released(run.scene)
+    swarm.world.run(100)
+    (wrong,) = replica_checks.i14_unused_state_is_released(swarm.scene)
     assert ", 1 in their grace period" in wrong
-    run.world.run(2 * run.plan.knobs.grace_connection_ms)
-    assert list(cost_checks.i14_unused_state_is_released(run.scene)) == []
+    swarm.world.run(2 * swarm.plan.knobs.grace_connection_ms)
+    assert list(replica_checks.i14_unused_state_is_released(swarm.scene)) == []
 
 
 # Traffic.
@@ -188,18 +190,18 @@ def test_i17_reports_repairs_that_send_everything(monkeypatch: pytest.MonkeyPatc
         del seen, after, had
         return original(self, VersionVector(), limit=limit, known=known)
 
-    assert Run(plan).execute().violation is None
+    assert Run(Swarm(plan)).execute().violation is None
     monkeypatch.setattr(ColumnarMap, "missing", everything)
     monkeypatch.setattr(repair, "GOSSIP_LISTED_MAX", 0)
-    violation = Run(plan).execute().violation
+    violation = Run(Swarm(plan)).execute().violation
     assert violation is not None
     assert violation.invariant == "I17"
     assert "were needed" in violation.what[0]
 
 
-def test_i17_counts_rows_of_lapsed_origins_as_needed(run: Run) -> None:
+def test_i17_counts_rows_of_lapsed_origins_as_needed(swarm: Swarm) -> None:
     """Beyond the horizon, all rows of an origin must be sent again."""
-    meter = TrafficMeter(frozenset(run.plan.core))
+    meter = TrafficMeter(frozenset(swarm.plan.core))
     sent: list[tuple[Instant, NodeName, NodeName, list[PeerMessage]]] = []
 
     class Recorder(TrafficMeter):
@@ -208,10 +210,10 @@ def test_i17_counts_rows_of_lapsed_origins_as_needed(run: Run) -> None:
         ) -> None:
             sent.append((now, sender, to, messages))
 
-    run.world.network.meter = Recorder(meter.members)
-    room_member(run).client.ask(Bye())
-    run.world.run(500)
-    meter.note_stored(run.scene.replicas())
+    swarm.world.network.meter = Recorder(meter.members)
+    room_member(swarm).client.ask(Bye())
+    swarm.world.run(500)
+    meter.note_stored(swarm.scene.replicas())
     one, message = next(
         (one, message)
         for one in sent
@@ -226,15 +228,15 @@ def test_i17_counts_rows_of_lapsed_origins_as_needed(run: Run) -> None:
     assert meter.sent_bytes[group] == 2 * meter.needed_bytes[group] > 0
 
 
-def test_i17_counts_uncovered_rows_as_needed(run: Run) -> None:
+def test_i17_counts_uncovered_rows_as_needed(swarm: Swarm) -> None:
     """A gateway forwarded the row, so peers cannot know that the replica has it."""
-    name, replica = next(iter(run.scene.replicas()))
+    name, replica = next(iter(swarm.scene.replicas()))
     row = next(iter(replica.maps()[PRESENCE].live_rows()))
     forwarded = row._replace(origin=Origin("a/w9/01"), stamp=Stamp(row.stamp + 1))
-    replica._store.merge_forwarded(PRESENCE, Rows.of([forwarded]), run.world.now_at(name))
+    replica._store.merge_forwarded(PRESENCE, Rows.of([forwarded]), swarm.world.now_at(name))
     assert replica.maps()[PRESENCE].get(row.key) == forwarded
-    meter = TrafficMeter(frozenset(run.plan.core))
-    meter.note_stored(run.scene.replicas())
+    meter = TrafficMeter(frozenset(swarm.plan.core))
+    meter.note_stored(swarm.scene.replicas())
     covered = meter.covered[(replica.node, int(replica.shard), PRESENCE)]
     assert covered
     dot = (forwarded.origin, forwarded.stamp)
@@ -243,29 +245,29 @@ def test_i17_counts_uncovered_rows_as_needed(run: Run) -> None:
 
 
 def test_i21_reports_gateways_that_keep_attaching(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Restarted workers ignore attachments, so gateways retry forever."""
-    meter = run.world.network.meter
+    meter = swarm.world.network.meter
     assert meter is not None
-    assert list(cost_checks.i21_the_cluster_settles(run.scene, meter)) == []
+    assert list(replica_checks.i21_the_cluster_settles(swarm.scene, meter)) == []
     monkeypatch.setattr(ReplicaMachine, "_on_attach", lambda *_: None)
-    for worker in filter(is_worker, run.plan.hosts):
-        run.world.kill(worker, restart_after_ms=200)
-    run.world.run(8_000)
-    wrong = list(cost_checks.i21_the_cluster_settles(run.scene, meter))
+    for worker in filter(is_worker, swarm.plan.hosts):
+        swarm.world.kill(worker, restart_after_ms=200)
+    swarm.world.run(8_000)
+    wrong = list(replica_checks.i21_the_cluster_settles(swarm.scene, meter))
     assert any("sends Attach" in what for what in wrong)
 
 
-def test_i21_reports_a_client_that_reconnects_long_after_the_heal(run: Run) -> None:
+def test_i21_reports_a_client_that_reconnects_long_after_the_heal(swarm: Swarm) -> None:
     """Without faults, no client should need to reconnect."""
-    meter = run.world.network.meter
+    meter = swarm.world.network.meter
     assert meter is not None
-    device = room_member(run)
-    run.world.drop(device.client)
-    run.world.run(cost_checks.SETTLED_MS - 1_000)
-    run.history.settle(run.world.elapsed_ms)
-    wrong = list(cost_checks.i21_the_cluster_settles(run.scene, meter))
+    device = room_member(swarm)
+    swarm.world.drop(device.client)
+    swarm.world.run(replica_checks.SETTLED_MS - 1_000)
+    swarm.history.settle(swarm.world.elapsed_ms)
+    wrong = list(replica_checks.i21_the_cluster_settles(swarm.scene, meter))
     assert any(f"{device.name} connected" in what for what in wrong)
 
 
@@ -273,96 +275,97 @@ def test_i21_reports_a_client_that_reconnects_long_after_the_heal(run: Run) -> N
 
 
 def test_i1_i2_i9_report_a_row_that_one_replica_has_lost(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The replica's vector still covers the lost row."""
     # Idle replicas send promises at their own pace, so real vectors are only sometimes equal.
     monkeypatch.setattr(LWWMap, "vector", property(lambda _: VersionVector()))
-    run.scene.healed_ms = run.world.elapsed_ms
+    swarm.scene.healed_ms = swarm.world.elapsed_ms
     state = ReplicaCheckState()
-    assert list(replica_checks.i1_equal_vectors_mean_equal_rows(run.scene, state)) == []
-    assert list(end_checks.i2_the_core_agrees(run.scene)) == []
-    assert list(end_checks.i9_present_devices_have_entries(run.scene)) == []
+    assert list(replica_checks.i1_equal_vectors_mean_equal_rows(swarm.scene, state)) == []
+    assert list(end_checks.i2_the_core_agrees(swarm.scene)) == []
+    assert list(end_checks.i9_present_devices_have_entries(swarm.scene)) == []
     presence = next(
         replica.maps()[PRESENCE]
-        for _, replica in run.scene.replicas()
+        for _, replica in swarm.scene.replicas()
         if len(replica.maps()[PRESENCE])
     )
     origin = next(row.origin for row in presence.all_rows() if row.live)
     presence.drop_origin(origin, limit=1_000)
-    assert any("differ" in what for what in end_checks.i2_the_core_agrees(run.scene))
-    assert list(end_checks.i9_present_devices_have_entries(run.scene))
-    wrong = list(replica_checks.i1_equal_vectors_mean_equal_rows(run.scene, state))
+    assert any("differ" in what for what in end_checks.i2_the_core_agrees(swarm.scene))
+    assert list(end_checks.i9_present_devices_have_entries(swarm.scene))
+    wrong = list(replica_checks.i1_equal_vectors_mean_equal_rows(swarm.scene, state))
     assert any("have equal vectors" in what for what in wrong)
 
 
-def test_i2_ignores_writes_in_flight(run: Run) -> None:
+def test_i2_ignores_writes_in_flight(swarm: Swarm) -> None:
     """An idle device can become away at any time, including the last moment of a run."""
-    workers = list(filter(is_worker, run.plan.hosts))
-    run.world.cut(workers, workers)
-    device = room_member(run)
+    workers = list(filter(is_worker, swarm.plan.hosts))
+    swarm.world.cut(workers, workers)
+    device = room_member(swarm)
     device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
-    run.world.run(200)
-    assert list(end_checks.i2_the_core_agrees(run.scene)) == []
-    knobs = run.plan.knobs
-    run.world.run(2 * (knobs.gossip_idle_ms + knobs.resend_ms))
-    assert any("differ" in what for what in end_checks.i2_the_core_agrees(run.scene))
+    swarm.world.run(200)
+    assert list(end_checks.i2_the_core_agrees(swarm.scene)) == []
+    knobs = swarm.plan.knobs
+    swarm.world.run(2 * (knobs.gossip_idle_ms + knobs.resend_ms))
+    assert any("differ" in what for what in end_checks.i2_the_core_agrees(swarm.scene))
 
 
-def test_i16_exempts_devices_at_a_permanently_partitioned_gateway(run: Run) -> None:
+def test_i16_exempts_devices_at_a_permanently_partitioned_gateway(swarm: Swarm) -> None:
     """The core must answer requests from all gateways except permanently partitioned ones."""
-    device = room_member(run)
-    gateway = run.scene.gateway_of(device)
+    device = room_member(swarm)
+    gateway = swarm.scene.gateway_of(device)
     assert gateway is not None
-    run.world.cut(list(filter(is_worker, run.plan.hosts)), [gateway])
+    swarm.world.cut(list(filter(is_worker, swarm.plan.hosts)), [gateway])
     # Use an intent, which needs a replica. The gateway answers other requests itself.
-    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
-    run.world.run(10_000)
-    run.history.settle(run.world.elapsed_ms)
-    calm_since_the_beginning(run)
-    run.scene.healed_ms = run.world.elapsed_ms
-    wrong = list(watcher_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState()))
+    device.ask(Intent(status="dnd"), swarm.world.elapsed_ms)
+    swarm.world.run(10_000)
+    swarm.history.settle(swarm.world.elapsed_ms)
+    calm_since_the_beginning(swarm)
+    swarm.scene.healed_ms = swarm.world.elapsed_ms
+    wrong = list(watcher_checks.i16_operations_are_answered_in_time(swarm.scene, EventCheckState()))
     assert any(what.startswith(f"{device.name} has waited") for what in wrong)
-    run.scene.plan = msgspec.structs.replace(run.plan, lost=[gateway])
+    swarm.scene.plan = msgspec.structs.replace(swarm.plan, lost=[gateway])
     assert (
-        list(watcher_checks.i16_operations_are_answered_in_time(run.scene, EventCheckState())) == []
+        list(watcher_checks.i16_operations_are_answered_in_time(swarm.scene, EventCheckState()))
+        == []
     )
 
 
-def test_i3_reports_two_writes_with_one_stamp(run: Run) -> None:
+def test_i3_reports_two_writes_with_one_stamp(swarm: Swarm) -> None:
     """Rows read earlier are compared with rows read later."""
     state = ReplicaCheckState()
-    assert list(replica_checks.i3_a_stamp_names_one_value(run.scene, state)) == []
+    assert list(replica_checks.i3_a_stamp_names_one_value(swarm.scene, state)) == []
     dot = next(iter(state.written))
     state.written[dot] = state.written[dot]._replace(value=b"something else")
     state.read.clear()
     assert any(
         "one stamp for" in what
-        for what in replica_checks.i3_a_stamp_names_one_value(run.scene, state)
+        for what in replica_checks.i3_a_stamp_names_one_value(swarm.scene, state)
     )
 
 
-def test_i11_reports_a_stamp_from_too_far_ahead_and_a_step_back(run: Run) -> None:
+def test_i11_reports_a_stamp_from_too_far_ahead_and_a_step_back(swarm: Swarm) -> None:
     """A clock set back without the nemesis makes all accepted stamps look too far ahead."""
     state = ReplicaCheckState()
-    assert list(replica_checks.i11_no_stamp_beyond_the_bound(run.scene, state)) == []
-    name, replica = next(run.scene.replicas())
-    run.world.run(2_000)
-    run.world.set_clock(name, ahead_ms=-3_600_000)
-    wrong = list(replica_checks.i11_no_stamp_beyond_the_bound(run.scene, state))
+    assert list(replica_checks.i11_no_stamp_beyond_the_bound(swarm.scene, state)) == []
+    name, replica = next(swarm.scene.replicas())
+    swarm.world.run(2_000)
+    swarm.world.set_clock(name, ahead_ms=-3_600_000)
+    wrong = list(replica_checks.i11_no_stamp_beyond_the_bound(swarm.scene, state))
     assert any(what.startswith(f"{name} accepted a stamp") for what in wrong)
     place = (replica.node, int(replica.shard))
     mine = Origin(replica.node)
     state.vectors[place] = VersionVector({mine: Stamp(replica.maps()[PRESENCE].vector[mine] + 1)})
-    wrong = list(replica_checks.i11_no_stamp_beyond_the_bound(run.scene, state))
+    wrong = list(replica_checks.i11_no_stamp_beyond_the_bound(swarm.scene, state))
     assert f"{name}: its own vector component decreased" in wrong
 
 
-def test_i23_reports_a_process_that_is_not_there(run: Run) -> None:
+def test_i23_reports_a_process_that_is_not_there(swarm: Swarm) -> None:
     """Every process of the core must be alive."""
-    assert list(end_checks.i23_the_core_serves(run.scene)) == []
-    gateway = next(filter(is_gateway, run.plan.hosts))
-    run.world.kill(gateway, restart_after_ms=None)
-    assert f"{gateway} is not alive" in list(end_checks.i23_the_core_serves(run.scene))
-    run.scene.plan = msgspec.structs.replace(run.plan, dead=[gateway])
-    assert f"{gateway} is not alive" not in list(end_checks.i23_the_core_serves(run.scene))
+    assert list(end_checks.i23_the_core_serves(swarm.scene)) == []
+    gateway = next(filter(is_gateway, swarm.plan.hosts))
+    swarm.world.kill(gateway, restart_after_ms=None)
+    assert f"{gateway} is not alive" in list(end_checks.i23_the_core_serves(swarm.scene))
+    swarm.scene.plan = msgspec.structs.replace(swarm.plan, dead=[gateway])
+    assert f"{gateway} is not alive" not in list(end_checks.i23_the_core_serves(swarm.scene))

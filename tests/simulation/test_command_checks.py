@@ -17,10 +17,11 @@ from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import AppServer
 from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import Run, run_seed
+from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.swarm import command_checks
 from presence_actors.lab.sim.swarm.command_checks import CommandCheckState
-from presence_actors.lab.sim.swarm.watcher_checks import PRESENT_STATUSES
+from presence_actors.lab.sim.swarm.ground_truth import PRESENT_STATUSES
+from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.workload import ROOMS
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member
 
@@ -44,122 +45,124 @@ def app(*, http_devices: int = 0) -> AppServer:
     )
 
 
-def kick(run: Run, device: Device) -> None:
+def kick(swarm: Swarm, device: Device) -> None:
     """Kick a device's user and wait for the acknowledgement."""
     user = device.persona.user
-    _, call = run.app._ask(Kick(UserId(user)), Random(1))
-    run.history.add_kick(user, call, None)
-    run.world.run(1_500)
-    run.scene.observe()
+    _, call = swarm.app._ask(Kick(UserId(user)), Random(1))
+    swarm.history.add_kick(user, call, None)
+    swarm.world.run(1_500)
+    swarm.scene.observe()
     assert call.outcome is CallOutcome.OK
 
 
-def return_of(run: Run, device: Device) -> Device:
+def return_of(swarm: Swarm, device: Device) -> Device:
     """Connect a new device with the same persona."""
-    run.workload._arrive(device.persona, Random(1))
-    return run.history.devices[-1]
+    swarm.workload._arrive(device.persona, Random(1))
+    return swarm.history.devices[-1]
 
 
 def test_a_kick_ends_current_sessions_and_spares_later_ones() -> None:
     """No checker reports a violation, and webhooks report both changes."""
-    run = healthy_run(app=app())
-    device = room_member(run)
-    kick(run, device)
+    swarm = healthy_run(app=app())
+    device = room_member(swarm)
+    kick(swarm, device)
     assert device.gone is Gone.ENDED
     assert any(
         isinstance(event, SessionEnded) and event.code == CloseCode.KICKED
         for _, event in device.client.told
     )
-    assert pass_time(run, 6_000) == []
-    assert run.app.status_of(device.persona.user) is UserStatus.OFFLINE
-    later = return_of(run, device)
-    assert pass_time(run, SETTLED_MS) == []
+    assert pass_time(swarm, 6_000) == []
+    assert swarm.app.status_of(device.persona.user) is UserStatus.OFFLINE
+    later = return_of(swarm, device)
+    assert pass_time(swarm, SETTLED_MS) == []
     assert later.is_up
-    assert run.app.status_of(device.persona.user) in PRESENT_STATUSES
-    assert list(command_checks.i5_kicked_sessions_are_ended(run.scene)) == []
-    assert list(command_checks.webhooks_converge(run.scene)) == []
+    assert swarm.app.status_of(device.persona.user) in PRESENT_STATUSES
+    assert list(command_checks.i5_kicked_sessions_are_ended(swarm.scene)) == []
+    assert list(command_checks.webhooks_converge(swarm.scene)) == []
 
 
 def test_i5_reports_a_kicked_user_that_is_still_present(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The gateway ignores end requests."""
-    run = healthy_run(app=app())
+    swarm = healthy_run(app=app())
     monkeypatch.setattr(SessionRegistry, "apply_end_requests", lambda *_: [])
-    device = room_member(run)
-    kick(run, device)
-    wrong = list(command_checks.i5_kicked_sessions_are_ended(run.scene))
+    device = room_member(swarm)
+    kick(swarm, device)
+    wrong = list(command_checks.i5_kicked_sessions_are_ended(swarm.scene))
     assert wrong
     assert all(f": {device.persona.user} was kicked at " in what for what in wrong)
-    assert {what.partition(":")[0] for what in wrong} <= set(run.plan.hosts)
+    assert {what.partition(":")[0] for what in wrong} <= set(swarm.plan.hosts)
 
 
 def test_i7_reports_a_kick_that_ends_a_later_session(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The gateway also applies an end request to later sessions."""
-    run = healthy_run(app=app())
-    device = room_member(run)
-    kick(run, device)
-    assert pass_time(run, 4_000) == []
+    swarm = healthy_run(app=app())
+    device = room_member(swarm)
+    kick(swarm, device)
+    assert pass_time(swarm, 4_000) == []
     original = end_requests.matching_end_request
     monkeypatch.setattr(
         "presence_actors.core.gateway.sessions.registry.matching_end_request",
         lambda *given, since: original(*given, since=min(since, 0)),
     )
-    later = return_of(run, device)
-    messages = pass_time(run, 3_000)
+    later = return_of(swarm, device)
+    messages = pass_time(swarm, 3_000)
     assert reported(messages, "I7", f"{later.name} was kicked at ")
-    run.scene.history.kicks[0].call.answered_ms = None
-    assert list(command_checks.i7_kicks_spare_later_sessions(run.scene, CommandCheckState())) == []
+    swarm.scene.history.kicks[0].call.answered_ms = None
+    assert (
+        list(command_checks.i7_kicks_spare_later_sessions(swarm.scene, CommandCheckState())) == []
+    )
 
 
 def test_i7_reports_a_device_that_leaves_although_it_posts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The gateway grants a tenth of the requested lease."""
-    run = healthy_run(app=app(http_devices=1))
-    assert run.app.by_ref
-    assert pass_time(run, 2 * LEASE_MS) == []
+    swarm = healthy_run(app=app(http_devices=1))
+    assert swarm.app.by_ref
+    assert pass_time(swarm, 2 * LEASE_MS) == []
     original = SessionRegistry.renew_http
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
         lambda self, session, lease_ms, now: original(self, session, lease_ms // 10, now),
     )
-    assert reported(pass_time(run, 10 * LEASE_MS), "I7", "that beat-meter0-")
+    assert reported(pass_time(swarm, 10 * LEASE_MS), "I7", "that beat-meter0-")
 
 
 def test_i8_reports_an_http_device_that_outlives_its_lease(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The device expires in time, unless the gateway grants a hundred times its lease."""
-    run = healthy_run(app=app(http_devices=1))
-    run.app.quiesce()
-    assert pass_time(run, 5 * LEASE_MS) == []
-    run = healthy_run(app=app(http_devices=1))
+    swarm = healthy_run(app=app(http_devices=1))
+    swarm.app.quiesce()
+    assert pass_time(swarm, 5 * LEASE_MS) == []
+    swarm = healthy_run(app=app(http_devices=1))
     original = SessionRegistry.renew_http
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
         lambda self, session, lease_ms, now: original(self, session, lease_ms * 100, now),
     )
-    assert reported(pass_time(run, 20 * LEASE_MS), "I8", "sees beat-meter0-")
+    assert reported(pass_time(swarm, 20 * LEASE_MS), "I8", "sees beat-meter0-")
 
 
 def test_a_missing_webhook_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Workers stop sending notifications just before a user leaves."""
-    run = healthy_run(app=app())
-    assert pass_time(run, SETTLED_MS) == []
+    swarm = healthy_run(app=app())
+    assert pass_time(swarm, SETTLED_MS) == []
     monkeypatch.setattr(Notifications, "run_due", lambda *_, **__: [])
     monkeypatch.setattr(Notifications, "deadline", lambda _: None)
-    device = room_member(run)
+    device = room_member(swarm)
     device.client.ask(Bye())
-    device.go(Gone.BYE, run.world.elapsed_ms)
-    messages = pass_time(run, 2 * SETTLED_MS)
+    device.go(Gone.BYE, swarm.world.elapsed_ms)
+    messages = pass_time(swarm, 2 * SETTLED_MS)
     assert reported(messages, "webhooks", f"has {device.persona.user} as ")
     assert "has been absent since " in messages[0]
-    wrong = list(command_checks.webhooks_converge(run.scene))
+    wrong = list(command_checks.webhooks_converge(swarm.scene))
     assert any(f"has {device.persona.user} as " in what for what in wrong)
 
 
@@ -169,13 +172,13 @@ def test_a_webhook_with_a_lost_record_need_not_be_corrected(
     *, sender_alive: bool, later: int
 ) -> None:
     """For example, an isolated zombie sent a notification and died with the only record."""
-    run = healthy_run(app=app())
-    assert pass_time(run, SETTLED_MS) == []
-    user = room_member(run).persona.user
-    sender, notify = run.app.latest_webhooks[user]
+    swarm = healthy_run(app=app())
+    assert pass_time(swarm, SETTLED_MS) == []
+    user = room_member(swarm).persona.user
+    sender, notify = swarm.app.latest_webhooks[user]
     lie = msgspec.structs.replace(notify, status=UserStatus.OFFLINE, number=notify.number + later)
-    run.app.latest_webhooks[user] = (sender if sender_alive else NodeId("a/w0/dead"), lie)
-    assert bool(list(command_checks.webhooks_converge(run.scene))) == sender_alive
+    swarm.app.latest_webhooks[user] = (sender if sender_alive else NodeId("a/w0/dead"), lie)
+    assert bool(list(command_checks.webhooks_converge(swarm.scene))) == sender_alive
 
 
 def test_webhooks_may_omit_permanently_unreachable_users() -> None:
@@ -187,17 +190,17 @@ def test_webhooks_may_omit_permanently_unreachable_users() -> None:
 @pytest.mark.parametrize("mute", [False, True])
 def test_an_app_server_catches_up_after_an_outage(mute: bool) -> None:
     """The final status is correct whether webhooks were rejected or responses were lost."""
-    run = healthy_run(app=app())
-    assert pass_time(run, 5_000) == []
-    device = room_member(run)
-    run.app._go_down(mute=mute)
-    received = run.app.webhooks_received
+    swarm = healthy_run(app=app())
+    assert pass_time(swarm, 5_000) == []
+    device = room_member(swarm)
+    swarm.app._go_down(mute=mute)
+    received = swarm.app.webhooks_received
     device.client.ask(Bye())
-    device.go(Gone.BYE, run.world.elapsed_ms)
-    assert pass_time(run, 8_000) == []
-    assert (run.app.webhooks_received > received) == mute
-    assert run.app.up_since_ms == 0
-    run.app._come_up()
-    assert pass_time(run, SETTLED_MS) == []
-    assert run.app.up_since_ms > 0
-    assert run.app.status_of(device.persona.user) is UserStatus.OFFLINE
+    device.go(Gone.BYE, swarm.world.elapsed_ms)
+    assert pass_time(swarm, 8_000) == []
+    assert (swarm.app.webhooks_received > received) == mute
+    assert swarm.app.up_since_ms == 0
+    swarm.app._come_up()
+    assert pass_time(swarm, SETTLED_MS) == []
+    assert swarm.app.up_since_ms > 0
+    assert swarm.app.status_of(device.persona.user) is UserStatus.OFFLINE

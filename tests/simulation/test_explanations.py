@@ -10,7 +10,7 @@ from presence_actors.core.commands import Choose, Explain, Forget, Hide, Kick, P
 from presence_actors.core.explanation import Explanation, explain
 from presence_actors.core.ids import user_topic, zone_of
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
-from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster import world as world_module
 from presence_actors.lab.sim.cluster.world import Client, World
 
 pytestmark = pytest.mark.simulation
@@ -88,7 +88,7 @@ def issued(monkeypatch) -> dict[str, int]:
     """Date all tokens long ago. A test can set a later time for a user's further connections."""
     times: dict[str, int] = {}
     monkeypatch.setattr(
-        client_links, "Identity", lambda ns, user: Identity(ns, user, issued=times.get(user, 1_000))
+        world_module, "Identity", lambda ns, user: Identity(ns, user, issued=times.get(user, 1_000))
     )
     return times
 

@@ -17,7 +17,6 @@ from presence_actors.core.replica.records import erasure
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.rules import is_marker, is_revocation
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame
-from presence_actors.lab.sim.cluster import world as client_links
 from presence_actors.lab.sim.cluster import world as world_module
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Faults
@@ -40,7 +39,7 @@ def issued(monkeypatch) -> dict[str, int]:
     """Date all tokens long ago. A test can set a later time for a user's further connections."""
     times: dict[str, int] = {}
     monkeypatch.setattr(
-        client_links,
+        world_module,
         "Identity",
         lambda namespace, user: Identity(namespace, user, issued=times.get(user, 1_000)),
     )

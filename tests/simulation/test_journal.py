@@ -9,8 +9,8 @@ import pytest
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.journal import Journal
 from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import Outcome, Verdict, run_seed
-from presence_actors.lab.sim.swarm.scenario import Violation
+from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 
 pytestmark = pytest.mark.simulation
 

@@ -40,7 +40,7 @@ from presence_actors.core.vocabulary import (
 from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Nemesis
-from presence_actors.lab.sim.plan import Fault, FaultKind
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,
@@ -372,7 +372,9 @@ def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms: int) 
     watcher = watch(world, [1])
     alice = arrive(world, "alice", [0], "room:a")
     nemesis = Nemesis(world, lambda _: None)
-    poison = Fault(kind=FaultKind.POISON, at_ms=0, span_ms=1, pairs=[(W[0], W[1])], amount=ahead_ms)
+    poison = PlannedFault(
+        kind=FaultKind.POISON, at_ms=0, span_ms=1, pairs=[(W[0], W[1])], amount=ahead_ms
+    )
     before = world.worker(1).inspect().replicas[0].deltas_refused
     nemesis.schedule([poison])
     world.run(300)

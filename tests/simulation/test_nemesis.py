@@ -13,7 +13,7 @@ from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis, malicious_frames
 from presence_actors.lab.sim.partitions import cut_pairs
-from presence_actors.lab.sim.plan import Fault, FaultKind
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault
 from presence_actors.wire.native import decode_client
 from presence_actors.wire.validation import FrameRefused
 from tests.simulation.short_knobs import ALL_OVER_MS
@@ -36,7 +36,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def inject(world: World, fault: Fault) -> Injected:
+def inject(world: World, fault: PlannedFault) -> Injected:
     """Inject a fault and run until it ends."""
     nemesis = Nemesis(world, lambda _: None)
     nemesis.schedule([fault])
@@ -58,7 +58,11 @@ def test_a_staged_partition_starts_complete_and_heals_fully() -> None:
     pairs = cut_pairs("halves", hosts, Random(1))
     nemesis = Nemesis(world, lambda _: None)
     nemesis.schedule(
-        [Fault(kind=FaultKind.STAGED, at_ms=0, span_ms=2_000, pairs=pairs, topology="halves")]
+        [
+            PlannedFault(
+                kind=FaultKind.STAGED, at_ms=0, span_ms=2_000, pairs=pairs, topology="halves"
+            )
+        ]
     )
 
     def cut() -> int:
@@ -84,7 +88,9 @@ def test_a_staged_heal_converges_without_leaves() -> None:
     watchers = [watch(world, [index], name=f"watcher{index}") for index in range(3)]
     people = [arrive(world, f"user{index}", [index]) for index in range(3)]
     pairs = cut_pairs("islands", list(world.processes), Random(2))
-    injected = inject(world, Fault(kind=FaultKind.STAGED, at_ms=0, span_ms=3_000, pairs=pairs))
+    injected = inject(
+        world, PlannedFault(kind=FaultKind.STAGED, at_ms=0, span_ms=3_000, pairs=pairs)
+    )
     world.run(ALL_OVER_MS)
     assert injected.took_effect
     assert len(people) == 3
@@ -107,7 +113,7 @@ def test_a_client_that_sends_garbage_harms_no_other_client() -> None:
     watcher = watch(world, [0], users=["alice"])
     vectors = [replica.maps()[PRESENCE].vector for replica in replicas(world)]
     session = alice.machine.session
-    fault = Fault(kind=FaultKind.GARBAGE, at_ms=0, span_ms=8_000, where=[G[0]])
+    fault = PlannedFault(kind=FaultKind.GARBAGE, at_ms=0, span_ms=8_000, where=[G[0]])
     injected = inject(world, fault)
     assert injected.hits > 20
     assert world.gateway(0).inspect().connections <= 3
@@ -149,7 +155,7 @@ def test_a_rolling_restart_of_workers_and_gateways_causes_no_leaves() -> None:
     arrive(world, "alice", [1, 0])
     where = [W[0], W[1], G[1], W[2]]
     incarnations = {name: world.processes[name].node for name in where}
-    fault = Fault(kind=FaultKind.ROLLING, at_ms=0, span_ms=12_000, where=where)
+    fault = PlannedFault(kind=FaultKind.ROLLING, at_ms=0, span_ms=12_000, where=where)
     injected = inject(world, fault)
     world.run(ALL_OVER_MS)
     assert injected.hits == len(where)
@@ -164,7 +170,7 @@ def test_a_poisoned_delta_is_not_queued_for_a_paused_worker() -> None:
     """After the pause the stamp would be valid, and the forged vector would be accepted."""
     world = small_world()
     ahead_ms = world.config.knobs.drift_ms_max + 300
-    fault = Fault(
+    fault = PlannedFault(
         kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=ahead_ms
     )
     world.pause(W[1])
@@ -185,7 +191,8 @@ def test_a_poisoned_delta_is_accurate_apart_from_its_stamp() -> None:
     world.run(1_000)
     meter = world.network.meter = TrafficMeter(frozenset(W))
     injected = inject(
-        world, Fault(kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=-1)
+        world,
+        PlannedFault(kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=-1),
     )
     world.run(1_000)
     assert injected.hits

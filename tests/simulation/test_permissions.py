@@ -11,9 +11,10 @@ from presence_actors.core.gateway.access.credentials import Revocations
 from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.command import replay_command
-from presence_actors.lab.sim.permissions.scenario import PermissionsRun
+from presence_actors.lab.sim.permissions.scenario import Permissions
 from presence_actors.lab.sim.plan_generator import SPAN_MS_MIN, Options, draw_plan
-from presence_actors.lab.sim.run import Outcome, run_seed
+from presence_actors.lab.sim.run import Run, run_seed
+from presence_actors.lab.sim.verdict import Outcome
 
 pytestmark = pytest.mark.simulation
 
@@ -68,7 +69,7 @@ def test_the_oracle_notices_a_broken_gateway(
 ) -> None:
     monkeypatch.setattr(part, method, lambda *_: result)
     plan = replace(draw_plan(0, OPTIONS), faults=[], span_ms=20_000)
-    violation = PermissionsRun(plan).execute().violation
+    violation = Run(Permissions(plan)).execute().violation
     assert violation is not None
     assert violation.invariant == invariant
 

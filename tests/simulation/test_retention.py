@@ -11,7 +11,7 @@ from presence_actors.core.events import ActRequested, TokenRenewed
 from presence_actors.core.messages import DURABLE, GossipDelta
 from presence_actors.core.replica.records import retention
 from presence_actors.core.vocabulary import Bye, Identity, Intent, StatusFrame, Sub
-from presence_actors.lab.sim.cluster import world as client_links
+from presence_actors.lab.sim.cluster import world as world_module
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation import test_forgetting
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
@@ -32,7 +32,7 @@ GONE_MS = KEPT_MS + LIMITED.unreachable_ms_max + DROP_MS
 @pytest.fixture(autouse=True)
 def guests_are_ephemeral(monkeypatch) -> None:
     monkeypatch.setattr(
-        client_links, "Identity", lambda ns, user: Identity(ns, user, ephemeral="guest" in user)
+        world_module, "Identity", lambda ns, user: Identity(ns, user, ephemeral="guest" in user)
     )
 
 

@@ -12,7 +12,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis
-from presence_actors.lab.sim.plan import Fault, FaultKind
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -34,7 +34,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def start_fault(world: World, fault: Fault) -> Injected:
+def start_fault(world: World, fault: PlannedFault) -> Injected:
     """Start a fault immediately. It ends after its span."""
     nemesis = Nemesis(world, lambda _: None)
     nemesis.schedule([fault])
@@ -58,7 +58,7 @@ def test_a_flapping_link_ends_no_session_and_duplicates_no_change(period: int) -
     pairs = [(one, other) for one in (W[0], G[0]) for other in (W[1], G[1])]
     pairs += [(other, one) for one, other in pairs]
     injected = start_fault(
-        world, Fault(kind=FaultKind.FLAP, at_ms=0, span_ms=8_000, pairs=pairs, amount=period)
+        world, PlannedFault(kind=FaultKind.FLAP, at_ms=0, span_ms=8_000, pairs=pairs, amount=period)
     )
     for number in range(16):
         alice.ask(Patch(topic=ROOM, meta={"n": number}))
@@ -97,7 +97,7 @@ def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
     alice = arrive(world, "alice", [0])
     bob = arrive(world, "bob", [0])
     injected = start_fault(
-        world, Fault(kind=kind, at_ms=0, span_ms=3_000, where=[W[0]], amount=amount)
+        world, PlannedFault(kind=kind, at_ms=0, span_ms=3_000, where=[W[0]], amount=amount)
     )
     for number in range(5):
         alice.ask(Patch(topic=ROOM, meta={"n": number}))
@@ -126,7 +126,7 @@ def test_a_reconnect_storm_causes_no_event() -> None:
     told = len(watcher.told)
     assert len(in_room(watcher)) == 40
     injected = start_fault(
-        world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]])
+        world, PlannedFault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]])
     )
     world.run(ALL_OVER_MS)
     assert injected.hits == 41
@@ -152,7 +152,7 @@ def test_a_reconnect_storm_during_a_heal_causes_no_event() -> None:
         arrive(world, f"user{number}", [number % 2, 1 - number % 2])
     world.run(2_000)
     world.heal()
-    start_fault(world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
+    start_fault(world, PlannedFault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
     world.run(ALL_OVER_MS)
     for watcher in watchers:
         assert len(in_room(watcher)) == 20

@@ -22,23 +22,18 @@ from presence_actors.lab.sim.partitions import TOPOLOGIES
 from presence_actors.lab.sim.plan import (
     MATRIX,
     Behaviour,
-    Fault,
     FaultKind,
+    PlannedFault,
     matrix_rows,
     node_seats,
 )
 from presence_actors.lab.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
-from presence_actors.lab.sim.run import Outcome, Run, run_seed
+from presence_actors.lab.sim.run import Run, run_seed
 from presence_actors.lab.sim.shrink import shrink
-from presence_actors.lab.sim.swarm import (
-    command_checks,
-    end_checks,
-    replica_checks,
-    subscriber_view_checks,
-    watcher_checks,
-)
-from presence_actors.lab.sim.swarm import replica_checks as cost_checks
+from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_checks, watcher_checks
+from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.workload import has_app_server
+from presence_actors.lab.sim.verdict import Outcome
 
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions.session import Session
@@ -71,21 +66,13 @@ def test_every_checker_has_cases_to_evaluate() -> None:
     """
     evaluated: dict[str, int] = {}
     for seed in (132, 110):
-        run = Run(draw_plan(seed, Options(app=True)))
-        assert run.execute().violation is None
-        evaluated |= run.checkers.by_checker
-        assert {device.gone for device in run.history.devices} == {*Gone, None}
+        swarm = Swarm(draw_plan(seed, Options(app=True)))
+        assert Run(swarm).execute().violation is None
+        evaluated |= swarm.checkers.by_checker
+        assert {device.gone for device in swarm.history.devices} == {*Gone, None}
     # This checker has a case only when something is wrong.
     evaluated["i7_http_sessions_last_their_lease"] = 0
-    modules = (
-        command_checks,
-        cost_checks,
-        end_checks,
-        subscriber_view_checks,
-        watcher_checks,
-        watcher_checks,
-        replica_checks,
-    )
+    modules = (command_checks, end_checks, replica_checks, watcher_checks)
     names = {name for module in modules for name in vars(module)}
     assert set(evaluated) == {name for name in names if re.match(r"(i\d+|webhooks)_", name)}
 
@@ -145,10 +132,10 @@ def test_an_exception_in_a_machine_is_a_violation(monkeypatch: pytest.MonkeyPatc
 def test_a_run_without_effective_faults_proves_nothing() -> None:
     """A reconnect storm without clients tests nothing, so the outcome is `unknown`."""
     plan = draw_plan(1, Options(scenario="calm"))
-    idle = Fault(kind=FaultKind.STORM, at_ms=1, span_ms=1, where=[plan.hosts[-1]])
+    idle = PlannedFault(kind=FaultKind.STORM, at_ms=1, span_ms=1, where=[plan.hosts[-1]])
     empty = msgspec.structs.replace(plan, faults=[idle], people=[])
-    assert Run(empty).execute().outcome is Outcome.UNKNOWN
-    assert Run(msgspec.structs.replace(empty, faults=[])).execute().outcome is Outcome.VALID
+    assert Run(Swarm(empty)).execute().outcome is Outcome.UNKNOWN
+    assert Run(Swarm(msgspec.structs.replace(empty, faults=[]))).execute().outcome is Outcome.VALID
 
 
 def test_each_run_crosses_its_leases_and_its_horizon() -> None:

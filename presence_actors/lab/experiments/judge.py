@@ -1,4 +1,13 @@
-"""Judges a history against its schedule, by the same rules for every strategy and target."""
+"""Judges a history against its schedule, by the same rules for every strategy and target.
+
+Start with `judge`, at the end. The *truth* is what a site may show and when, and comes from the
+schedule. A *mistake* is a span in which a site showed something else. The *rules* decide which
+mistakes make a run invalid.
+
+No strategy can show the other side of a partition. So a site may be outdated during a fault, and
+may say at any time that it cannot tell. It may not invent a leave, keep a ghost for long, or stay
+wrong or in doubt once the network is whole. An invented leave with a mark is reported, and allowed.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +29,14 @@ from presence_actors.lab.experiments.results import (
     Finding,
     Latency,
     Rule,
-    Run,
+    RunResult,
     Series,
     Verdict,
 )
 from presence_actors.lab.experiments.schedule import (
     Action,
-    FaultKind,
     Schedule,
+    SiteFaultKind,
     Status,
     Verb,
     site_name,
@@ -55,7 +64,7 @@ __all__ = [
     "without",
 ]
 
-# Derives each user's true status over time from a schedule, and what a site may show instead.
+# The truth.
 
 
 class Span(NamedTuple):
@@ -157,7 +166,7 @@ def _cut_off(
     return [
         Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + fresh_ms)
         for fault in schedule.faults
-        if fault.kind is FaultKind.CLIENT_CUT and site_at(fault.start_ms) == fault.site
+        if fault.kind is SiteFaultKind.CLIENT_CUT and site_at(fault.start_ms) == fault.site
     ]
 
 
@@ -178,7 +187,7 @@ def overlap_ms(one: Span, other: Span) -> int:
     return max(0, min(one.end_ms, other.end_ms) - max(one.start_ms, other.start_ms))
 
 
-# Arranges a history by user and site.
+# Views: a history by user and site.
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +235,7 @@ def views_of(schedule: Schedule, history: History) -> list[list[View]]:
     return views
 
 
-# Finds the spans in which a site showed a status that the truth does not accept.
+# Mistakes.
 
 
 class Kind(Enum):
@@ -304,12 +313,7 @@ def _of_present(belief: Belief, wrong: Span, truth: Truth) -> Iterator[Mistake]:
         yield Mistake(kind, belief, span, same[0])
 
 
-# Decides which mistakes make a run invalid, and groups them by rule and cause.
-#
-# No strategy can show the other side of a partition. So a site may be outdated during a fault, and
-# may say at any time that it cannot tell. It may not invent a leave, keep a ghost for long, or stay
-# wrong or in doubt once the network is whole. An invented leave with a mark is reported, and
-# allowed.
+# Rules.
 
 _DID: Final = {
     Verb.SIGN_IN: "signed in",
@@ -423,7 +427,7 @@ def _time(at_ms: int) -> str:
     return f"{at_ms / 1_000:.1f} s"
 
 
-# Measures agreement, latency and traffic.
+# Measures.
 
 
 def agreement_of(heal_ms: int, truths: list[Truth], views: list[list[View]]) -> list[int]:
@@ -497,7 +501,7 @@ def bytes_until(history: History, times_ms: Sequence[int]) -> npt.NDArray[np.int
     return np.asarray(totals[found])
 
 
-# Samples a run at equal intervals, for the plots.
+# Series: samples at equal intervals, for the plots.
 
 _STEPS_MAX: Final = 500
 _PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
@@ -551,12 +555,12 @@ def series_of(
     )
 
 
-# Combines the findings and measures of one run.
+# The result of a run.
 
 _Measures = dict[str, float | None]
 
 
-def judge(experiment: Experiment, schedule: Schedule, history: History) -> Run:
+def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunResult:
     """Return the verdict and the measures of a run."""
     truths, views = truths_of(experiment, schedule), views_of(schedule, history)
     every = [
@@ -580,7 +584,7 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> Run:
     )
     unbroken = Verdict.VALID if history.fault_hits else Verdict.UNKNOWN
     acted = {one.user for one in schedule.actions if during.start_ms <= one.at_ms < during.end_ms}
-    return Run(
+    return RunResult(
         seed=schedule.seed,
         verdict=Verdict.INVALID if findings else unbroken,
         findings=findings,
@@ -640,10 +644,3 @@ def _shown(
         "doubt_share": 100 * sum(overlap_ms(span, during) for span in doubts) / total_ms,
         "events_per_change": events / changes if changes else None,
     }
-
-
-# Judges a history against its schedule, by the same rules for every strategy and target.
-#
-# `truth` derives from the schedule what a site may show and when. `mistakes` finds the spans in
-# which a site showed something else, `rules` decides which of those make a run invalid, and
-# `measures` and `series` summarise the run.

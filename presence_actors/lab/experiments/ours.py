@@ -15,11 +15,11 @@ from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 from presence_actors.lab.experiments.history import Belief
 from presence_actors.lab.experiments.schedule import (
-    Fault,
-    FaultKind,
     Form,
     Layout,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
     site_name,
     user_name,
@@ -85,9 +85,9 @@ def gateway_of(layout: Layout, site: int, user: int = 0) -> NodeName:
     return gateways[user % len(gateways)]
 
 
-def impaired_pairs(layout: Layout, fault: Fault) -> list[tuple[NodeName, NodeName]]:
+def impaired_pairs(layout: Layout, fault: SiteFault) -> list[tuple[NodeName, NodeName]]:
     """Return the (sender, receiver) pairs of processes that a fault affects."""
-    if fault.kind is FaultKind.GATEWAY_CUT and fault.site is not None:
+    if fault.kind is SiteFaultKind.GATEWAY_CUT and fault.site is not None:
         gateway = gateway_of(layout, fault.site)
         workers = [processes_of(layout, site)[1] for site in range(layout.sites)]
         return [pair for worker in workers for pair in ((gateway, worker), (worker, gateway))]

@@ -1,4 +1,9 @@
-"""Describes the results of an experiment. `report.json` is a `Report`."""
+"""Describes the results of an experiment. `report.json` is a `Report`.
+
+A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
+all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
+and of `OFFLINE_COUNTS` only `false_offlines`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
-from presence_actors.lab.experiments.schedule import Fault, Layout
+from presence_actors.lab.experiments.schedule import Layout, SiteFault
 
 __all__ = [
     "MEASURES",
@@ -26,17 +31,12 @@ __all__ = [
     "Provenance",
     "Report",
     "Rule",
-    "Run",
+    "RunResult",
     "Series",
     "Verdict",
     "estimate",
 ]
 
-# Describes the results of an experiment. `report.json` is a `Report`.
-#
-# A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
-# all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked
-# findings, and of `OFFLINE_COUNTS` only `false_offlines`.
 
 REPORT_VERSION: Final = 2
 
@@ -162,7 +162,7 @@ class Series(msgspec.Struct, frozen=True, kw_only=True):
     traffic: list[int]
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True):
+class RunResult(msgspec.Struct, frozen=True, kw_only=True):
     """The judgement and the measures of one strategy under one seed."""
 
     seed: int
@@ -211,7 +211,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Verdict
     #: By the keys of `MEASURES`. None if no run had a value.
     estimates: dict[str, Estimate | None]
-    runs: list[Run]
+    runs: list[RunResult]
 
 
 class Provenance(msgspec.Struct, frozen=True, kw_only=True):
@@ -235,7 +235,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     #: The schedule. Only the users' actions differ between seeds.
     layout: Layout
     clocks_ms: tuple[int, ...]
-    faults: tuple[Fault, ...]
+    faults: tuple[SiteFault, ...]
     fault_ms: int
     heal_ms: int | None
     end_ms: int
@@ -243,8 +243,6 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     actions: dict[str, int]
     outcomes: list[Outcome]
 
-
-# Estimates a median from repeated runs, assuming nothing about their distribution.
 
 _CONFIDENCE: Final = 0.95
 
@@ -254,6 +252,8 @@ def estimate(values: Iterable[float | None]) -> Estimate | None:
 
     The interval runs from the k-th smallest to the k-th largest value, for the largest k that gives
     95 % confidence. Below six values no k does, and it is the whole range: 94 % for five.
+
+    This assumes nothing about the distribution of the runs.
     """
     ordered = sorted(value for value in values if value is not None)
     count = len(ordered)

@@ -23,7 +23,7 @@ from presence_actors.lab.experiments.results import (
     Outcome,
     Provenance,
     Report,
-    Run,
+    RunResult,
     Verdict,
     estimate,
 )
@@ -59,7 +59,7 @@ class Finished(NamedTuple):
     """A trial's judgement, and the wall time that its driver took in seconds, by step."""
 
     trial: Trial
-    run: Run
+    run: RunResult
     timings: dict[str, float]
 
 

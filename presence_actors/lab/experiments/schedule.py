@@ -13,12 +13,12 @@ import msgspec
 
 __all__ = [
     "Action",
-    "Fault",
-    "FaultKind",
     "Form",
     "Layout",
     "Link",
     "Schedule",
+    "SiteFault",
+    "SiteFaultKind",
     "Status",
     "Verb",
     "site_name",
@@ -74,7 +74,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int = 1
 
 
-class FaultKind(StrEnum):
+class SiteFaultKind(StrEnum):
     """What a fault does to its links."""
 
     #: Drops everything silently.
@@ -89,10 +89,10 @@ class FaultKind(StrEnum):
     CLIENT_CUT = "client-cut"
 
 
-class Fault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One impairment, for one span of time. No two faults affect a link at once."""
 
-    kind: FaultKind
+    kind: SiteFaultKind
     start_ms: int
     #: None if the fault never ends.
     end_ms: int | None
@@ -134,7 +134,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     layout: Layout
     #: How far each site's wall clock is ahead of the true time.
     clocks_ms: tuple[int, ...]
-    faults: tuple[Fault, ...]
+    faults: tuple[SiteFault, ...]
     end_ms: int
     #: The site at which each live user is `online` at time 0, or None if the user is offline.
     initial: tuple[int | None, ...]

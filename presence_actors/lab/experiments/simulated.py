@@ -1,4 +1,11 @@
-"""Plays a schedule on our production machines, in one thread and in virtual time."""
+"""Plays a schedule on our production machines, in one thread and in virtual time.
+
+Start with `play`, which sets up a `World` and runs it. `Links` connects its servers and injects the
+faults between them, and `Devices` runs the live users and the watchers.
+
+Equal input gives an equal history in every process. The tests are in
+`tests/simulation/experiments`.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +56,10 @@ from presence_actors.lab.experiments.ours import (
 )
 from presence_actors.lab.experiments.schedule import (
     Action,
-    Fault,
-    FaultKind,
     Layout,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Verb,
     user_name,
 )
@@ -73,18 +80,13 @@ from presence_actors.wire.peer import decode_frame, encode_frame
 
 __all__ = ["Devices", "Links", "count_lost", "load", "play"]
 
-# Connects simulated servers by the production link protocol, and injects faults into the links.
-#
-# Both ends of a connection run a `LinkMachine`, so a link closes after silence and needs a new
-# handshake, as it does over TCP. Dialling follows `links.hub`, and faults follow `links.faults`:
-# a fault acts on whole frames, a delay keeps their order, and a cut in either direction prevents
-# new connections. Bandwidth is unlimited.
+# Links between servers.
 
 _LIMITS: Final = LinkLimits()
 _LATENCY_MS: Final = 1
 _RETRY_JITTER: Final = 0.2
 _SECRET: Final = bytes(range(32))
-_CUTS: Final = (FaultKind.CUT, FaultKind.GATEWAY_CUT)
+_CUTS: Final = (SiteFaultKind.CUT, SiteFaultKind.GATEWAY_CUT)
 
 
 class _End:
@@ -102,7 +104,13 @@ class _End:
 
 
 class Links:
-    """Carries all frames between the processes of a world."""
+    """Carries all frames between the processes of a world.
+
+    Both ends of a connection run a `LinkMachine`, so a link closes after silence and needs a new
+    handshake, as it does over TCP. Dialling follows `links.hub`, and faults follow `links.faults`:
+    a fault acts on whole frames, a delay keeps their order, and a cut in either direction prevents
+    new connections. Bandwidth is unlimited.
+    """
 
     def __init__(self, world: World, layout: Layout, random: Random) -> None:
         self._world = world
@@ -110,7 +118,7 @@ class Links:
         self._sites = {
             name: site for site in range(layout.sites) for name in processes_of(layout, site)
         }
-        self._faults: dict[Pair, Fault] = {}
+        self._faults: dict[Pair, SiteFault] = {}
         #: {(process, peer): the process's end of their open link}.
         self._open: dict[Pair, _End] = {}
         #: Bytes of the frames for other sites, including those that found no open link.
@@ -122,7 +130,7 @@ class Links:
             if self._dials(*pair):
                 self._dial(pair)
 
-    def impair(self, pairs: Iterable[Pair], fault: Fault) -> None:
+    def impair(self, pairs: Iterable[Pair], fault: SiteFault) -> None:
         """Apply a fault to (sender, receiver) pairs."""
         self._faults.update(dict.fromkeys(pairs, fault))
 
@@ -233,7 +241,7 @@ class Links:
     def _write(self, end: _End, data: bytes) -> None:
         latency_ms = _LATENCY_MS
         if (fault := self._faults.get(end.pair)) is not None:
-            if fault.kind is FaultKind.DELAY:
+            if fault.kind is SiteFaultKind.DELAY:
                 self.hits += 1
                 latency_ms += round(fault.amount)
             elif fault.kind in _CUTS or self._random.random() < fault.amount:
@@ -249,9 +257,7 @@ class Links:
             self._carry_out(end.other, end.other.machine.receive_bytes(data, self._world.instant))
 
 
-# Runs a session machine for the device of each live user, and for the watcher of each site.
-#
-# A device reaches the servers through a load balancer that leads to the device's current site.
+# Live users and watchers.
 
 _BALANCER_URL: Final = "ws://balancer/ws"
 
@@ -271,7 +277,10 @@ class _Jitter:
 
 
 class Devices:
-    """Carries out the users' actions, and reports what the watchers show."""
+    """Carries out the users' actions, and reports what the watchers show.
+
+    A device reaches the servers through a load balancer that leads to the device's current site.
+    """
 
     def __init__(self, world: World, layout: Layout, random: Random) -> None:
         self._world = world
@@ -357,7 +366,7 @@ def _observe(
         recorder.note_all(now_ms(), site, watcher.machine.statuses)
 
 
-# Keeps the users beyond the live ones online, without a session machine for each.
+# Bulk users, who stay online without a session machine.
 #
 # A bulk user has an ordinary connection and session at a gateway, which writes, announces and
 # expires its entry like any other. Only the device is left out: its `hello` and its heartbeats go
@@ -416,7 +425,7 @@ def _online_topics(worker: WorkerMachine, shards: int) -> Iterator[str]:
                 yield row.key[0]
 
 
-# Brings a simulated cluster to a schedule's initial state, and plays the schedule on it.
+# Playing a schedule.
 
 #: The longest wait for one step of the set-up, and the interval at which it is checked.
 _SET_UP_MS_MAX: Final = 600_000
@@ -504,14 +513,14 @@ class _Player:
     def _at(self, at_ms: int, action: Callable[[], None]) -> None:
         self._world.at(Instant(self._start + at_ms), action)
 
-    def _inject(self, fault: Fault) -> None:
-        if fault.kind is FaultKind.CLIENT_CUT and fault.site is not None:
+    def _inject(self, fault: SiteFault) -> None:
+        if fault.kind is SiteFaultKind.CLIENT_CUT and fault.site is not None:
             self._devices.unplug(fault.site)
         else:
             self._links.impair(impaired_pairs(self._schedule.layout, fault), fault)
 
-    def _heal(self, fault: Fault) -> None:
-        if fault.kind is FaultKind.CLIENT_CUT and fault.site is not None:
+    def _heal(self, fault: SiteFault) -> None:
+        if fault.kind is SiteFaultKind.CLIENT_CUT and fault.site is not None:
             self._devices.plug_in(fault.site)
         else:
             self._links.repair(impaired_pairs(self._schedule.layout, fault))
@@ -532,12 +541,3 @@ class _Player:
             f"the simulated cluster did not start: {failure}",
             remedy="bring the settings closer to their defaults",
         )
-
-
-# Plays a schedule on our production machines, in one thread and in virtual time.
-#
-# `player` sets up a `World` and runs it. `links` connects its servers and injects the
-# faults between them, `devices` runs the live users and the watchers, and `bulk` the other users.
-#
-# Equal input gives an equal history in every process. The tests are in
-# `tests/simulation/experiments`.

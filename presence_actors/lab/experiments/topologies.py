@@ -14,14 +14,14 @@ from typing import Final
 
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.schedule import Fault, FaultKind, Form, Layout, Link
+from presence_actors.lab.experiments.schedule import Form, Layout, Link, SiteFault, SiteFaultKind
 
 __all__ = ["SITES_MAX", "TOPOLOGIES", "Topology", "layout_of", "topology_named"]
 
 SITES_MAX: Final = 9
 
 #: Takes the experiment and its sites.
-_Faults = Callable[[Experiment, range], list[Fault]]
+_Faults = Callable[[Experiment, range], list[SiteFault]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,21 +45,25 @@ def _between(left: Iterable[int], right: Sequence[int]) -> list[Link]:
 def _throughout(
     experiment: Experiment,
     links: Iterable[Link],
-    kind: FaultKind = FaultKind.CUT,
+    kind: SiteFaultKind = SiteFaultKind.CUT,
     *,
     site: int | None = None,
     amount: float = 0,
-) -> list[Fault]:
+) -> list[SiteFault]:
     start_ms = experiment.warm_up_ms
     end_ms = start_ms + experiment.duration_ms
     ordered = tuple(sorted(links))
     return [
-        Fault(kind=kind, start_ms=start_ms, end_ms=end_ms, links=ordered, site=site, amount=amount)
+        SiteFault(
+            kind=kind, start_ms=start_ms, end_ms=end_ms, links=ordered, site=site, amount=amount
+        )
     ]
 
 
-def _cut(links: Iterable[Link], start_ms: int, end_ms: int | None) -> Fault:
-    return Fault(kind=FaultKind.CUT, start_ms=start_ms, end_ms=end_ms, links=tuple(sorted(links)))
+def _cut(links: Iterable[Link], start_ms: int, end_ms: int | None) -> SiteFault:
+    return SiteFault(
+        kind=SiteFaultKind.CUT, start_ms=start_ms, end_ms=end_ms, links=tuple(sorted(links))
+    )
 
 
 def _across(sites: range) -> list[Link]:
@@ -67,31 +71,31 @@ def _across(sites: range) -> list[Link]:
     return _between(sites[:middle], sites[middle:])
 
 
-def _halves(experiment: Experiment, sites: range) -> list[Fault]:
+def _halves(experiment: Experiment, sites: range) -> list[SiteFault]:
     if len(sites) % 2:
         raise ConfigError("sites", len(sites), "must be even for halves; or choose majority")
     return _throughout(experiment, _across(sites))
 
 
-def _majority(experiment: Experiment, sites: range) -> list[Fault]:
+def _majority(experiment: Experiment, sites: range) -> list[SiteFault]:
     majority = len(sites) // 2 + 1
     return _throughout(experiment, _between(sites[:majority], sites[majority:]))
 
 
-def _islands(experiment: Experiment, sites: range) -> list[Fault]:
+def _islands(experiment: Experiment, sites: range) -> list[SiteFault]:
     return _throughout(experiment, permutations(sites, 2))
 
 
-def _bridge(experiment: Experiment, sites: range) -> list[Fault]:
+def _bridge(experiment: Experiment, sites: range) -> list[SiteFault]:
     middle = len(sites) // 2
     return _throughout(experiment, _between(sites[:middle], sites[middle + 1 :]))
 
 
-def _one_way(experiment: Experiment, sites: range) -> list[Fault]:
+def _one_way(experiment: Experiment, sites: range) -> list[SiteFault]:
     return _throughout(experiment, [(sites[-1], other) for other in sites[:-1]])
 
 
-def _flapping(experiment: Experiment, sites: range) -> list[Fault]:
+def _flapping(experiment: Experiment, sites: range) -> list[SiteFault]:
     # Counted back from the heal, so that the last cut ends with it.
     start_ms, period_ms = experiment.warm_up_ms, experiment.period_ms
     ends = range(start_ms + experiment.duration_ms, start_ms, -period_ms)
@@ -101,29 +105,31 @@ def _flapping(experiment: Experiment, sites: range) -> list[Fault]:
     ]
 
 
-def _lossy(experiment: Experiment, sites: range) -> list[Fault]:
-    return _throughout(experiment, permutations(sites, 2), FaultKind.LOSS, amount=experiment.loss)
+def _lossy(experiment: Experiment, sites: range) -> list[SiteFault]:
+    return _throughout(
+        experiment, permutations(sites, 2), SiteFaultKind.LOSS, amount=experiment.loss
+    )
 
 
-def _slow(experiment: Experiment, sites: range) -> list[Fault]:
+def _slow(experiment: Experiment, sites: range) -> list[SiteFault]:
     links = permutations(sites, 2)
-    return _throughout(experiment, links, FaultKind.DELAY, amount=experiment.delay_ms)
+    return _throughout(experiment, links, SiteFaultKind.DELAY, amount=experiment.delay_ms)
 
 
-def _gateway_cut(experiment: Experiment, sites: range) -> list[Fault]:
+def _gateway_cut(experiment: Experiment, sites: range) -> list[SiteFault]:
     links = _between(sites[:-1], sites[-1:])
-    return _throughout(experiment, links, FaultKind.GATEWAY_CUT, site=sites[-1])
+    return _throughout(experiment, links, SiteFaultKind.GATEWAY_CUT, site=sites[-1])
 
 
-def _client_cut(experiment: Experiment, sites: range) -> list[Fault]:
-    return _throughout(experiment, (), FaultKind.CLIENT_CUT, site=sites[-1])
+def _client_cut(experiment: Experiment, sites: range) -> list[SiteFault]:
+    return _throughout(experiment, (), SiteFaultKind.CLIENT_CUT, site=sites[-1])
 
 
-def _zone_cut(experiment: Experiment, sites: range) -> list[Fault]:
+def _zone_cut(experiment: Experiment, sites: range) -> list[SiteFault]:
     return _throughout(experiment, _between(sites[:-1], sites[-1:]))
 
 
-def _staged_heal(experiment: Experiment, sites: range) -> list[Fault]:
+def _staged_heal(experiment: Experiment, sites: range) -> list[SiteFault]:
     # The first link returns halfway, and the others follow at equal intervals.
     pairs = list(combinations(sites, 2))
     start_ms, half_ms = experiment.warm_up_ms, experiment.duration_ms // 2
@@ -134,7 +140,7 @@ def _staged_heal(experiment: Experiment, sites: range) -> list[Fault]:
     ]
 
 
-def _never_heal(experiment: Experiment, sites: range) -> list[Fault]:
+def _never_heal(experiment: Experiment, sites: range) -> list[SiteFault]:
     return [_cut(_across(sites), experiment.warm_up_ms, None)]
 
 

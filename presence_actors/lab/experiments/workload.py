@@ -13,9 +13,9 @@ from typing import Final
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.schedule import (
     Action,
-    Fault,
-    FaultKind,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
     Verb,
 )
@@ -73,13 +73,13 @@ class _User:
         random: Random,
         user: int,
         sites: range,
-        faults: Sequence[Fault],
+        faults: Sequence[SiteFault],
     ) -> None:
         self._experiment = experiment
         self._random = random
         self._user = user
         self._sites = sites
-        self._client_cuts = [fault for fault in faults if fault.kind is FaultKind.CLIENT_CUT]
+        self._client_cuts = [fault for fault in faults if fault.kind is SiteFaultKind.CLIENT_CUT]
         self.site = user % len(sites)
         self.status = Status.ONLINE if random.random() < _PRESENT_AT_START else Status.OFFLINE
 

@@ -24,8 +24,7 @@ from presence_actors.runtime.gc_tuning import tune_collector
 if TYPE_CHECKING:
     from presence_actors.lab.sim.journal import Journal
     from presence_actors.lab.sim.plan_generator import Options
-    from presence_actors.lab.sim.run import Verdict
-    from presence_actors.lab.sim.swarm.availability import Tallies
+    from presence_actors.lab.sim.verdict import Tallies, Verdict
 
 _LINES_SHOWN: Final = 60
 _PERMISSIONS: Final = "permissions"
@@ -180,7 +179,7 @@ def _write(summary: Summary, file: Path) -> UsageError | None:
 
 
 def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: bool) -> None:
-    from presence_actors.lab.sim.swarm.availability import tally_lines
+    from presence_actors.lab.sim.verdict import tally_lines
 
     write_error = None if file is None else _write(summary, file)
     for verdict in summary.failed:
@@ -221,7 +220,7 @@ class Summary:
 
     def take(self, verdict: Verdict) -> None:
         """Add the verdict of one run."""
-        from presence_actors.lab.sim.swarm.availability import merge_tallies
+        from presence_actors.lab.sim.verdict import merge_tallies
 
         self.seeds += 1
         self.virtual_ms += verdict.virtual_ms
@@ -363,7 +362,7 @@ def _print_trace(seed: int, options: Options) -> None:
     run = new_run(seed, options)
     run.execute()
     _out.print(LEGEND)
-    for line in run.history.lines:
+    for line in run.scenario.history.lines:
         _out.print(line)
 
 
@@ -376,7 +375,7 @@ def _print_failure(verdict: Verdict, options: Options, *, shrinks: bool) -> None
     run = new_run(verdict.seed, options)
     again = run.execute()
     _out.print(replay_command(verdict.seed, options))
-    for line in list(run.history.lines)[-_LINES_SHOWN:]:
+    for line in list(run.scenario.history.lines)[-_LINES_SHOWN:]:
         _out.print(line)
     _out.print(str(again.violation))
 

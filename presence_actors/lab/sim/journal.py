@@ -19,7 +19,7 @@ import crdt
 from presence_actors.core.gateway import machine
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import Verdict
+from presence_actors.lab.sim.verdict import Verdict
 
 __all__ = ["Journal"]
 

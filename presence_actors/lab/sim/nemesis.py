@@ -1,4 +1,9 @@
-"""Injects the faults of a plan and records whether each took effect."""
+"""Injects the faults of a plan and records whether each took effect.
+
+Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
+have no effect, such as a crash of a dead process or a partition of idle links. A run with only such
+faults proves nothing.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +34,10 @@ from presence_actors.lab.sim.cluster.network import (
     Throttle,
 )
 from presence_actors.lab.sim.cluster.world import Client, World
-from presence_actors.lab.sim.plan import Fault, FaultKind, is_worker
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault, is_worker
 
 __all__ = ["Injected", "Nemesis", "malicious_frames"]
 
-# Generates frames of a malicious or broken client. None of them may affect another client.
-#
-# A client supplies no stamps, but it does supply names, counts, times and cursors. Some frames are
-# malformed, some make forbidden requests, and some are well formed but carry extreme values.
 
 _WALL_MAX: Final = (1 << 48) - 1
 _PLAIN: Final = (
@@ -58,6 +59,11 @@ def malicious_frames(
     random: Random, *, victim: str | None, workers: list[NodeId], shards: int
 ) -> list[str]:
     """Return a random, non-empty sample of the bad frames in random order.
+
+    A client supplies no stamps, but it does supply names, counts, times and cursors. Some frames
+    are malformed, some make forbidden requests, and some are well formed but carry extreme values.
+
+    None of the frames may affect another client.
 
     Args:
         random: The source of randomness.
@@ -81,12 +87,6 @@ def malicious_frames(
     return random.sample(texts, random.randint(1, len(texts)))
 
 
-# Injects the faults of a plan and records whether each took effect.
-#
-# Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
-# have no effect, such as a crash of a dead process or a partition of idle links. A run with only
-# such faults proves nothing.
-
 #: The share of frames that a reorder fault delays.
 _REORDER_SHARE: Final = 0.4
 _ROLLING_GAP_MS: Final = 1_500
@@ -102,7 +102,7 @@ _ATTACKERS_MAX: Final = 20
 class Injected:
     """The record of an injected fault."""
 
-    fault: Fault
+    fault: PlannedFault
     began_ms: int
     ended_ms: int | None = None
     #: The number of frames, processes or clients affected.
@@ -128,7 +128,7 @@ class Nemesis:
         #: {start of a fault: the copy of a file that it will put back}.
         self._old_files: dict[int, File] = {}
 
-    def schedule(self, faults: list[Fault]) -> None:
+    def schedule(self, faults: list[PlannedFault]) -> None:
         """Schedule each fault, with `at_ms` counted from the current time."""
         for number, fault in enumerate(faults):
             at = Instant(self._world.instant + fault.at_ms)
@@ -147,7 +147,7 @@ class Nemesis:
         for number in list(self._ends):
             self._end(number)
 
-    def _begin(self, number: int, fault: Fault) -> None:
+    def _begin(self, number: int, fault: PlannedFault) -> None:
         if self._healed:
             return
         injected = Injected(fault, self._world.elapsed_ms)
@@ -207,7 +207,7 @@ class Nemesis:
         self._world.network.impair(impairment, self._pairs(injected.fault))
         return lambda: self._world.network.repair(impairment)
 
-    def _pairs(self, fault: Fault) -> list[Pair]:
+    def _pairs(self, fault: PlannedFault) -> list[Pair]:
         if fault.pairs:
             return fault.pairs
         world = self._world
@@ -334,7 +334,7 @@ class Nemesis:
             self._world.disks.replace(name, File())
         return end
 
-    def _copy_file(self, fault: Fault) -> None:
+    def _copy_file(self, fault: PlannedFault) -> None:
         for name in [*filter(is_worker, fault.where)][:1]:
             self._old_files[fault.at_ms] = self._world.disks.files.get(name, File()).copy()
 

@@ -17,16 +17,17 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName
 
 __all__ = [
+    "COLUMNS",
     "MATRIX",
     "PLAN_VERSION",
     "QUIET_MARGIN_MS",
     "AppServer",
     "Behaviour",
     "Change",
-    "Fault",
     "FaultKind",
     "Persona",
-    "Plan",
+    "PlannedFault",
+    "RunPlan",
     "is_gateway",
     "is_worker",
     "matrix_rows",
@@ -113,11 +114,23 @@ MATRIX: Final[dict[FaultKind, str]] = {
 }
 
 
+#: {column of the fault matrix: its invariants}.
+COLUMNS: Final[dict[str, tuple[str, ...]]] = {
+    "I1-3": ("I1", "I2", "I3"),
+    "I4-6": ("I4", "I5", "I6"),
+    "I7-9": ("I7", "I8", "I9"),
+    "I10": ("I10",),
+    "I11-13": ("I11", "I12", "I13"),
+    "I14-15": ("I14",),
+    "I16-17": ("I16", "I17"),
+    "I21-23": ("I21", "I23"),
+}
+
 #: Faults that separate hosts for their whole duration.
 _SEPARATING: Final = (FaultKind.CUT, FaultKind.STAGED, FaultKind.PAUSE)
 
 
-class Fault(msgspec.Struct, frozen=True, kw_only=True):
+class PlannedFault(msgspec.Struct, frozen=True, kw_only=True):
     """A planned fault: its kind, targets, start time and duration."""
 
     kind: FaultKind
@@ -218,7 +231,7 @@ class AppServer(msgspec.Struct, frozen=True, kw_only=True):
     outages: list[tuple[int, int, bool]] = []
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The description of a whole run."""
 
     seed: int
@@ -235,7 +248,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     #: The length of the fault phase. The healed core then has `quiet_ms` to converge.
     span_ms: int
     people: list[Persona]
-    faults: list[Fault]
+    faults: list[PlannedFault]
     app: AppServer | None = None
     #: The processes that stay dead after the heal, and those that stay partitioned from the core.
     dead: list[NodeName] = []
@@ -323,7 +336,7 @@ def node_seats(name: NodeName) -> list[NodeName]:
     return [NodeName(f"{zone}/{letter}{seat[1:]}") for letter in "gw"]
 
 
-def matrix_rows(plan: Plan, effective: list[tuple[FaultKind, int]]) -> list[str]:
+def matrix_rows(plan: RunPlan, effective: list[tuple[FaultKind, int]]) -> list[str]:
     """Return the rows of the fault matrix that a run covered.
 
     Args:

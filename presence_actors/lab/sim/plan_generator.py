@@ -1,4 +1,11 @@
-"""Draws a plan from a seed: each run has its own cluster, users, leases and fault weights."""
+"""Draws a plan from a seed: each run has its own cluster, users, leases and fault weights.
+
+Each run omits some kinds of fault, which lets the others reach deeper states (swarm testing). All
+leases and the horizon are short enough to expire within a run.
+
+Odd seeds run as nodes. Most of these plans partition and disturb whole nodes, and the others single
+seats. No fault comes between the two seats of a node.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +31,10 @@ from presence_actors.lab.sim.permissions.workload import (
 )
 from presence_actors.lab.sim.plan import (
     Change,
-    Fault,
     FaultKind,
     Persona,
-    Plan,
+    PlannedFault,
+    RunPlan,
     is_gateway,
     is_worker,
     node_seats,
@@ -56,7 +63,7 @@ __all__ = [
     "with_room_to_move",
 ]
 
-# Draws the faults of a plan: their kinds, times, victims and strengths.
+# Faults: their kinds, times, victims and strengths.
 
 _KIND_PROBABILITY: Final = 0.7
 #: The approximate length of a long partition, in horizons.
@@ -74,7 +81,7 @@ def fits(topology: str, hosts: list[NodeName]) -> bool:
     return True
 
 
-def all_seats(plan: Plan, names: Sequence[NodeName]) -> list[NodeName]:
+def all_seats(plan: RunPlan, names: Sequence[NodeName]) -> list[NodeName]:
     """Return these names and all that share a process with one of them."""
     if not plan.nodes:
         return list(names)
@@ -85,14 +92,14 @@ def all_seats(plan: Plan, names: Sequence[NodeName]) -> list[NodeName]:
 class FaultGenerator:
     """Draws a sequence of faults that sometimes overlap and are otherwise separated by gaps."""
 
-    plan: Plan
+    plan: RunPlan
     kinds: Sequence[FaultKind]
     topology: str | None
     #: What network faults hit: `nodes`, `seats` or `stores`.
     links: str
     random: Random
 
-    def faults(self) -> list[Fault]:
+    def faults(self) -> list[PlannedFault]:
         """Return the faults of the run, ordered by start time."""
         random, plan = self.random, self.plan
         weights = {
@@ -101,7 +108,7 @@ class FaultGenerator:
         if not weights and self.kinds:
             weights = {random.choice(list(self.kinds)): 1.0}
         mean_gap = random.choice([2_000, 6_000, 15_000])
-        faults: list[Fault] = []
+        faults: list[PlannedFault] = []
         at = WARM_UP_MS + random.randrange(4_000)
         while weights and at < plan.span_ms:
             (kind,) = random.choices(list(weights), list(weights.values()))
@@ -160,14 +167,14 @@ class FaultGenerator:
                     pairs.append((one, other))
         return pairs
 
-    def _fault(self, kind: FaultKind, at: int) -> Fault:
+    def _fault(self, kind: FaultKind, at: int) -> PlannedFault:
         random, span = self.random, self._span(kind)
         match kind:
             case FaultKind.CUT | FaultKind.FLAP | FaultKind.STAGED:
                 topology = self.topology or self._topology()
                 pairs = self._cut_pairs(topology)
                 period = random.choice([500, 2_000, 10_000]) if kind is FaultKind.FLAP else 0
-                return Fault(
+                return PlannedFault(
                     kind=kind,
                     at_ms=at,
                     span_ms=max(span, 2 * period),
@@ -176,7 +183,7 @@ class FaultGenerator:
                     amount=period,
                 )
             case FaultKind.CLOCK | FaultKind.DRIFT:
-                return Fault(
+                return PlannedFault(
                     kind=kind,
                     at_ms=at,
                     span_ms=span,
@@ -188,25 +195,25 @@ class FaultGenerator:
                 drift = self.plan.knobs.drift_ms_max
                 ahead = random.choice([drift + 50, 3_600_000, 315_360_000_000, -1])
                 pairs = [(workers[0], workers[1])]
-                return Fault(kind=kind, at_ms=at, span_ms=1, pairs=pairs, amount=ahead)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=1, pairs=pairs, amount=ahead)
             case FaultKind.CRASH | FaultKind.ZOMBIE:
                 where = self._sample_processes(is_worker, 2 if kind is FaultKind.CRASH else 1)
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=where)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=span, where=where)
             case FaultKind.ROLLING:
                 where = self._sample_processes(random.choice([is_worker, None]), 9)
                 least = (2_000 if self.plan.nodes else 4_000) * len(where)
-                return Fault(kind=kind, at_ms=at, span_ms=max(span, least), where=where)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=max(span, least), where=where)
             case FaultKind.DRAIN | FaultKind.STORM | FaultKind.CLIENT_CUT | FaultKind.GARBAGE:
                 most = 1 if kind is FaultKind.DRAIN else 3
                 share = random.choice([0.3, 1.0]) if kind is FaultKind.CLIENT_CUT else 0
                 where = self._sample_hosts(is_gateway, most)
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=where, amount=share)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=span, where=where, amount=share)
             case FaultKind.GATEWAY_CRASH | FaultKind.PAUSE:
                 where = self._sample_processes(None if kind is FaultKind.PAUSE else is_gateway, 1)
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=where)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=span, where=where)
             case _:
                 where, amount = self._sample_linked(), self._amount(kind)
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=where, amount=amount)
+                return PlannedFault(kind=kind, at_ms=at, span_ms=span, where=where, amount=amount)
 
     def _topology(self) -> str:
         return self.random.choice([name for name in TOPOLOGIES if fits(name, self._cut_hosts())])
@@ -238,10 +245,7 @@ class FaultGenerator:
                 return 0.0
 
 
-# Draws the plan of the scenario `changes`, in which an operator scales and restarts the zones.
-#
-# The plan's hosts are the largest size, at which the run begins. Faults spare the first part of the
-# run, so that `change_checks` can require changes alone to go unnoticed.
+# The scenario `changes`, in which an operator scales and restarts the zones.
 
 CHANGES: Final = "changes"
 CHANGE_FAULTS: Final = (
@@ -264,15 +268,19 @@ _RESTART_SHARE: Final = 0.3
 _SPARED: Final = 0.6
 
 
-def with_room_to_move(plan: Plan) -> Plan:
+def with_room_to_move(plan: RunPlan) -> RunPlan:
     """Return a plan with enough workers, gateways and shards for every kind of change."""
     workers = 3 if plan.zones[1:] else 4
     gateways = workers if plan.nodes else max(2, plan.gateways)
     return replace(plan, workers=workers, gateways=gateways, shards=3, replicas=2)
 
 
-def with_changes(plan: Plan, faults: list[Fault]) -> tuple[Plan, list[Fault]]:
-    """Return a plan with its changes, and those faults that it keeps."""
+def with_changes(plan: RunPlan, faults: list[PlannedFault]) -> tuple[RunPlan, list[PlannedFault]]:
+    """Return a plan with its changes, and those faults that it keeps.
+
+    The plan's hosts are the largest size, at which the run begins. Faults spare the first part of
+    the run, so that a checker can require changes alone to go unnoticed.
+    """
     random = Random(f"{plan.seed}/changes")
     spared_ms = random.uniform(0, _SPARED) * plan.span_ms
     changes: list[Change] = []
@@ -296,18 +304,12 @@ def _with_first_gateway(persona: Persona) -> Persona:
     return replace(persona, gateways=list(dict.fromkeys([*persona.gateways, first])))
 
 
-# Draws a plan from a seed: each run has its own cluster, users, leases and fault weights.
-#
-# Each run omits some kinds of fault, which lets the others reach deeper states (swarm testing). All
-# leases and the horizon are short enough to expire within a run.
-#
-# Odd seeds run as nodes. Most of these plans partition and disturb whole nodes, and the others
-# single seats. No fault comes between the two seats of a node.
+# The whole plan.
 
 #: The default length of a run.
 SPAN_MS: Final = 300_000
-#: In a shorter run some seeds have no time for a fault: there are none at the end (`Plan.quiet_ms`,
-#: at most 77 s) or at the beginning (at most 12 s).
+#: In a shorter run some seeds have no time for a fault: there are none at the end
+#: (`RunPlan.quiet_ms`, at most 77 s) or at the beginning (at most 12 s).
 SPAN_MS_MIN: Final = 90_000
 #: The mean time between two moves of workers, and between two restarts with disks.
 _RARE_GAP_MS: Final = 40_000
@@ -398,7 +400,7 @@ def _has_disks(seed: int, options: Options) -> bool:
     return is_drawn or SCENARIOS[options.scenario] == _RESTARTS
 
 
-def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
+def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     """Return the plan of a seed.
 
     Raises:
@@ -440,7 +442,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     return plan
 
 
-def _promise(seed: int, options: Options) -> Plan:
+def _promise(seed: int, options: Options) -> RunPlan:
     kept = Options(
         PROMISE, faults=options.faults, people=options.people, nodes=options.nodes or None
     )
@@ -480,7 +482,7 @@ def _kinds(options: Options) -> tuple[FaultKind, ...]:
     return kinds
 
 
-def _cluster(seed: int, options: Options, random: Random) -> Plan:
+def _cluster(seed: int, options: Options, random: Random) -> RunPlan:
     """Draw the shape and the settings of the cluster, as a plan without users and faults."""
     nodes, wants_zones = has_nodes(seed, options), options.topology == "zone-cut"
     zones = ["a", "b"] if random.random() < 0.2 or wants_zones else ["a"]  # noqa: PLR2004
@@ -491,7 +493,7 @@ def _cluster(seed: int, options: Options, random: Random) -> Plan:
         options.scenario not in (_STILL, PERMISSIONS)
         and Random(f"{seed}/shards").random() < _MANY_SHARDS
     )
-    return Plan(
+    return RunPlan(
         seed=seed,
         zones=zones,
         workers=workers,
@@ -507,7 +509,7 @@ def _cluster(seed: int, options: Options, random: Random) -> Plan:
     )
 
 
-def _links(plan: Plan, topology: str | None) -> str:
+def _links(plan: RunPlan, topology: str | None) -> str:
     """Draw what the network faults hit. A topology that needs more hosts gets the seats."""
     workers = [name for name in plan.hosts if is_worker(name)]
     if not plan.nodes or (topology is not None and not fits(topology, workers)):
@@ -515,16 +517,16 @@ def _links(plan: Plan, topology: str | None) -> str:
     return Random(f"{plan.seed}/links").choices(list(_LINKS), list(_LINKS.values()))[0]
 
 
-def _moves(plan: Plan) -> list[Fault]:
+def _moves(plan: RunPlan) -> list[PlannedFault]:
     """Draw late starts (never of a zone's first worker) and restarts on other machines."""
     random = Random(f"{plan.seed}/moves")
-    faults: list[Fault] = []
+    faults: list[PlannedFault] = []
     workers = [name for name in plan.hosts if is_worker(name)]
     for zone in plan.zones:
         in_zone = [name for name in workers if zone_of(name) == zone]
         late = random.sample(in_zone[1:], random.randrange(len(in_zone)))
         faults += [
-            Fault(
+            PlannedFault(
                 kind=FaultKind.LATE,
                 at_ms=0,
                 span_ms=int(random.uniform(0.05, 0.6) * plan.span_ms),
@@ -538,21 +540,21 @@ def _moves(plan: Plan) -> list[Fault]:
         other = random.choice([one for one in workers if zone_of(one) == zone_of(mover)])
         span_ms = random.randrange(500, 2 * plan.knobs.grace_gateway_ms)
         faults.append(
-            Fault(kind=FaultKind.MOVE, at_ms=at_ms, span_ms=span_ms, pairs=[(mover, other)])
+            PlannedFault(kind=FaultKind.MOVE, at_ms=at_ms, span_ms=span_ms, pairs=[(mover, other)])
         )
     return faults
 
 
-def _restarts(plan: Plan) -> list[Fault]:
+def _restarts(plan: RunPlan) -> list[PlannedFault]:
     """Draw restarts of one worker or of a whole zone. `amount` is the age of an older disk."""
     random = Random(f"{plan.seed}/restarts")
-    faults: list[Fault] = []
+    faults: list[PlannedFault] = []
     at_ms = WARM_UP_MS
     while (at_ms := at_ms + int(random.expovariate(1 / _RARE_GAP_MS))) < plan.span_ms:
         worker, kind = random.choice([*filter(is_worker, plan.hosts)]), random.choice(_RESTARTS)
         zone = [name for name in plan.hosts if zone_of(name) == zone_of(worker) and name != worker]
         faults.append(
-            Fault(
+            PlannedFault(
                 kind=kind,
                 at_ms=at_ms,
                 span_ms=random.randrange(500, plan.knobs.grace_gateway_ms),
@@ -565,7 +567,7 @@ def _restarts(plan: Plan) -> list[Fault]:
     return faults
 
 
-def _with_hosts(plan: Plan, hosts: int) -> Plan:
+def _with_hosts(plan: RunPlan, hosts: int) -> RunPlan:
     """Reduce a plan to at most `hosts` hosts: remove whole nodes, or gateways before workers."""
     zones, workers, gateways = len(plan.zones), plan.workers, plan.gateways
     while (workers + gateways) * zones > hosts:
@@ -595,7 +597,7 @@ def _with_hosts(plan: Plan, hosts: int) -> Plan:
     return msgspec.structs.replace(small, dead=[], lost=[])
 
 
-def _on_hosts(fault: Fault, left: list[NodeName]) -> Fault | None:
+def _on_hosts(fault: PlannedFault, left: list[NodeName]) -> PlannedFault | None:
     """Restrict a fault to the remaining hosts. Return None if it has no target left."""
     where = [name for name in fault.where if name in left]
     pairs = [pair for pair in fault.pairs if pair[0] in left and pair[1] in left]
@@ -648,8 +650,8 @@ def _knobs(random: Random) -> Knobs:
     ).check()
 
 
-def _losses(plan: Plan, random: Random) -> tuple[list[NodeName], list[NodeName]]:
-    """Draw `Plan.dead` and `Plan.lost`, sparing one gateway and one replica of each shard."""
+def _losses(plan: RunPlan, random: Random) -> tuple[list[NodeName], list[NodeName]]:
+    """Draw `RunPlan.dead` and `RunPlan.lost`, sparing one gateway and one replica of each shard."""
     if plan.zones[1:] or random.random() < 0.6:  # noqa: PLR2004
         return [], []
     workers = [name for name in plan.hosts if is_worker(name)]

@@ -1,147 +1,92 @@
-"""Executes a plan in two phases and produces a verdict.
-
-In the first phase, faults and users follow the plan, and the checkers run at every step. In the
-second, a core of processes is healed, the rest stay broken, and users stop acting. After
-`Plan.quiet_ms` the core's state must match the ground truth exactly.
-"""
+"""Plays a scenario step by step, and turns its end into a verdict."""
 
 from __future__ import annotations
 
-from functools import partial
+import traceback
+from typing import Final
 
-from presence_actors.lab.sim.cluster.network import Cut, TrafficMeter
-from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.history import History
-from presence_actors.lab.sim.nemesis import Nemesis
-from presence_actors.lab.sim.permissions.scenario import PermissionsRun
+from presence_actors.errors import InvariantBroken
+from presence_actors.lab.sim.permissions.scenario import Permissions
 from presence_actors.lab.sim.permissions.workload import PERMISSIONS
-from presence_actors.lab.sim.plan import Change, FaultKind, Plan
+from presence_actors.lab.sim.plan import COLUMNS, matrix_rows
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.promise.plans import PROMISE
-from presence_actors.lab.sim.promise.scenario import PromiseRun
-from presence_actors.lab.sim.swarm.availability import Availability
-from presence_actors.lab.sim.swarm.scenario import Checkers, Violation
-from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
-from presence_actors.lab.sim.swarm.workload import AppServers, Workload
-from presence_actors.lab.sim.verdict import Outcome, Verdict, first_violation, verdict_of
+from presence_actors.lab.sim.promise.scenario import Promise
+from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.swarm.scenario import Swarm
+from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 
-__all__ = ["Outcome", "Run", "Verdict", "new_run", "run_seed"]
+__all__ = ["Run", "new_run", "run_seed"]
+
+_TRACEBACK_LINES: Final = 12
 
 
 class Run:
-    """Connects a world, a workload, a nemesis and the checkers, and advances them in steps."""
+    """Advances the world of a scenario until its end or its first violation."""
 
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self.world = World(
-            plan.config(),
-            seed=plan.seed,
-            zones=tuple(plan.zones),
-            late=[name for one in plan.faults if one.kind is FaultKind.LATE for name in one.where],
-            disks=plan.disks,
-        )
-        self.history = History()
-        self.nemesis = Nemesis(self.world, self._log)
-        self.workload = Workload(self.world, plan, self.history)
-        self.app = AppServers(self.world, plan, self.history)
-        self.scene = Scene(plan, self.world, self.history, self.nemesis, self.app)
-        self.checkers = Checkers(self.scene)
-        self.availability = Availability(self.scene)
+    def __init__(self, scenario: Scenario) -> None:
+        self.scenario = scenario
+        self.world = scenario.world
 
     def execute(self) -> Verdict:
-        """Run both phases, stopping at the first violation, and return the verdict."""
-        violation = first_violation(self.world, self._phases)
+        """Play the scenario, and return the verdict. An exception counts as a violation."""
+        try:
+            violation = self._play()
+        except InvariantBroken as error:
+            violation = self._violation("a machine's own check", [str(error)])
+        except Exception:  # noqa: BLE001  # any exception is a finding of this seed
+            last = traceback.format_exc().strip().splitlines()[-_TRACEBACK_LINES:]
+            violation = self._violation("no machine raises", last)
         if violation is not None:
-            self._log(f"* {violation}")
-        looked, operations = self.checkers.by_invariant, self.availability.tallies()
-        return verdict_of(
-            self.plan, self.world, self.nemesis.injected, violation, looked, operations
-        )
+            self.scenario.log_violation(violation)
+        return self._verdict(violation)
 
-    def _phases(self) -> Violation | None:
-        self.workload.begin()
-        self.app.begin()
-        self.nemesis.schedule(self.plan.faults)
-        for change in self.plan.changes:
-            self.world.after(change.at_ms, partial(self._change, change))
-        violation = self._until(self.plan.span_ms)
-        if violation is None and self.plan.changes:
-            violation = self._finish_changes()
-        if violation is None:
-            self._end_faults()
-            end_ms = self.world.elapsed_ms + self.plan.quiet_ms
-            # Let the core sync first. Otherwise the heal could remove its only source of state.
-            while violation is None and not self.scene.has_ready_core():
-                if self.world.elapsed_ms >= end_ms:
-                    break
-                self.world.open_shards()
-                violation = self._until(self.world.elapsed_ms + STEP_MS)
-        if violation is None:
-            self._heal()
-            violation = self._until(self.world.elapsed_ms + self.plan.quiet_ms)
-        return violation or self.checkers.end()
-
-    def _change(self, change: Change) -> None:
-        self._log(f"! {change}")
-        rollout = self.world.rollout(change.zone)
-        rollout.scale(workers=change.workers, gateways=change.gateways, replicas=change.replicas)
-        if change.restarts:
-            rollout.restart()
-
-    def _finish_changes(self) -> Violation | None:
-        """End the faults, and give each process the time for a drain and a restart."""
-        self._end_faults()
-        world = self.world
-        end_ms = world.elapsed_ms + len(self.plan.hosts) * self.plan.quiet_ms
-        while any(one.step is not None for one in world.rollouts.values()):
-            violation = self._until(world.elapsed_ms + STEP_MS)
-            if violation is not None or world.elapsed_ms >= end_ms:
-                return violation
-        return None
-
-    def _until(self, end_ms: int) -> Violation | None:
-        while self.world.elapsed_ms < end_ms:
-            self.world.run(min(STEP_MS, end_ms - self.world.elapsed_ms))
-            self.scene.observe()
-            self.availability.observe()
-            violation = self.checkers.step()
+    def _play(self) -> Violation | None:
+        for span_ms in self.scenario.steps():
+            self.world.run(span_ms)
+            violation = self.scenario.check_step()
             if violation is not None:
                 return violation
-        return None
+        return self.scenario.check_end()
 
-    def _end_faults(self) -> None:
-        self.nemesis.heal()
-        self.world.network.heal()
-        self.world.relink(*self.plan.hosts)
-        meter = self.world.network.meter = TrafficMeter(frozenset(self.plan.core))
-        meter.note_stored(self.scene.replicas(core=True))
+    def _violation(self, invariant: str, what: list[str]) -> Violation:
+        return Violation(invariant=invariant, at_ms=self.world.elapsed_ms, what=what)
 
-    def _heal(self) -> None:
-        world, plan = self.world, self.plan
-        for name in plan.dead:
-            if world.processes[name].alive:
-                world.kill(name, restart_after_ms=None)
-        rest = Cut()
-        pairs = [(one, other) for one in plan.lost for other in plan.core]
-        world.network.impair(rest, [*pairs, *((other, one) for one, other in pairs)])
-        world.relink(*plan.core)
-        self.workload.quiesce()
-        self.app.quiesce()
-        self.scene.healed_ms = world.elapsed_ms
-        losses = f"; dead: {', '.join(plan.dead)}" if plan.dead else ""
-        losses += f"; cut off: {', '.join(plan.lost)}" if plan.lost else ""
-        self._log(f"! the core heals{losses}")
+    def _verdict(self, violation: Violation | None) -> Verdict:
+        plan, world, looked = self.scenario.plan, self.world, self.scenario.cases()
+        took_effect = [
+            (one.fault.kind, (one.ended_ms or world.elapsed_ms) - one.began_ms)
+            for one in self.scenario.injected()
+            if one.took_effect
+        ]
+        effective = [kind for kind, _ in took_effect]
+        if violation is not None:
+            outcome = Outcome.INVALID
+        elif plan.faults and not effective:
+            outcome = Outcome.UNKNOWN
+        else:
+            outcome = Outcome.VALID
+        columns = [column for column, names in COLUMNS.items() if any(map(looked.get, names))]
+        return Verdict(
+            seed=plan.seed,
+            outcome=outcome,
+            violation=violation,
+            virtual_ms=world.elapsed_ms,
+            faults={str(kind): effective.count(kind) for kind in sorted(set(effective))},
+            planned=len(plan.faults),
+            cells=[(row, column) for row in matrix_rows(plan, took_effect) for column in columns],
+            trace_hash=world.trace_hash,
+            looked=dict(sorted(looked.items())),
+            operations=self.scenario.operations(),
+        )
 
-    def _log(self, what: str) -> None:
-        self.history.log(self.world.elapsed_ms, what)
 
-
-def new_run(seed: int, options: Options) -> Run | PermissionsRun | PromiseRun:
+def new_run(seed: int, options: Options) -> Run:
     """Draw the plan of a seed, and return its run."""
     plan = draw_plan(seed, options)
     if options.scenario == PROMISE:
-        return PromiseRun(plan)
-    return PermissionsRun(plan) if options.scenario == PERMISSIONS else Run(plan)
+        return Run(Promise(plan))
+    return Run(Permissions(plan) if options.scenario == PERMISSIONS else Swarm(plan))
 
 
 def run_seed(seed: int, options: Options) -> Verdict:

@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
-from presence_actors.lab.sim.run import Verdict, run_seed
+from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.verdict import Verdict
 
 __all__ = ["shrink"]
 

@@ -1,4 +1,4 @@
-"""Turns the end of a run into a verdict: `valid`, `invalid` or `unknown`.
+"""Describes the result of a run: `valid`, `invalid` or `unknown`, and what the run covered.
 
 A verdict is `unknown` if faults were planned and none took effect, because such a run proves
 nothing.
@@ -7,22 +7,33 @@ nothing.
 from __future__ import annotations
 
 import enum
-import traceback
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
 
-from presence_actors.errors import InvariantBroken
-from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.nemesis import Injected
-from presence_actors.lab.sim.plan import Plan, matrix_rows
-from presence_actors.lab.sim.swarm.availability import Tallies
-from presence_actors.lab.sim.swarm.scenario import COLUMNS, Violation
+from presence_actors.lab.sim.history import CallOutcome, Op
 
-__all__ = ["Outcome", "Verdict", "first_violation", "verdict_of"]
+__all__ = [
+    "Outcome",
+    "Side",
+    "Tallies",
+    "Tally",
+    "Verdict",
+    "Violation",
+    "merge_tallies",
+    "tally_lines",
+]
 
-_TRACEBACK_LINES: Final = 12
+
+class Violation(msgspec.Struct, frozen=True, kw_only=True):
+    """A violated invariant, with the time and the checker's messages."""
+
+    invariant: str
+    at_ms: int
+    what: list[str]
+
+    def __str__(self) -> str:
+        return f"{self.invariant} at {self.at_ms} ms: " + "\n    ".join(self.what)
 
 
 class Outcome(enum.StrEnum):
@@ -31,6 +42,87 @@ class Outcome(enum.StrEnum):
     VALID = "valid"
     INVALID = "invalid"
     UNKNOWN = "unknown"
+
+
+class Side(enum.StrEnum):
+    """A gateway's connectivity at the time of a request."""
+
+    CALM = "calm"
+    #: During a fault, the gateway reached most of its workers, some, or none that could answer.
+    MOST = "most workers in reach"
+    FEW = "few workers in reach"
+    NONE = "no replica in reach"
+
+
+class Tally(msgspec.Struct):
+    """Counts of requests and answers, with a latency histogram."""
+
+    asked: int = 0
+    answered: int = 0
+    #: {latency in milliseconds: number of answers}.
+    times: dict[int, int] = {}
+
+    def add(self, op: Op) -> None:
+        """Count one operation."""
+        self.asked += 1
+        if op.outcome is CallOutcome.OK and op.took_ms is not None:
+            self.answered += 1
+            self.times[op.took_ms] = self.times.get(op.took_ms, 0) + 1
+
+    def merge(self, other: Tally) -> None:
+        """Add the counts of another tally."""
+        self.asked += other.asked
+        self.answered += other.answered
+        for took_ms, count in other.times.items():
+            self.times[took_ms] = self.times.get(took_ms, 0) + count
+
+    def percentile(self, share: float) -> int | None:
+        """Return the latency in ms that covers this share of the answers; None without answers.
+
+        >>> Tally(2, 2, {5: 1, 9: 1}).percentile(0.5), Tally(2, 2, {5: 1, 9: 1}).percentile(0.99)
+        (5, 9)
+        """
+        passed = 0
+        for took_ms, count in sorted(self.times.items()):
+            passed += count
+            if passed >= share * self.answered:
+                return took_ms
+        return None
+
+    def as_json(self) -> dict[str, object]:
+        """Return the counts and percentiles for JSON output."""
+        return {
+            "asked": self.asked,
+            "answered": self.answered,
+            **{f"p{name}_ms": self.percentile(share) for name, share in _SHARES.items()},
+        }
+
+    def __str__(self) -> str:
+        counts = f"{self.answered:,} of {self.asked:,} answered"
+        parts = [f"p{name} {self.percentile(share)} ms" for name, share in _SHARES.items()]
+        return ", ".join([counts, *(parts if self.answered else [])])
+
+
+#: {kind of request: {side: tally}}.
+Tallies = dict[str, dict[str, Tally]]
+_SHARES: Final = {"50": 0.5, "99": 0.99, "99.9": 0.999}
+
+
+def merge_tallies(into: Tallies, other: Tallies) -> None:
+    """Add the tallies of another run."""
+    for what, sides in other.items():
+        for side, tally in sides.items():
+            into.setdefault(what, {}).setdefault(side, Tally(times={})).merge(tally)
+
+
+def tally_lines(tallies: Tallies) -> list[str]:
+    """Format the tallies as human-readable lines."""
+    return [
+        f"{what}, {side}: {sides[side]}"
+        for what, sides in sorted(tallies.items())
+        for side in Side
+        if side in sides
+    ]
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,52 +142,3 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     looked: dict[str, int]
     #: Answer counts and latencies (I16).
     operations: Tallies
-
-
-def first_violation(world: World, phases: Callable[[], Violation | None]) -> Violation | None:
-    """Run the phases of a run. An exception counts as a violation."""
-    try:
-        return phases()
-    except InvariantBroken as error:
-        return Violation(
-            invariant="a machine's own check", at_ms=world.elapsed_ms, what=[str(error)]
-        )
-    except Exception:  # noqa: BLE001  # any exception is a finding of this seed
-        last = traceback.format_exc().strip().splitlines()[-_TRACEBACK_LINES:]
-        return Violation(invariant="no machine raises", at_ms=world.elapsed_ms, what=last)
-
-
-def verdict_of(
-    plan: Plan,
-    world: World,
-    injected: list[Injected],
-    violation: Violation | None,
-    looked: dict[str, int],
-    operations: Tallies | None = None,
-) -> Verdict:
-    """Return the verdict of a run that has ended."""
-    took_effect = [
-        (one.fault.kind, (one.ended_ms or world.elapsed_ms) - one.began_ms)
-        for one in injected
-        if one.took_effect
-    ]
-    effective = [kind for kind, _ in took_effect]
-    if violation is not None:
-        outcome = Outcome.INVALID
-    elif plan.faults and not effective:
-        outcome = Outcome.UNKNOWN
-    else:
-        outcome = Outcome.VALID
-    columns = [column for column, names in COLUMNS.items() if any(map(looked.get, names))]
-    return Verdict(
-        seed=plan.seed,
-        outcome=outcome,
-        violation=violation,
-        virtual_ms=world.elapsed_ms,
-        faults={str(kind): effective.count(kind) for kind in sorted(set(effective))},
-        planned=len(plan.faults),
-        cells=[(row, column) for row in matrix_rows(plan, took_effect) for column in columns],
-        trace_hash=world.trace_hash,
-        looked=dict(sorted(looked.items())),
-        operations=operations or {},
-    )

@@ -18,11 +18,11 @@ from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.real.zones import Zones
 from presence_actors.lab.experiments.schedule import (
     Action,
-    Fault,
-    FaultKind,
     Form,
     Layout,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
     Verb,
 )
@@ -72,7 +72,7 @@ class Bed:
     def sample_links(self) -> list[LinkSample]:
         return [LinkSample(f"a/g1/{self.incarnation}", SystemClock().now().wall, [], 0)]
 
-    def set_faults(self, _faults: list[Fault]) -> None:
+    def set_faults(self, _faults: list[SiteFault]) -> None:
         pass
 
     def fault_hits(self) -> int:
@@ -87,7 +87,7 @@ def schedule_of(*actions: Action, initial=(), end_ms=60_000, clocks_ms=(0, 0)) -
         seed=0,
         layout=Layout(sites=2, form=Form.NODES),
         clocks_ms=clocks_ms,
-        faults=(Fault(kind=FaultKind.CLIENT_CUT, start_ms=100, end_ms=900, site=1),),
+        faults=(SiteFault(kind=SiteFaultKind.CLIENT_CUT, start_ms=100, end_ms=900, site=1),),
         end_ms=end_ms,
         initial=initial,
         bulk_users=0,

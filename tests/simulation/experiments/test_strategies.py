@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy
 from presence_actors.lab.experiments.history import History
 from presence_actors.lab.experiments.judge import judge
-from presence_actors.lab.experiments.results import Rule, Run, Verdict
+from presence_actors.lab.experiments.results import Rule, RunResult, Verdict
 from presence_actors.lab.experiments.schedule import (
     Action,
-    Fault,
-    FaultKind,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
     Verb,
 )
@@ -42,7 +42,7 @@ def play(variant: Variant, experiment: Experiment, schedule: Schedule) -> Histor
     return variant.play(experiment, schedule, lambda *_: None)
 
 
-def run(label: str, topology: str, **parameters) -> Run:
+def run(label: str, topology: str, **parameters) -> RunResult:
     experiment = Experiment(topology=topology, **{"users": 60, "actions": 3, **parameters})
     schedule = draw_schedule(experiment, seed=7)
     return judge(experiment, schedule, play(VARIANTS[label], experiment, schedule))
@@ -166,9 +166,9 @@ def test_gossip_that_marks_takes_no_old_list_for_a_sign_of_life():
     experiment = Experiment(topology="islands", users=1, actions=0)
     # Site 1 hears site 2 for longer than site 0 does, and later reaches site 0 again.
     faults = (
-        Fault(kind=FaultKind.CUT, start_ms=10_000, end_ms=None, links=((2, 0),)),
-        Fault(kind=FaultKind.CUT, start_ms=10_000, end_ms=40_000, links=((1, 0),)),
-        Fault(kind=FaultKind.CUT, start_ms=20_000, end_ms=None, links=((2, 1),)),
+        SiteFault(kind=SiteFaultKind.CUT, start_ms=10_000, end_ms=None, links=((2, 0),)),
+        SiteFault(kind=SiteFaultKind.CUT, start_ms=10_000, end_ms=40_000, links=((1, 0),)),
+        SiteFault(kind=SiteFaultKind.CUT, start_ms=20_000, end_ms=None, links=((2, 1),)),
     )
     schedule = replace(draw_schedule(experiment, seed=7), initial=(2,), faults=faults)
     beliefs = play(VARIANTS["gossip-marked"], experiment, schedule).beliefs

@@ -36,7 +36,7 @@ __all__ = [
     "steps_text",
 ]
 
-# Prints what `presence experiment list` explains: topologies, strategies and targets.
+# The catalogue.
 
 _TARGETS: Final = {
     Target.SIM: "The real machines in virtual time. Equal seeds give equal results.",
@@ -72,7 +72,7 @@ def _left_out(target: Target) -> list[str]:
     ]
 
 
-# Shows the progress of trials: a bar on a terminal, otherwise a line every ten seconds.
+# Progress: a bar on a terminal, otherwise a line every ten seconds.
 
 _BAR_COLUMNS: Final = 20
 _LINE_SECONDS: Final = 10.0
@@ -138,7 +138,7 @@ def _title(trial: Trial) -> str:
     return f"{trial.experiment.topology}, {trial.contender.label}, seed {trial.seed}"
 
 
-# Prints the results of experiments.
+# Results.
 
 #: The measures beside the verdict, and those of a second table. The report has all.
 _BESIDE: Final = tuple(key for pair in OFFLINE_COUNTS for key in pair)

@@ -1,4 +1,8 @@
-"""The testbed of `--on hosts`: each site is a zone on the network of a machine of its own."""
+"""The testbed of `--on hosts`: each site is a zone on the network of a machine of its own.
+
+The service runs as in production, without injected faults. The devices have a further machine,
+which no fault affects.
+"""
 
 from __future__ import annotations
 
@@ -21,20 +25,16 @@ from presence_actors.lab.experiments.history import Progress
 from presence_actors.lab.experiments.real.network import BRIDGE, Machine, Network, why_unavailable
 from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
 from presence_actors.lab.experiments.schedule import (
-    Fault,
-    FaultKind,
     Form,
     Layout,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     site_name,
 )
 
 __all__ = ["Impairment", "PacketRelay", "running", "why_left_out"]
 
-# Cuts, drops and delays the packets between machines, and counts the packets that it hits.
-#
-# Each impaired direction is cut in the kernel. The relay receives a copy of every dropped packet.
-# For loss and delay it sends that copy on, since many kernels are built without `netem`.
 
 _ETH_P_IP: Final = 0x0800
 _SOL_PACKET: Final = 263
@@ -58,6 +58,9 @@ class Impairment(NamedTuple):
 
 class PacketRelay:
     """Impairs a network from a thread of its own, inside its `with` block.
+
+    Each impaired direction is cut in the kernel. The relay receives a copy of every dropped packet.
+    For loss and delay it sends that copy on, since many kernels are built without `netem`.
 
     Args:
         network: The machines. The relay takes over their cuts.
@@ -122,11 +125,6 @@ class PacketRelay:
             heapq.heappush(self._delayed, (due, next(self._arrivals), frame))
 
 
-# The testbed of `--on hosts`: each site is a zone on the network of a machine of its own.
-#
-# The service runs as in production, without injected faults. The devices have a further machine,
-# which no fault affects.
-
 _MACHINES_MAX: Final = 3
 _PORT: Final = 4000
 _LINK_PORT: Final = 4050
@@ -187,10 +185,10 @@ def _shifted_clock(machine: Machine, ahead_ms: int) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(paths)}
 
 
-def _impairment(fault: Fault) -> Impairment:
-    if fault.kind is FaultKind.DELAY:
+def _impairment(fault: SiteFault) -> Impairment:
+    if fault.kind is SiteFaultKind.DELAY:
         return Impairment(delay_ms=fault.amount)
-    return Impairment(loss=fault.amount if fault.kind is FaultKind.LOSS else 1)
+    return Impairment(loss=fault.amount if fault.kind is SiteFaultKind.LOSS else 1)
 
 
 class _Hosts:
@@ -199,7 +197,7 @@ class _Hosts:
         self._machines = machines
         self._relay = relay
 
-    def set_faults(self, faults: Sequence[Fault]) -> None:
+    def set_faults(self, faults: Sequence[SiteFault]) -> None:
         self._relay.impair(
             {
                 (self._machines[sender], self._machines[receiver]): _impairment(fault)

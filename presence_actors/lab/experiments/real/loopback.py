@@ -20,7 +20,7 @@ from presence_actors.lab.experiments.ours import (
     zones_of,
 )
 from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
-from presence_actors.lab.experiments.schedule import Fault, FaultKind, Schedule
+from presence_actors.lab.experiments.schedule import Schedule, SiteFault, SiteFaultKind
 
 __all__ = ["injected", "running"]
 
@@ -44,7 +44,7 @@ def running(
         yield testbed
 
 
-def injected(schedule: Schedule, faults: Sequence[Fault]) -> list[directory.Fault]:
+def injected(schedule: Schedule, faults: Sequence[SiteFault]) -> list[directory.Fault]:
     """Return the faults of links and clocks that stand for a schedule's active faults."""
     layout = schedule.layout
     clocks = [
@@ -58,10 +58,10 @@ def injected(schedule: Schedule, faults: Sequence[Fault]) -> list[directory.Faul
     ]
 
 
-def _on_link(fault: Fault, sender: NodeName, receiver: NodeName) -> directory.Fault:
-    if fault.kind is FaultKind.LOSS:
+def _on_link(fault: SiteFault, sender: NodeName, receiver: NodeName) -> directory.Fault:
+    if fault.kind is SiteFaultKind.LOSS:
         return directory.Fault("loss", sender, receiver, loss=fault.amount)
-    if fault.kind is FaultKind.DELAY:
+    if fault.kind is SiteFaultKind.DELAY:
         return directory.Fault("delay", sender, receiver, delay_ms=round(fault.amount))
     return directory.Fault("cut", sender, receiver)
 
@@ -71,7 +71,7 @@ class _Loopback:
         self.zones = zones
         self._schedule = schedule
 
-    def set_faults(self, faults: Sequence[Fault]) -> None:
+    def set_faults(self, faults: Sequence[SiteFault]) -> None:
         wanted = injected(self._schedule, faults)
 
         def set_in(cluster: ClusterProcess) -> None:

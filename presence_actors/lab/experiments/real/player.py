@@ -1,4 +1,9 @@
-"""Plays a schedule in real time on a testbed, and records what the watchers show."""
+"""Plays a schedule in real time on a testbed, and records what the watchers show.
+
+Three tasks keep to the schedule side by side: the users' actions, the faults, and the samples of
+the traffic. A failure of the player or of a process ends the run with an error. Otherwise the judge
+would count its effects against the service.
+"""
 
 from __future__ import annotations
 
@@ -51,12 +56,17 @@ from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.history import PLAYING, TRAFFIC_STEP_MS, History, Progress
 from presence_actors.lab.experiments.ours import Recorder, watcher_name
 from presence_actors.lab.experiments.real.zones import Testbed
-from presence_actors.lab.experiments.schedule import Action, FaultKind, Schedule, Verb, user_name
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    Schedule,
+    SiteFaultKind,
+    Verb,
+    user_name,
+)
 from presence_actors.runtime.host import MachineHost
 
 __all__ = ["ClientRelay", "Device", "Player"]
 
-# Carries the TCP connections of devices to a gateway, and silences them during a client cut.
 
 _CHUNK_BYTES: Final = 65_536
 #: More than the devices of a run, which all connect at once.
@@ -131,10 +141,6 @@ class ClientRelay:
         writer.close()
 
 
-# Drives a session machine on a real WebSocket, at the gateway that the schedule names.
-#
-# The Python client would choose among the gateways of a zone by itself, and cannot change its zone.
-
 _RECORDED_EVENTS: Final = 20
 
 
@@ -150,6 +156,9 @@ class _Jitter(Random):
 
 class Device:
     """One session, which connects at once. End it with `vanish`, also after a goodbye.
+
+    The Python client would choose among the gateways of a zone by itself, and cannot change its
+    zone.
 
     Args:
         url: The gateway to use until `move`.
@@ -226,12 +235,6 @@ class Device:
             case _:
                 pass  # The load is an open loop, and a device has no permits.
 
-
-# Plays a schedule in real time on a testbed, and records what the watchers show.
-#
-# Three tasks keep to the schedule side by side: the users' actions, the faults, and the samples of
-# the traffic. A failure of the player or of a process ends the run with an error. Otherwise the
-# judge would count its effects against the service.
 
 #: A run fails if an action, a fault or the recording is later than this.
 _LATE_MS_MAX: Final = 1_000
@@ -321,7 +324,7 @@ class Player:
         return {
             (fault.site, self._zones.url(fault.site, user))
             for fault in self._schedule.faults
-            if fault.kind is FaultKind.CLIENT_CUT and fault.site is not None
+            if fault.kind is SiteFaultKind.CLIENT_CUT and fault.site is not None
             for user in range(len(self._schedule.initial))
         }
 
@@ -383,7 +386,7 @@ class Player:
                 for fault in faults
                 if fault.start_ms <= at_ms and (fault.end_ms is None or at_ms < fault.end_ms)
             ]
-            cut = {fault.site for fault in active if fault.kind is FaultKind.CLIENT_CUT}
+            cut = {fault.site for fault in active if fault.kind is SiteFaultKind.CLIENT_CUT}
             for (site, _), relay in self._relays.items():
                 relay.set_cut(is_cut=site in cut)
             await asyncio.to_thread(self._testbed.set_faults, active)

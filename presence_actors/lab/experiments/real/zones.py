@@ -22,7 +22,7 @@ from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.history import Progress
 from presence_actors.lab.experiments.ours import cluster_config, gateway_of, processes_of, zones_of
-from presence_actors.lab.experiments.schedule import Fault, Layout, Schedule
+from presence_actors.lab.experiments.schedule import Layout, Schedule, SiteFault
 from presence_actors.runtime.clock import SystemClock
 
 __all__ = ["Place", "Testbed", "Zones", "running_zones"]
@@ -44,7 +44,7 @@ class Testbed(Protocol):
         """The zones that make up the sites."""
         ...
 
-    def set_faults(self, faults: Sequence[Fault]) -> None:
+    def set_faults(self, faults: Sequence[SiteFault]) -> None:
         """Make exactly these faults active."""
         ...
 

@@ -1,4 +1,10 @@
-"""Styles and lays out panels, and renders a plot as one PNG and as one SVG for each panel."""
+"""Styles and lays out panels, and renders a plot as one PNG and as one SVG for each panel.
+
+The colours are those of Okabe and Ito, which readers with colour blindness can tell apart. The
+variants of a strategy take shades of its colour. No plot relies on colour alone.
+
+Sizes are in inches. The layout is fixed, since matplotlib's layout engines draw everything twice.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +45,7 @@ __all__ = [
     "variant_of",
 ]
 
-# Gives each strategy its colour, marker and dashes.
-#
-# The colours are those of Okabe and Ito, which readers with colour blindness can tell apart. The
-# variants of a strategy take shades of its colour. No plot relies on colour alone.
+# Styles.
 
 INK: Final = "#1c2430"
 MUTED: Final = "#5a6575"
@@ -114,9 +117,7 @@ def mixed(colour: str, other: str, share: float) -> str:
     return to_hex((red, green, blue))
 
 
-# Lays out panels, and renders a plot as one PNG and as one SVG for each panel.
-#
-# Sizes are in inches. The layout is fixed, since matplotlib's layout engines draw everything twice.
+# Layout and rendering.
 
 #: A phone of 390 pixels shows a panel at its full size, so 9 points of text are 12 pixels.
 _WIDTH: Final = 3.65

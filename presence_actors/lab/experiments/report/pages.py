@@ -57,7 +57,7 @@ from presence_actors.lab.experiments.results import (
     Outcome,
     Report,
     Rule,
-    Run,
+    RunResult,
     Verdict,
 )
 from presence_actors.lab.experiments.schedule import Form, site_name
@@ -78,7 +78,7 @@ __all__ = [
     "write_report",
 ]
 
-# Builds the parts that several pages share.
+# Parts of several pages.
 
 
 def header(
@@ -120,7 +120,7 @@ def verdicts_lead(reports: Iterable[Report]) -> list[Html]:
     ]
 
 
-def verdict_cell(verdict: Verdict, runs: Sequence[Run]) -> Html:
+def verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
     """Return the verdict of some runs, with their counts under it."""
     counts = verdict_counts(runs).items()
     lines = (note(f"{title}:\N{NO-BREAK SPACE}{count}") for title, count in counts)
@@ -179,7 +179,7 @@ def provenance(report: Report) -> Html:
     )
 
 
-# Writes the report of one experiment.
+# The report of one experiment.
 
 #: A longer table of runs starts folded.
 _OPEN_RUNS_MAX: Final = 10
@@ -384,7 +384,7 @@ def _repetition(report: Report, timings: Mapping[str, float]) -> list[Html]:
     return parts
 
 
-# Writes the comparison of several reports.
+# The comparison of several reports.
 
 _LEGEND_LENGTH_MAX: Final = 36
 #: The parameters that `source_of` states.
@@ -501,7 +501,7 @@ def _compared_measures(
     ]
 
 
-# Writes the overview of one experiment for each topology.
+# The overview of all topologies.
 
 _LEAD: Final = "In each topology, all strategies play the same schedule."
 

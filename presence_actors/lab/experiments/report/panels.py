@@ -67,7 +67,7 @@ __all__ = [
     "truth_key",
 ]
 
-# Draws the kinds of panel that plots are made of: curves, bars and ranges.
+# Axes and drawing.
 
 _MARKERS_PER_CURVE_MAX: Final = 4
 _MARKERS_PER_PANEL: Final = 18
@@ -348,7 +348,7 @@ def _with_rows(
     return Panel(title, subtitle, draw, (), length, height, has_x_axis)
 
 
-# Turns the outcomes that a plot sets side by side into panels.
+# Panels that set outcomes side by side.
 
 NO_HEAL: Final = "Nothing to measure:\nthe fault never ends."
 

@@ -45,7 +45,7 @@ from presence_actors.lab.experiments.report.wording import (
     verdict_counts,
 )
 from presence_actors.lab.experiments.results import OFFLINE_COUNTS, Outcome, Report, Series, Verdict
-from presence_actors.lab.experiments.schedule import Fault, FaultKind, Link, Verb, site_name
+from presence_actors.lab.experiments.schedule import Link, SiteFault, SiteFaultKind, Verb, site_name
 
 __all__ = [
     "LATENCY_CAPTION",
@@ -57,7 +57,7 @@ __all__ = [
     "schedule_plot",
 ]
 
-# Draws the schedule: the sites and their links, the faults over time, and the workload.
+# The schedule: the sites and their links, the faults over time, and the workload.
 
 _IMPAIRED: Final = "#a8231b"
 _DASHES: Final = (0, (3, 2))
@@ -136,7 +136,11 @@ def _sites(report: Report) -> Panel:
     if impaired:
         legend.append(Line2D([], [], color=_IMPAIRED, linestyle=_DASHES, label=fault_name(first)))
     if first.site is not None:
-        what = "its devices are cut off" if first.kind is FaultKind.CLIENT_CUT else "has no replica"
+        what = (
+            "its devices are cut off"
+            if first.kind is SiteFaultKind.CLIENT_CUT
+            else "has no replica"
+        )
         legend.append(Line2D([], [], color=_IMPAIRED, marker="o", linestyle="", label=what))
     subtitle = "With the error of each clock" if any(report.clocks_ms) else "During the fault"
     return Panel(
@@ -182,7 +186,7 @@ def _faults(report: Report) -> Panel:
     return Panel("Faults", subtitle, draw, label_length=max(map(len, lanes)) + 1)
 
 
-def _lane(fault: Fault, sites: int) -> str:
+def _lane(fault: SiteFault, sites: int) -> str:
     """Name what a fault affects, as in "ab ↔ cd" or "b → a"."""
     if fault.site is not None:
         return f"site {site_name(fault.site)}"
@@ -203,7 +207,7 @@ def _group(sites: list[int]) -> str:
     return f"{names[0]}–{names[-1]}" if is_range else ",".join(names)
 
 
-# Draws what each site believes over time: a panel for each strategy, and a strip for each site.
+# What each site believes over time: a panel for each strategy, and a strip for each site.
 
 #: The distance between two strips, as a multiple of the largest count.
 _PITCH: Final = 1.3
@@ -223,7 +227,7 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
         "The counts are for all sites."
     )
     report, runs = entries[0].report, entries[0].outcome.runs
-    if report.faults[0].kind is FaultKind.CLIENT_CUT:
+    if report.faults[0].kind is SiteFaultKind.CLIENT_CUT:
         caption += " A device that has lost its network may rightly be shown as offline."
     if report.experiment.users > report.experiment.live_users:
         caption += " The users loaded in bulk are not counted."
@@ -299,7 +303,7 @@ def _fill(
     axes.add_artist(Polygon(outline[is_corner], **look))
 
 
-# Defines the plots of one experiment's results.
+# The results of one experiment.
 
 PAIRS: Final = "Pairs of a site and a user"
 LATENCY_CAPTION: Final = (
@@ -473,9 +477,7 @@ def _by_difference(entries: Sequence[Entry]) -> Panel:
     return Panel("Repair by difference", "Bytes (log), one mark for each run", draw, legend, 7)
 
 
-# Defines the plots that overlay several reports.
-#
-# Each strategy has a panel and keeps its colour. Markers, dashes and shades tell the reports apart.
+# Several reports, overlaid.
 
 _SCALES: Final = " Each panel has its own scale."
 _MEASURES: Final = (
@@ -490,7 +492,11 @@ _MEASURES: Final = (
 
 
 def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style]) -> list[Plot]:
-    """Return the plots for {short name: report}. Each name starts with a number, as in "#1"."""
+    """Return the plots for {short name: report}. Each name starts with a number, as in "#1".
+
+    Each strategy has a panel and keeps its colour. Markers, dashes and shades tell the reports
+    apart.
+    """
     groups = {
         label: [
             Entry(name, variant_of(style, index), outcome, report)
@@ -548,7 +554,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
     ]
 
 
-# Draws the verdicts of all topologies as a matrix.
+# The verdicts of all topologies.
 
 #: (fill, text, sign)
 _LOOKS: Final = {

@@ -17,9 +17,9 @@ from presence_actors.lab.experiments.results import (
     Outcome,
     Report,
     Rule,
-    Run,
+    RunResult,
 )
-from presence_actors.lab.experiments.schedule import Fault, FaultKind
+from presence_actors.lab.experiments.schedule import SiteFault, SiteFaultKind
 
 __all__ = [
     "CAVEAT",
@@ -52,7 +52,6 @@ __all__ = [
     "verdict_counts",
 ]
 
-# Puts numbers, findings and faults into words.
 
 NO_VALUE: Final = "–"
 #: Stands for a measure that the version of a stored report lacks.
@@ -157,7 +156,7 @@ def format_median(key: str, outcome: Outcome) -> str:
     return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
 
 
-def format_total(key: str, runs: Sequence[Run]) -> str:
+def format_total(key: str, runs: Sequence[RunResult]) -> str:
     """Format the sum of a count over some runs, or say that the report lacks the count."""
     counts = [count for run in runs if (count := run.measures.get(key)) is not None]
     return f"{sum(counts):,.0f}" if len(counts) == len(runs) else NOT_RECORDED
@@ -190,7 +189,7 @@ def listed(items: Iterable[str]) -> str:
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def broken_rules(runs: Sequence[Run]) -> dict[Rule, int]:
+def broken_rules(runs: Sequence[RunResult]) -> dict[Rule, int]:
     """Return the violations of each broken rule, summed over some runs."""
     counts: Counter[Rule] = Counter()
     for run in runs:
@@ -199,19 +198,19 @@ def broken_rules(runs: Sequence[Run]) -> dict[Rule, int]:
     return {rule: counts[rule] for rule in Rule if rule in counts}
 
 
-def verdict_counts(runs: Sequence[Run]) -> dict[str, str]:
+def verdict_counts(runs: Sequence[RunResult]) -> dict[str, str]:
     """Return {title: total} for a verdict: both kinds of false offline, and other broken rules."""
     unmarked, marked = (format_total(key, runs) for key in OFFLINE_COUNTS[0])
     broken = {RULE_TITLES[rule]: f"{count:,}" for rule, count in broken_rules(runs).items()}
     return {RULE_TITLES[Rule.FALSE_OFFLINE]: unmarked, "plus marked": marked} | broken
 
 
-def fault_name(fault: Fault) -> str:
+def fault_name(fault: SiteFault) -> str:
     """Name a fault in a few words."""
     match fault.kind:
-        case FaultKind.LOSS:
+        case SiteFaultKind.LOSS:
             return f"{format_amount(100 * fault.amount, '%')} loss"
-        case FaultKind.DELAY:
+        case SiteFaultKind.DELAY:
             return f"{format_span(round(fault.amount))} delay"
         case _:
             return fault.kind.replace("-", " ")
@@ -257,7 +256,7 @@ def source_of(report: Report) -> str:
     return " · ".join([report.experiment.topology, *setting_of(report), code_of(report)])
 
 
-# Lists the parameters of experiments as text.
+# Parameters.
 
 #: The titles that do not follow from a field's name.
 _TITLES: Final = {

@@ -16,7 +16,7 @@ from presence_actors.lab.experiments.definition import Experiment, Strategy
 from presence_actors.lab.experiments.history import PLAYING, History, Progress
 from presence_actors.lab.experiments.schedule import Schedule
 from presence_actors.lab.experiments.strategies import gossip, lww, ttl
-from presence_actors.lab.experiments.strategies.model import Devices, Site, World, seconds
+from presence_actors.lab.experiments.strategies.model import Devices, ModelWorld, Site, seconds
 
 __all__ = ["Variant", "variants"]
 
@@ -29,11 +29,11 @@ class Variant:
     strategy: Strategy
     description: str
     #: Returns the sites in their order, connected and in the schedule's initial state.
-    start: Callable[[World], Sequence[Site]]
+    start: Callable[[ModelWorld], Sequence[Site]]
 
     def play(self, experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
         """Play a schedule in virtual time."""
-        world = World(schedule, experiment.knobs)
+        world = ModelWorld(schedule, experiment.knobs)
         sites = self.start(world)
         for site in sites:
             # An initial belief can become a ghost, so it needs its cause too.

@@ -19,10 +19,10 @@ import msgspec
 
 from presence_actors.lab.experiments.schedule import Status
 from presence_actors.lab.experiments.strategies.model import (
+    ModelWorld,
     Session,
     SessionKey,
     Site,
-    World,
     belief_in_silence,
     bulk_users_at,
     deciding,
@@ -51,18 +51,18 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 _DECODER: Final = msgspec.msgpack.Decoder(list[_State])
 
 
-def start(world: World, down_after_ms: int) -> list[_GossipSite]:
+def start(world: ModelWorld, down_after_ms: int) -> list[_GossipSite]:
     """Return sites that drop a silent site, each with the initial state of all."""
     return _start(world, partial(_GossipSite, down_after_ms=down_after_ms))
 
 
-def start_marking(world: World) -> list[_GossipSite]:
+def start_marking(world: ModelWorld) -> list[_GossipSite]:
     """Return sites that mark while a site is silent, each with the initial state of all."""
     return _start(world, _MarkingSite)
 
 
 def _start(
-    world: World, create: Callable[[World, int, list[_State]], _GossipSite]
+    world: ModelWorld, create: Callable[[ModelWorld, int, list[_State]], _GossipSite]
 ) -> list[_GossipSite]:
     schedule = world.schedule
     states = [
@@ -78,7 +78,9 @@ def _start(
 
 
 class _GossipSite(Site):
-    def __init__(self, world: World, number: int, states: list[_State], down_after_ms: int) -> None:
+    def __init__(
+        self, world: ModelWorld, number: int, states: list[_State], down_after_ms: int
+    ) -> None:
         super().__init__(world, number)
         self.peers: list[_GossipSite] = []
         self._down_after_ms = down_after_ms
@@ -198,7 +200,7 @@ class _GossipSite(Site):
 class _MarkingSite(_GossipSite):
     """Never declares a site down. It marks whatever a silent site could know better."""
 
-    def __init__(self, world: World, number: int, states: list[_State]) -> None:
+    def __init__(self, world: ModelWorld, number: int, states: list[_State]) -> None:
         super().__init__(world, number, states, down_after_ms=_END_KEPT_MS)
         self._silent: list[int] = []
         world.every(world.knobs.gossip_idle_ms, self._find_silent_sites)

@@ -23,9 +23,9 @@ from presence_actors.lab.experiments.strategies.model import (
     Channel,
     End,
     Frame,
+    ModelWorld,
     Session,
     Site,
-    World,
     belief_in_silence,
     deciding,
     initial_sessions,
@@ -51,7 +51,7 @@ _Signs = list[tuple[int, int]]
 _DECODER: Final = msgspec.msgpack.Decoder(Frame[_Register, _Signs])
 
 
-def start(world: World) -> list[_LwwSite]:
+def start(world: ModelWorld) -> list[_LwwSite]:
     """Return the sites, each connected to all others and with the initial registers."""
     sites = [_LwwSite(world, site) for site in world.sites]
     for one, other in permutations(sites, 2):
@@ -60,7 +60,7 @@ def start(world: World) -> list[_LwwSite]:
 
 
 class _LwwSite(Site):
-    def __init__(self, world: World, number: int) -> None:
+    def __init__(self, world: ModelWorld, number: int) -> None:
         super().__init__(world, number)
         #: {user: {number of the session: its register}}.
         self._registers: defaultdict[int, dict[int, _Register]] = defaultdict(dict)

@@ -19,10 +19,10 @@ from presence_actors.config import Knobs
 from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, Belief
 from presence_actors.lab.experiments.schedule import (
     Action,
-    Fault,
-    FaultKind,
     Link,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
     Verb,
 )
@@ -32,10 +32,10 @@ __all__ = [
     "Devices",
     "End",
     "Frame",
+    "ModelWorld",
     "Session",
     "SessionKey",
     "Site",
-    "World",
     "belief_in_silence",
     "bulk_users_at",
     "deciding",
@@ -45,14 +45,14 @@ __all__ = [
     "why_ended",
 ]
 
-# Provides the models with virtual time, a network with the schedule's faults, and a record.
+# Time and the network.
 
 #: A healthy link is as fast as in the simulator of our service.
 _LATENCIES_MS: Final = (1, 2)
-_CUTS: Final = (FaultKind.CUT, FaultKind.GATEWAY_CUT)
+_CUTS: Final = (SiteFaultKind.CUT, SiteFaultKind.GATEWAY_CUT)
 
 
-class World:
+class ModelWorld:
     """Runs timers in order of time, and carries frames between sites in the order sent."""
 
     def __init__(self, schedule: Schedule, knobs: Knobs) -> None:
@@ -67,7 +67,7 @@ class World:
         self._bytes_sent = 0
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._order = count()
-        self._faults: dict[Link, Fault] = {}
+        self._faults: dict[Link, SiteFault] = {}
         self._last_arrival_ms: dict[Link, int] = {}
         for fault in schedule.faults:
             self.at(fault.start_ms, partial(self._impair, fault))
@@ -107,7 +107,7 @@ class World:
             self._bytes_sent += len(frame)
         arrival_ms = self.now + self.random.choice(_LATENCIES_MS)
         if (fault := self._faults.get(link)) is not None:
-            if fault.kind is FaultKind.DELAY:
+            if fault.kind is SiteFaultKind.DELAY:
                 self.fault_hits += 1
                 arrival_ms += int(fault.amount)
             elif fault.kind in _CUTS or self.random.random() < fault.amount:
@@ -124,19 +124,14 @@ class World:
         else:
             receive(frame)
 
-    def _impair(self, fault: Fault) -> None:
+    def _impair(self, fault: SiteFault) -> None:
         self._faults.update(dict.fromkeys(fault.links, fault))
 
-    def _repair(self, fault: Fault) -> None:
+    def _repair(self, fault: SiteFault) -> None:
         self._faults = {link: other for link, other in self._faults.items() if other is not fault}
 
 
-# Delivers items between two ends, in order and at least once, with the timing of our gossip.
-#
-# An end numbers its items, and sends them again from the last acknowledged one when the peer
-# reports a gap. An idle end sends empty frames, which reveal the loss of a last frame. An end whose
-# peer is silent sends only those. An item replaces the unacknowledged item of its key, so a backlog
-# holds only the difference.
+# Reliable delivery, with the timing of our gossip.
 
 Item = TypeVar("Item")
 Note = TypeVar("Note")
@@ -162,6 +157,11 @@ class Frame(msgspec.Struct, Generic[Item, Note], frozen=True, array_like=True):
 class Channel(Generic[Item, Note]):
     """One end of a connection.
 
+    An end numbers its items, and sends them again from the last acknowledged one when the peer
+    reports a gap. An idle end sends empty frames, which reveal the loss of a last frame. An end
+    whose peer is silent sends only those. An item replaces the unacknowledged item of its key, so a
+    backlog holds only the difference.
+
     Args:
         world: Carries the frames.
         link: The site of this end, and the site of the other end.
@@ -172,7 +172,7 @@ class Channel(Generic[Item, Note]):
 
     def __init__(
         self,
-        world: World,
+        world: ModelWorld,
         link: Link,
         decoder: msgspec.msgpack.Decoder[Frame[Item, Note]],
         note: Callable[[], Note],
@@ -263,7 +263,7 @@ class Channel(Generic[Item, Note]):
         self._receive(items, frame.note)
 
 
-# Describes a session as the models store and send it, and folds sessions into a user's status.
+# Sessions.
 
 #: (user, the number of the session among those of the user).
 SessionKey = tuple[int, int]
@@ -360,13 +360,13 @@ def seconds(span_ms: int) -> str:
     return f"{span_ms / 1000:.10g} s"
 
 
-# Defines what a model implements: one site, with its sessions and its watcher.
+# What a model implements.
 
 
 class Site(ABC):
     """Replicates the sessions of its own devices, and shows the users of all sites."""
 
-    def __init__(self, world: World, number: int) -> None:
+    def __init__(self, world: ModelWorld, number: int) -> None:
         self.world = world
         self.number = number
         #: The live users.
@@ -397,10 +397,7 @@ class Site(ABC):
                 self.world.beliefs.append(Belief(self.world.now, self.number, user, status, why))
 
 
-# Plays the users' actions, and applies our heartbeat, lease and grace period at every site.
-#
-# A site knows only its own connections. After a move, the old site therefore ends its copy of the
-# session when the grace period runs out, and each strategy must decide what that end means.
+# Devices, with our heartbeat, lease and grace period.
 
 
 @dataclass(slots=True)
@@ -412,15 +409,19 @@ class _Device:
 
 
 class Devices:
-    """Tells each site what happens to its sessions. No strategy can influence that."""
+    """Tells each site what happens to its sessions. No strategy can influence that.
 
-    def __init__(self, world: World, sites: Sequence[Site]) -> None:
+    A site knows only its own connections. After a move, the old site therefore ends its copy of the
+    session when the grace period runs out, and each strategy must decide what that end means.
+    """
+
+    def __init__(self, world: ModelWorld, sites: Sequence[Site]) -> None:
         self._world = world
         self._sites = sites
         self._knobs = world.knobs
         schedule = world.schedule
         self._random = Random(f"{schedule.seed}/devices")
-        self._cuts = [fault for fault in schedule.faults if fault.kind is FaultKind.CLIENT_CUT]
+        self._cuts = [fault for fault in schedule.faults if fault.kind is SiteFaultKind.CLIENT_CUT]
         #: {user: the latest device}.
         self._devices: dict[int, _Device] = {}
         #: {(site, session): when the site ends the session}.
@@ -492,7 +493,7 @@ class Devices:
         if device.due_ms == self._world.now:
             self._resume(device)
 
-    def _cut_at(self, site: int) -> Fault | None:
+    def _cut_at(self, site: int) -> SiteFault | None:
         now = self._world.now
         begun = (cut for cut in self._cuts if cut.site == site and cut.start_ms <= now)
         return next((cut for cut in begun if cut.end_ms is None or now < cut.end_ms), None)

@@ -22,10 +22,10 @@ from presence_actors.lab.experiments.strategies.model import (
     Channel,
     End,
     Frame,
+    ModelWorld,
     Session,
     SessionKey,
     Site,
-    World,
     bulk_users_at,
     deciding,
     encode_bulk,
@@ -91,7 +91,7 @@ _Channel = Channel[_Item, int]
 _DECODER: Final = msgspec.msgpack.Decoder(Frame[_Item, int])
 
 
-def start(world: World, ttl_ms: int) -> list[_TtlSite]:
+def start(world: ModelWorld, ttl_ms: int) -> list[_TtlSite]:
     """Return the sites, connected to a store that has the initial keys."""
     store = _Store(world, ttl_ms)
     sites = [_TtlSite(world, site, ttl_ms) for site in world.sites]
@@ -116,7 +116,7 @@ def _bulk_groups(schedule: Schedule, site: int) -> list[range]:
 
 
 class _Store:
-    def __init__(self, world: World, ttl_ms: int) -> None:
+    def __init__(self, world: ModelWorld, ttl_ms: int) -> None:
         self._world = world
         self._ttl_ms = ttl_ms
         #: The last write of each key, also of a key that was deleted or has expired.
@@ -191,7 +191,7 @@ class _Store:
 
 
 class _TtlSite(Site):
-    def __init__(self, world: World, number: int, ttl_ms: int) -> None:
+    def __init__(self, world: ModelWorld, number: int, ttl_ms: int) -> None:
         super().__init__(world, number)
         self._ttl = seconds(ttl_ms)
         #: The keys that this site refreshes, by group.

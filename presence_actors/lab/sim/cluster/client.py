@@ -23,9 +23,11 @@ from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Bye, ClientMessage, Err, Ok
 from presence_actors.wire.native import encode_client
 
-__all__ = ["Client", "ClientWorld"]
+__all__ = ["LOST", "Client", "ClientWorld"]
 
-_LOST: Final = 1006
+
+#: The close code of a connection that broke.
+LOST: Final = 1006
 
 
 class ClientWorld(Protocol):
@@ -181,7 +183,7 @@ class Client:
         if self.link is None:
             return None
         (_, connection), self.link = self.link, None
-        self.meet(lambda: self.post(ConnectionLost(_LOST, "the wire is torn")))
+        self.meet(lambda: self.post(ConnectionLost(LOST, "the wire is torn")))
         return connection
 
     def lose(self, connection: ConnectionId, code: int, reason: str) -> None:

@@ -1,4 +1,16 @@
-"""Simulates the network between processes, and measures its traffic."""
+"""Simulates the network between processes, and measures its traffic.
+
+A healthy link is ordered and lossless. An *impairment* is applied to directed pairs of processes
+and removed later; one pair may have several. Each impairment counts the frames that it affects,
+which shows whether it took effect.
+
+=========  =====================================================================================
+Cut        drops every frame, including frames in flight
+Clog       queues every frame; on release they all arrive at once, in order
+Disturbed  drops, duplicates, delays (and so reorders) or corrupts frames at given rates
+Throttle   limits bytes per second; excess frames are queued, or dropped if the queue is full
+=========  =====================================================================================
+"""
 
 from __future__ import annotations
 
@@ -41,15 +53,7 @@ __all__ = [
     "row_sizes",
 ]
 
-# Measures traffic within the healed core: the cost of the repair, and signs of instability.
-#
-# Only a row's own columns count, because the message envelope is the same for any number of rows. A
-# replica *needs* a row once if it lacked that write at the heal, or if it dropped the origin from
-# its vector after a horizon of silence, which resends all rows of the origin. It needs a row once
-# *per peer* in two cases:
-#
-# - Its vector does not cover its copy, as when a gateway forwarded it after all replicas restarted.
-# - It was not synced at the heal, or was not synced according to its last message to some peer.
+# Measuring the traffic of a repair.
 
 #: Hash, stamp, epoch, status, and the indices of origin and holder.
 _FIXED_BYTES: Final = 16 + 8 + 8 + 1 + 2 * 2
@@ -82,7 +86,17 @@ class Sent:
 
 @dataclass(slots=True)
 class TrafficMeter:
-    """Observes all messages between `members`."""
+    """Observes all messages between `members`.
+
+    Only a row's own columns count, because the message envelope is the same for any number of rows.
+    A replica *needs* a row once if it lacked that write at the heal, or if it dropped the origin
+    from its vector after a horizon of silence, which resends all rows of the origin. It needs a row
+    once *per peer* in two cases:
+
+    - Its vector does not cover its copy, as when a gateway forwarded it after all replicas
+      restarted.
+    - It was not synced at the heal, or was not synced according to its last message to some peer.
+    """
 
     members: frozenset[NodeName]
     #: {place: stored writes that its vector covered at the heal}, and those that it did not cover.
@@ -179,18 +193,7 @@ class TrafficMeter:
                 self.needed_bytes[group] = self.needed_bytes.get(group, 0) + size
 
 
-# Simulates the network between processes: latency, partitions, loss and corruption.
-#
-# A healthy link is ordered and lossless. An *impairment* is applied to directed pairs of processes
-# and removed later; one pair may have several. Each impairment counts the frames that it affects,
-# which shows whether it took effect.
-#
-# =========  =====================================================================================
-# Cut        drops every frame, including frames in flight
-# Clog       queues every frame; on release they all arrive at once, in order
-# Disturbed  drops, duplicates, delays (and so reorders) or corrupts frames at given rates
-# Throttle   limits bytes per second; excess frames are queued, or dropped if the queue is full
-# =========  =====================================================================================
+# Links and their impairments.
 
 _LATENCY_MS: Final = 1
 _JITTER_MS: Final = 2

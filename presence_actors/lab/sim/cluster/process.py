@@ -20,10 +20,6 @@ from presence_actors.lab.sim.plan import is_worker, node_seats
 
 __all__ = ["INSTANT_START", "Process", "Ticker", "WallClocks", "Zombies", "new_machine", "seats_of"]
 
-# Simulates the wall clock of each host, with an optional offset and drift.
-#
-# Only wall clocks can be wrong. All hosts share the virtual time as their monotonic clock, because
-# leases and timeouts never compare the monotonic clocks of two hosts.
 
 #: Initial values of the monotonic clock and the wall clock (an arbitrary time in the past). They
 #: are far apart so that code which confuses them fails.
@@ -42,7 +38,11 @@ class _Skew:
 
 
 class WallClocks:
-    """Tracks the offset of each host's wall clock from the true time."""
+    """Tracks the offset of each host's wall clock from the true time.
+
+    Only wall clocks can be wrong. All hosts share the virtual time as their monotonic clock,
+    because leases and timeouts never compare the monotonic clocks of two hosts.
+    """
 
     def __init__(self) -> None:
         self._skews: dict[NodeName, _Skew] = {}
@@ -74,8 +74,6 @@ class WallClocks:
             return 0
         return skew.ahead_ms + (now - skew.since) * skew.drift_ppm // _PPM
 
-
-# Models the incarnations of simulated processes: their seats, their ticks, and zombies.
 
 _HALF: Final = 0.5
 #: Shared by all simulated clusters.

@@ -1,4 +1,7 @@
-"""Simulates the supervisors, which publish the directory, and scale and restart their zones."""
+"""Simulates the supervisors, which publish the directory, and scale and restart their zones.
+
+A rollout uses the real planners, `core.rollout` and `moves`.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +35,6 @@ from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
 
 __all__ = ["Rollout", "Supervisors"]
-
-# Simulates the supervisors, which send the cluster directory to processes.
 
 
 class Supervisors:
@@ -123,11 +124,6 @@ class Supervisors:
         )
 
 
-# Scales and restarts a simulated zone with the real planners, `core.rollout` and `moves`.
-#
-# The supervisor runs beside the zone's first worker. It neither hears nor informs a process that is
-# paused or partitioned from that worker, and its directory reaches each process at another time.
-
 _ROUND_MS: Final = 500
 _DELIVERY_MS_MAX: Final = 100
 #: The time that a process gets to save its changes before it is stopped.
@@ -155,7 +151,12 @@ class _World(Protocol):
 
 
 class Rollout:
-    """Brings one zone to the wanted size and release, and keeps its replicas spread."""
+    """Brings one zone to the wanted size and release, and keeps its replicas spread.
+
+    The supervisor runs beside the zone's first worker. It neither hears nor informs a process that
+    is paused or partitioned from that worker, and its directory reaches each process at another
+    time.
+    """
 
     def __init__(self, world: _World, zone: ZoneId, random: Random) -> None:
         self._world, self._zone, self._random = world, zone, random

@@ -1,10 +1,21 @@
-"""Runs workers, gateways and clients deterministically in one thread, under a virtual clock."""
+"""Runs workers, gateways and clients deterministically in one thread, under a virtual clock.
+
+The world drives the same machines as the real processes and uses the same codecs for peer frames
+and native frames. One seed determines all randomness, so a scenario with the same seed always runs
+the same way. Ray, sockets and TLS are not simulated.
+
+`network` models the links between processes. A process can be paused, as on a suspended host: its
+input is queued and its timers fire late. Its wall clock can be wrong. A client's connection is lost
+when either end dies; a frozen client keeps it open and sends nothing.
+
+If the configuration has nodes, worker `wN` and gateway `gN` share a process. They tick together,
+exchange messages without the network, and share their clock, their pauses and their death.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import heapq
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count, product
@@ -66,7 +77,7 @@ from presence_actors.core.session import SessionMachine
 from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.client import LOST, Client
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Faults, Frame, Network
 from presence_actors.lab.sim.cluster.process import (
@@ -83,10 +94,10 @@ from presence_actors.lab.sim.plan import is_worker
 from presence_actors.wire.native import decode_client, decode_server, encode_server
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["LOST", "Client", "ClientLinks", "NetworkControls", "Trace", "World"]
+__all__ = ["Client", "World"]
 
-# Hashes the time, receiver and content of all deliveries, so that runs can be compared.
 
+_LATENCY_MS: Final = 1
 _NOTES_MAX: Final = 256
 
 
@@ -123,223 +134,11 @@ class Trace:
         self._notes.clear()
 
 
-# Lets a scenario partition, heal and degrade the links of a simulated world.
-
-
-class NetworkControls:
-    """Provides the methods of `World` that control its network."""
-
-    network: Network
-
-    def cut(self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False) -> None:
-        """Drop all frames from `right` to `left` and, unless `one_way`, the reverse."""
-        for one in left:
-            for other in right:
-                self.network.cut(other, one)
-                if not one_way:
-                    self.network.cut(one, other)
-
-    def heal(self) -> None:
-        """Remove all partitions and other impairments. Rates from `set_faults` stay."""
-        self.network.heal()
-
-    def heal_between(
-        self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False
-    ) -> None:
-        """Undo `cut` for frames from `right` to `left` and, unless `one_way`, the reverse."""
-        for one in left:
-            for other in right:
-                self.network.join(other, one)
-                if not one_way:
-                    self.network.join(one, other)
-
-    def set_faults(self, faults: Faults) -> None:
-        """Set the fault rates of all links."""
-        self.network.faults = faults
-
-
-# Carries the connections between simulated clients and gateways, through the real codecs.
-
-#: The close code of a connection that broke.
-LOST: Final = 1006
-_LATENCY_MS: Final = 1
-
-
-class ClientLinks(NetworkControls, ABC):
-    """Provides the methods of `World` that open, use and break the connections of clients."""
-
-    def __init__(self) -> None:
-        self.processes: dict[NodeName, Process] = {}
-        self._trace = Trace()
-        self._connections = count(1)
-        #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
-        self._serving: dict[ConnectionId, Process] = {}
-
-    @property
-    @abstractmethod
-    def elapsed_ms(self) -> int:
-        """Virtual milliseconds since the start."""
-
-    @abstractmethod
-    def now_at(self, name: NodeName) -> Now:
-        """Return the time according to a process's clocks."""
-
-    @abstractmethod
-    def after(self, span_ms: int, action: Callable[[], None]) -> None:
-        """Schedule `action` for `span_ms` from now."""
-
-    @abstractmethod
-    def _post(self, process: Process, event: GatewayEvent | WorkerEvent) -> None: ...
-
-    @abstractmethod
-    def _rewake(self, ticker: Ticker) -> None: ...
-
-    def url_of(self, name: NodeName) -> str:
-        """Return the simulated URL of a gateway."""
-        return f"ws://{name.replace('/', '-')}/ws"
-
-    def dial(self, client: Client, url: str) -> None:
-        """Open a connection for the client."""
-        attempt = client.dial = client.dial + 1
-        client.is_dialling = True
-
-        def arrive() -> None:
-            if client.dial != attempt or client.closed:
-                return
-            client.is_dialling = False
-            process = self.gateway_for(client, url)
-            if process is None or not process.alive or not client.reachable:
-                client.post(ConnectFailed(url, "connection refused"))
-                return
-            connection = ConnectionId(next(self._connections))
-            process.clients[connection] = client
-            client.open((process.name, connection))
-            self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name))
-            self._post(process, ClientConnected(connection, identity))
-            client.post(ConnectionOpened(url))
-
-        self.after(_LATENCY_MS, arrive)
-
-    def gateway_for(self, client: Client, url: str) -> Process | None:
-        """Return the incarnation at which a client's new connection arrives."""
-        named = (name for name in self.processes if self.url_of(name) == url)
-        return self.processes.get(client.route or next(named, NodeName("")))
-
-    def gateway_of(self, connection: ConnectionId) -> Process:
-        """Return the incarnation that accepted a client's connection."""
-        return self._serving[connection]
-
-    def drop(self, client: Client) -> None:
-        """Break the client's connection on both sides."""
-        if client.link is not None:
-            _, connection = client.link
-            self._lose(client, connection, LOST, "the connection broke")
-            self._disconnect(connection)
-
-    def _disconnect(self, connection: ConnectionId) -> None:
-        process = self._serving[connection]
-        process.ticker.catch_up()
-        if process.clients.pop(connection, None) is not None:
-            self._post(process, ClientDisconnected(connection))
-
-    def tear(self, client: Client, *, noticed_after_ms: int) -> None:
-        """Break the client's connection, losing frames in flight. The gateway notices later."""
-        connection = client.tear()
-        if connection is not None:
-            process = self._serving[connection]
-            process.clients.pop(connection, None)
-            self.after(
-                noticed_after_ms, lambda: self._post(process, ClientDisconnected(connection))
-            )
-
-    def hang_up(self, client: Client, *, fallback: bool = False) -> None:
-        """Close the client's side of its newest connection, or of its fallback."""
-        connection = client.close(fallback=fallback)
-        if connection is not None:
-            arrive = partial(self._disconnect, connection)
-            self.after(_LATENCY_MS, partial(client.carry, arrive))
-
-    def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
-        if client.link is None:
-            return
-        _, connection = client.link
-        process = self._serving[connection]
-
-        def arrive() -> None:
-            ticker, now = process.ticker, self.now_at(process.name)
-            if process.inbox is None and ticker.schedule.holds(read, now):
-                self._rewake(ticker)
-            else:
-                read()
-
-        def read() -> None:
-            if connection not in process.clients:
-                return
-            try:
-                message = decode_client(frame)
-            except FrameRefused:
-                self._post(process, ClientRefused(connection))
-                return
-            if message is not None:
-                self._post(process, ClientSent(connection, message))
-            if bye:
-                process.clients.pop(connection, None)
-                self._post(process, ClientDisconnected(connection, orderly=True))
-
-        self.after(_LATENCY_MS, partial(client.carry, arrive))
-
-    def _deliver(
-        self, process: Process, connections: list[ConnectionId], message: ServerMessage
-    ) -> None:
-        recipients = [(client, one) for one in connections if (client := process.clients.get(one))]
-        if not recipients:
-            return
-        frame = encode_server(message)
-        decoded = decode_server(frame)
-        if decoded is not None:
-            # One action serves all clients: with equal latency, nothing could run in between.
-            self.after(_LATENCY_MS, lambda: self._arrive(recipients, frame, decoded))
-
-    def _arrive(
-        self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
-    ) -> None:
-        for client, connection in recipients:
-            deliver = partial(self._deliver_frame, client, connection, frame, message)
-            client.carry(partial(client.meet, deliver))
-
-    def _deliver_frame(
-        self, client: Client, connection: ConnectionId, frame: str, message: ServerMessage
-    ) -> None:
-        if client.has(connection) and not client.closed:
-            self._trace.note(self.elapsed_ms, client.name, frame)
-            is_fallback = client.link is None or client.link[1] != connection
-            client.post(ServerSent(message, fallback=is_fallback))
-
-    def _lose(self, client: Client, connection: ConnectionId, code: int, reason: str) -> None:
-        lose = partial(client.meet, partial(client.lose, connection, code, reason))
-        self.after(_LATENCY_MS, partial(client.carry, lose))
-
-
-# Runs workers, gateways and clients deterministically in one thread, under a virtual clock.
-#
-# The world drives the same machines as the real processes and uses the same codecs for peer frames
-# and native frames. One seed determines all randomness, so a scenario with the same seed always
-# runs the same way. Ray, sockets and TLS are not simulated.
-#
-# `network` models the links between processes. A process can be paused, as on a suspended host: its
-# input is queued and its timers fire late. Its wall clock can be wrong. A client's connection is
-# lost when either end dies; a frozen client keeps it open and sends nothing.
-#
-# If the configuration has nodes, worker `wN` and gateway `gN` share a process. They tick together,
-# exchange messages without the network, and share their clock, their pauses and their death.
-
 #: A webhook receiver. It takes the worker, the notification, and a function for the response.
 Notified = Callable[[NodeId, Notify, Callable[[NoticeAnswered], None]], None]
 
 
-class World(ClientLinks):
+class World:
     """Simulates the processes, network and clients of one or more zones.
 
     Args:
@@ -365,7 +164,6 @@ class World(ClientLinks):
         encode_every: int = 10,
         disks: bool = False,
     ) -> None:
-        super().__init__()
         self.config = config.check()
         self.check_every = check_every
         self.encode_every = encode_every
@@ -389,6 +187,11 @@ class World(ClientLinks):
         self._has_disks = disks
         self.disks = Disks(self.after, self._post, Random(f"{seed}/disks"))
         self.rollouts: dict[ZoneId, Rollout] = {}
+        self.processes: dict[NodeName, Process] = {}
+        self._trace = Trace()
+        self._connections = count(1)
+        #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
+        self._serving: dict[ConnectionId, Process] = {}
         self._bring_up(late)
 
     def _bring_up(self, late: Collection[NodeName]) -> None:
@@ -661,6 +464,8 @@ class World(ClientLinks):
             self._post(seat, event)
         self._rewake(ticker)
 
+    # Events and effects.
+
     def _post(self, process: Process, event: GatewayEvent | WorkerEvent) -> None:
         if not process.alive:
             return
@@ -735,6 +540,32 @@ class World(ClientLinks):
 
     # The network between processes.
 
+    def cut(self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False) -> None:
+        """Drop all frames from `right` to `left` and, unless `one_way`, the reverse."""
+        for one in left:
+            for other in right:
+                self.network.cut(other, one)
+                if not one_way:
+                    self.network.cut(one, other)
+
+    def heal(self) -> None:
+        """Remove all partitions and other impairments. Rates from `set_faults` stay."""
+        self.network.heal()
+
+    def heal_between(
+        self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False
+    ) -> None:
+        """Undo `cut` for frames from `right` to `left` and, unless `one_way`, the reverse."""
+        for one in left:
+            for other in right:
+                self.network.join(other, one)
+                if not one_way:
+                    self.network.join(one, other)
+
+    def set_faults(self, faults: Faults) -> None:
+        """Set the fault rates of all links."""
+        self.network.faults = faults
+
     def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
         for seat in sender.ticker.seats:
             if seat.name == to and self.network.passes_within(
@@ -796,6 +627,135 @@ class World(ClientLinks):
         self.clients.append(client)
         client.post(DeadlineReached())
         return client
+
+    # The connections of clients, which use the real codecs.
+
+    def url_of(self, name: NodeName) -> str:
+        """Return the simulated URL of a gateway."""
+        return f"ws://{name.replace('/', '-')}/ws"
+
+    def dial(self, client: Client, url: str) -> None:
+        """Open a connection for the client."""
+        attempt = client.dial = client.dial + 1
+        client.is_dialling = True
+
+        def arrive() -> None:
+            if client.dial != attempt or client.closed:
+                return
+            client.is_dialling = False
+            process = self.gateway_for(client, url)
+            if process is None or not process.alive or not client.reachable:
+                client.post(ConnectFailed(url, "connection refused"))
+                return
+            connection = ConnectionId(next(self._connections))
+            process.clients[connection] = client
+            client.open((process.name, connection))
+            self._serving[connection] = process
+            identity = Identity(Namespace("default"), UserId(client.name))
+            self._post(process, ClientConnected(connection, identity))
+            client.post(ConnectionOpened(url))
+
+        self.after(_LATENCY_MS, arrive)
+
+    def gateway_for(self, client: Client, url: str) -> Process | None:
+        """Return the incarnation at which a client's new connection arrives."""
+        named = (name for name in self.processes if self.url_of(name) == url)
+        return self.processes.get(client.route or next(named, NodeName("")))
+
+    def gateway_of(self, connection: ConnectionId) -> Process:
+        """Return the incarnation that accepted a client's connection."""
+        return self._serving[connection]
+
+    def drop(self, client: Client) -> None:
+        """Break the client's connection on both sides."""
+        if client.link is not None:
+            _, connection = client.link
+            self._lose(client, connection, LOST, "the connection broke")
+            self._disconnect(connection)
+
+    def _disconnect(self, connection: ConnectionId) -> None:
+        process = self._serving[connection]
+        process.ticker.catch_up()
+        if process.clients.pop(connection, None) is not None:
+            self._post(process, ClientDisconnected(connection))
+
+    def tear(self, client: Client, *, noticed_after_ms: int) -> None:
+        """Break the client's connection, losing frames in flight. The gateway notices later."""
+        connection = client.tear()
+        if connection is not None:
+            process = self._serving[connection]
+            process.clients.pop(connection, None)
+            self.after(
+                noticed_after_ms, lambda: self._post(process, ClientDisconnected(connection))
+            )
+
+    def hang_up(self, client: Client, *, fallback: bool = False) -> None:
+        """Close the client's side of its newest connection, or of its fallback."""
+        connection = client.close(fallback=fallback)
+        if connection is not None:
+            arrive = partial(self._disconnect, connection)
+            self.after(_LATENCY_MS, partial(client.carry, arrive))
+
+    def say(self, client: Client, frame: str, *, bye: bool) -> None:
+        """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
+        if client.link is None:
+            return
+        _, connection = client.link
+        process = self._serving[connection]
+
+        def arrive() -> None:
+            ticker, now = process.ticker, self.now_at(process.name)
+            if process.inbox is None and ticker.schedule.holds(read, now):
+                self._rewake(ticker)
+            else:
+                read()
+
+        def read() -> None:
+            if connection not in process.clients:
+                return
+            try:
+                message = decode_client(frame)
+            except FrameRefused:
+                self._post(process, ClientRefused(connection))
+                return
+            if message is not None:
+                self._post(process, ClientSent(connection, message))
+            if bye:
+                process.clients.pop(connection, None)
+                self._post(process, ClientDisconnected(connection, orderly=True))
+
+        self.after(_LATENCY_MS, partial(client.carry, arrive))
+
+    def _deliver(
+        self, process: Process, connections: list[ConnectionId], message: ServerMessage
+    ) -> None:
+        recipients = [(client, one) for one in connections if (client := process.clients.get(one))]
+        if not recipients:
+            return
+        frame = encode_server(message)
+        decoded = decode_server(frame)
+        if decoded is not None:
+            # One action serves all clients: with equal latency, nothing could run in between.
+            self.after(_LATENCY_MS, lambda: self._arrive(recipients, frame, decoded))
+
+    def _arrive(
+        self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
+    ) -> None:
+        for client, connection in recipients:
+            deliver = partial(self._deliver_frame, client, connection, frame, message)
+            client.carry(partial(client.meet, deliver))
+
+    def _deliver_frame(
+        self, client: Client, connection: ConnectionId, frame: str, message: ServerMessage
+    ) -> None:
+        if client.has(connection) and not client.closed:
+            self._trace.note(self.elapsed_ms, client.name, frame)
+            is_fallback = client.link is None or client.link[1] != connection
+            client.post(ServerSent(message, fallback=is_fallback))
+
+    def _lose(self, client: Client, connection: ConnectionId, code: int, reason: str) -> None:
+        lose = partial(client.meet, partial(client.lose, connection, code, reason))
+        self.after(_LATENCY_MS, partial(client.carry, lose))
 
     # HTTP commands and queries.
 

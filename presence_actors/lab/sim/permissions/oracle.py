@@ -1,4 +1,9 @@
-"""Judges everything that a gateway sends to a watcher, at the moment of sending."""
+"""Judges everything that a gateway sends to a watcher, at the moment of sending.
+
+A restriction *binds* a gateway once a replica has stored it for `PROMISED_MS` and the gateway has
+reached that replica for as long. Which replica the gateway is attached to does not matter. A
+restriction stops binding as soon as any replica stores a newer record that lifts it.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ from presence_actors.core.vocabulary import Count, Entry, Identity, Leave, Statu
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan import is_gateway, is_worker
-from presence_actors.lab.sim.swarm.scenario import Violation
+from presence_actors.lab.sim.verdict import Violation
 
 __all__ = [
     "NAMESPACE",
@@ -40,7 +45,7 @@ __all__ = [
     "privacy_key",
 ]
 
-# Draws tokens and permits, and says what they open without using `core.grants`.
+# Tokens and permits. What they open is decided without `core.grants`.
 
 NAMESPACE: Final = Namespace("default")
 USERS: Final = ("ann", "bob", "team:cy", "team:dan")
@@ -170,11 +175,7 @@ class Issuer:
         return Credential(name, self._user, issued, expires, claims, is_permit)
 
 
-# Tracks since when each replica stores each restriction, and which replicas a gateway reaches.
-#
-# A restriction *binds* a gateway once a replica has stored it for `PROMISED_MS` and the gateway has
-# reached that replica for as long. Which replica the gateway is attached to does not matter. A
-# restriction stops binding as soon as any replica stores a newer record that lifts it.
+# The restrictions that replicas store.
 
 #: The time within which a restriction must take effect.
 PROMISED_MS: Final = 5_000
@@ -334,7 +335,7 @@ def _keep_greatest(rows: dict[Key, Row], row: Row) -> None:
         rows[row.key] = row
 
 
-# Judges everything that a gateway sends to a watcher, at the moment of sending.
+# Judging.
 
 #: The invariants: see docs/internals/simulator.md.
 _NEVER_ALLOWED: Final = "P1"

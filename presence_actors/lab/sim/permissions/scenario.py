@@ -7,8 +7,7 @@ from typing import Final
 
 from presence_actors.core.grants import Action
 from presence_actors.core.vocabulary import Count, UserStatus
-from presence_actors.lab.sim.history import History
-from presence_actors.lab.sim.nemesis import Nemesis
+from presence_actors.lab.sim.nemesis import Injected, Nemesis
 from presence_actors.lab.sim.permissions.oracle import (
     PROMISED_MS,
     ROOMS,
@@ -21,19 +20,81 @@ from presence_actors.lab.sim.permissions.oracle import (
 )
 from presence_actors.lab.sim.permissions.watchers import Subscriber, TappedWorld, Watcher
 from presence_actors.lab.sim.permissions.workload import Workload
-from presence_actors.lab.sim.plan import Plan
-from presence_actors.lab.sim.swarm.scenario import Violation
-from presence_actors.lab.sim.verdict import Verdict, first_violation, verdict_of
+from presence_actors.lab.sim.plan import RunPlan
+from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["PermissionsRun", "broadcasts_arrive", "watchers_see_what_they_may"]
+__all__ = ["Permissions", "broadcasts_arrive", "watchers_see_what_they_may"]
 
-# Checks after the calm that every watcher shows exactly what it may see.
-#
-# The rules have not changed for longer than `PROMISED_MS`, so all that the oracle allows is due.
+
+#: Shorter than any fault, so that none goes unobserved.
+_STEP_MS: Final = 200
+_COMPLETE: Final = "P6"
+
+
+class Permissions(Scenario):
+    """Devices whose rules change at random, and an oracle that judges what they are sent."""
+
+    def __init__(self, plan: RunPlan) -> None:
+        world = TappedWorld(plan)
+        super().__init__(plan, world)
+        self.nemesis = Nemesis(world, self.log)
+        self.oracle = Oracle(world, StoredRules(world))
+        world.before_output = self.oracle.stored.read
+        self.workload = Workload(plan, world, self.oracle, self.log)
+
+    def steps(self) -> Iterator[int]:
+        """Play the faults, and then the calm, unless the heal itself causes a violation."""
+        self.workload.begin()
+        self.nemesis.schedule(self.plan.faults)
+        for _ in range(self.plan.span_ms // _STEP_MS):
+            yield _STEP_MS
+        self.nemesis.heal()
+        self.workload.is_calm = True
+        self.log("! the core heals")
+        if self.oracle.violation is None:
+            for _ in range(self.plan.quiet_ms // _STEP_MS):
+                self.world.open_shards()
+                yield _STEP_MS
+
+    def check_step(self) -> Violation | None:
+        """Check for what a gateway has failed to send: a close, or the leave of a hidden user."""
+        oracle = self.oracle
+        oracle.stored.observe()
+        self.workload.app.check_lifts()
+        for watcher in self.workload.watchers:
+            link = watcher.link if isinstance(watcher, Subscriber) else None
+            if link is None or not link.gateway.alive:
+                continue
+            if self.world.elapsed_ms - link.since_ms > PROMISED_MS:
+                oracle.judge_open(link.access)
+            for name, room in watcher.rooms.items():
+                if room.is_live and room.entries:
+                    oracle.judge_shown(link.access, name, room.entries.values())
+        return oracle.violation
+
+    def check_end(self) -> Violation | None:
+        """Check that every watcher gets exactly what it may."""
+        if self.oracle.violation is None:
+            for check in (watchers_see_what_they_may, broadcasts_arrive):
+                for what in check(self.oracle, self.workload.watchers):
+                    self.oracle.report(_COMPLETE, what)
+        return self.oracle.violation
+
+    def injected(self) -> list[Injected]:
+        """Return the faults of the nemesis."""
+        return self.nemesis.injected
+
+    def cases(self) -> dict[str, int]:
+        """Return the cases of the oracle."""
+        return dict(self.oracle.coverage)
 
 
 def watchers_see_what_they_may(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
-    """Compare the rooms, counts and statuses of every watcher with the truth."""
+    """Compare the rooms, counts and statuses of every watcher with the truth.
+
+    The rules have not changed for longer than `PROMISED_MS`, so all that the oracle allows is due.
+    """
     for watcher in watchers:
         if isinstance(watcher, Subscriber) and watcher.link is None:
             yield f"{watcher.name} has no connection"
@@ -109,74 +170,3 @@ def _access(watcher: Watcher) -> Access:
         return watcher.link.access
     persona = watcher.persona
     return Access(watcher.name, persona.user, persona.gateways[0], [watcher.token], watcher.permits)
-
-
-# Executes a plan of the scenario `permissions`: faults and changing rules, then a calm.
-
-#: Shorter than any fault, so that none goes unobserved.
-_STEP_MS: Final = 200
-_COMPLETE: Final = "P6"
-
-
-class PermissionsRun:
-    """Connects a world, the devices, a nemesis and the oracle."""
-
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self.world = TappedWorld(plan)
-        self.history = History()
-        self.nemesis = Nemesis(self.world, self._log)
-        self.oracle = Oracle(self.world, StoredRules(self.world))
-        self.world.before_output = self.oracle.stored.read
-        self.workload = Workload(plan, self.world, self.oracle, self._log)
-
-    def execute(self) -> Verdict:
-        """Run both phases, stopping at the first violation, and return the verdict."""
-        violation = first_violation(self.world, self._phases)
-        if violation is not None:
-            self._log(f"* {violation}")
-        return verdict_of(
-            self.plan, self.world, self.nemesis.injected, violation, dict(self.oracle.coverage)
-        )
-
-    def _phases(self) -> Violation | None:
-        oracle, watchers = self.oracle, self.workload.watchers
-        self.workload.begin()
-        self.nemesis.schedule(self.plan.faults)
-        if self._run(self.plan.span_ms):
-            self.nemesis.heal()
-            self.workload.is_calm = True
-            self._log("! the core heals")
-        if self._run(self.plan.quiet_ms):
-            for check in (watchers_see_what_they_may, broadcasts_arrive):
-                for what in check(oracle, watchers):
-                    oracle.report(_COMPLETE, what)
-        return oracle.violation
-
-    def _run(self, span_ms: int) -> bool:
-        """Advance in steps, and return whether there is no violation so far."""
-        for _ in range(span_ms // _STEP_MS):
-            if self.oracle.violation is None:
-                if self.workload.is_calm:
-                    self.world.open_shards()
-                self.world.run(_STEP_MS)
-                self._step()
-        return self.oracle.violation is None
-
-    def _step(self) -> None:
-        """Check for what a gateway has failed to send: a close, or the leave of a hidden user."""
-        oracle = self.oracle
-        oracle.stored.observe()
-        self.workload.app.check_lifts()
-        for watcher in self.workload.watchers:
-            link = watcher.link if isinstance(watcher, Subscriber) else None
-            if link is None or not link.gateway.alive:
-                continue
-            if self.world.elapsed_ms - link.since_ms > PROMISED_MS:
-                oracle.judge_open(link.access)
-            for name, room in watcher.rooms.items():
-                if room.is_live and room.entries:
-                    oracle.judge_shown(link.access, name, room.entries.values())
-
-    def _log(self, what: str) -> None:
-        self.history.log(self.world.elapsed_ms, what)

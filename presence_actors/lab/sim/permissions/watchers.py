@@ -1,4 +1,7 @@
-"""Simulates sockets, event streams and HTTP queries, which show all they get to the oracle."""
+"""Simulates sockets, event streams and HTTP queries, which show all they get to the oracle.
+
+They talk to the gateway machines directly, so that every frame can be judged.
+"""
 
 from __future__ import annotations
 
@@ -72,11 +75,10 @@ from presence_actors.lab.sim.permissions.oracle import (
     Issuer,
     Oracle,
 )
-from presence_actors.lab.sim.plan import Persona, Plan
+from presence_actors.lab.sim.plan import Persona, RunPlan
 
 __all__ = ["Output", "Poller", "Room", "Subscriber", "TappedWorld", "Watcher"]
 
-# Lets clients talk to the gateway machines directly, so that every frame can be judged.
 
 #: What a gateway sends to one connection, or in answer to one request.
 Output = ServerMessage | Said | Mark | CloseClient | Answer | CommandResult
@@ -85,7 +87,7 @@ Output = ServerMessage | Said | Mark | CloseClient | Answer | CommandResult
 class TappedWorld(World):
     """Passes a gateway's output to its receiver at the moment of sending."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: RunPlan) -> None:
         self.seed = plan.seed
         #: {connection or request: the receiver of its output}. Other output is lost.
         self.receivers: dict[int, Callable[[Output], None]] = {}
@@ -127,8 +129,6 @@ class TappedWorld(World):
             self._trace.note(self.elapsed_ms, str(to), msgspec.msgpack.encode(output))
             receiver(output)
 
-
-# Simulates sockets, event streams and HTTP queries, which show all they get to the oracle.
 
 _RANGES: Final = (KeyRange(end="c"), KeyRange(start="b", end="team:d"), KeyRange(start="t"))
 #: The shares of subscriptions that ask for counts, and for a range of users.

@@ -1,4 +1,7 @@
-"""Lets each device act at random: watch, write, reconnect, and have its app server change rules."""
+"""Lets each device act at random: watch, write, reconnect, and have its app server change rules.
+
+A device draws from its own generator, so a run with fewer devices keeps the actions of the rest.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ from presence_actors.lab.sim.permissions.watchers import (
     TappedWorld,
     Watcher,
 )
-from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, Plan, is_gateway
+from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, RunPlan, is_gateway
 
 __all__ = [
     "FAULT_KINDS",
@@ -55,7 +58,7 @@ __all__ = [
     "draw_watchers",
 ]
 
-# Defines the settings and draws the devices of the scenario `permissions`.
+# The plan: faults, settings and devices.
 
 PERMISSIONS: Final = "permissions"
 FAULT_KINDS: Final = (
@@ -85,7 +88,7 @@ KNOBS: Final = Knobs(
 )
 
 
-def draw_watchers(plan: Plan, random: Random) -> list[Persona]:
+def draw_watchers(plan: RunPlan, random: Random) -> list[Persona]:
     """Draw a socket for each user, and a further socket, an event stream and a poller."""
     gateways = [name for name in plan.hosts if is_gateway(name)]
     devices = [(user, "socket") for user in USERS]
@@ -105,9 +108,7 @@ def draw_watchers(plan: Plan, random: Random) -> list[Persona]:
     ]
 
 
-# Sends the commands that change rules, and checks that the replicas store what was asked for.
-#
-# The oracle takes the rules from the replicas. These checks tie the replicas to the workload.
+# The app server.
 
 _STORED: Final = "P5"
 
@@ -121,7 +122,10 @@ class _Call:
 
 
 class AppServer:
-    """Submits commands over HTTP."""
+    """Submits commands over HTTP.
+
+    The oracle takes the rules from the replicas. These checks tie the replicas to the workload.
+    """
 
     def __init__(self, world: TappedWorld, oracle: Oracle) -> None:
         self._world = world
@@ -192,9 +196,7 @@ def _revocations(call: _Call) -> Iterator[tuple[Key, WallMs]]:
             yield key, command.before or call.sent_at
 
 
-# Lets each device act at random: watch, write, reconnect, and have its app server change rules.
-#
-# A device draws from its own generator, so a run with fewer devices keeps the actions of the rest.
+# The devices.
 
 TOPICS: Final = (*ROOMS, *(f"user:{user}" for user in USERS))
 
@@ -225,7 +227,7 @@ class Workload:
     """Drives the devices of a plan."""
 
     def __init__(
-        self, plan: Plan, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
+        self, plan: RunPlan, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
     ) -> None:
         self._world = world
         self.app = AppServer(world, oracle)

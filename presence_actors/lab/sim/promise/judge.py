@@ -1,4 +1,17 @@
-"""Compares what users did with what watchers were told, by the promise in the README."""
+"""Compares what users did with what watchers were told, by the promise in the README.
+
+1. A connected user who is not hidden is never absent without a mark, from 5 s after connecting.
+   A hidden user has a mark whenever an absent one has.
+2. A user is present without a mark only if that was true 5 s ago. A device that vanishes has its
+   lease and grace period.
+3. The device that chose `invisible` shows nothing new. The user's other entries are gone once
+   that device has been connected for 5 s without a fault.
+4. Two minutes after the last fault, all is true and has no mark.
+
+Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
+place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
+for too long, or roamed across a cut.
+"""
 
 from __future__ import annotations
 
@@ -29,10 +42,7 @@ __all__ = [
     "look_of",
 ]
 
-# What users did, what happened to the machines, and what each watcher was told.
-#
-# A record has only what can be observed from outside a cluster. Times are milliseconds on one
-# clock.
+# The record.
 
 #: The end of something that lasts.
 NEVER: Final = 1 << 60
@@ -165,7 +175,11 @@ class Screen:
 
 @dataclass(slots=True)
 class Record:
-    """One run."""
+    """One run.
+
+    A record has only what can be observed from outside a cluster. Times are milliseconds on one
+    clock.
+    """
 
     #: The settings of the cluster, as its welcome gives them.
     lease_ms: int
@@ -179,20 +193,7 @@ class Record:
     end: int = NEVER
 
 
-# Compares what users did with what watchers were told, by the promise in the README.
-#
-# 1. A connected user who is not hidden is never absent without a mark, from 5 s after connecting.
-#    A hidden user has a mark whenever an absent one has.
-# 2. A user is present without a mark only if that was true 5 s ago. A device that vanishes has its
-#    lease and grace period.
-# 3. The device that chose `invisible` shows nothing new. The user's other entries are gone once
-# that
-#    device has been connected for 5 s without a fault.
-# 4. Two minutes after the last fault, all is true and has no mark.
-#
-# Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
-# place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
-# for too long, or roamed across a cut.
+# The judge.
 
 FRESH_MS: Final = 5_000
 SETTLED_MS: Final = 120_000

@@ -21,7 +21,7 @@ from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Frame
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan import Plan
+from presence_actors.lab.sim.plan import RunPlan
 from presence_actors.lab.sim.promise.judge import Cut
 from presence_actors.lab.sim.promise.plans import machines_of
 
@@ -39,7 +39,7 @@ _DRAIN_MS: Final = 2_000
 class Machines(World):
     """A world in which each process has a place, and each machine a disk."""
 
-    def __init__(self, plan: Plan, log: Callable[[str], None]) -> None:
+    def __init__(self, plan: RunPlan, log: Callable[[str], None]) -> None:
         self.seed = plan.seed
         self._plan, self._log, self._ray = plan, log, Random(f"{plan.seed}/ray")
         self._all = machines_of(plan)

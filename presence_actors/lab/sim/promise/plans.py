@@ -13,7 +13,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
-from presence_actors.lab.sim.plan import Behaviour, Fault, FaultKind, Persona, Plan
+from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, PlannedFault, RunPlan
 
 __all__ = ["KINDS", "PROMISE", "ROOMS", "draw_promise", "machines_of"]
 
@@ -34,17 +34,17 @@ _COMMON: Final = (Behaviour.STEADY, Behaviour.CHURNER, Behaviour.HOPPER, Behavio
 _USERS: Final = (*(4 * _COMMON)[:14], Behaviour.FUGITIVE, Behaviour.FUGITIVE)
 
 
-def machines_of(plan: Plan, zone: str | None = None) -> list[NodeName]:
+def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
     """Return the machines of a zone, its head first, or those of all zones."""
     zones = plan.zones if zone is None else [zone]
     return [NodeName(f"{one}/w{index}") for one in zones for index in range(plan.workers)]
 
 
-def draw_promise(seed: int) -> Plan:
+def draw_promise(seed: int) -> RunPlan:
     """Return the plan of a seed."""
     random = Random(f"{seed}/promise")
     (nodes,), (zones,) = (random.choices([*one], [*one.values()]) for one in (_NODES, _ZONES))
-    plan = Plan(
+    plan = RunPlan(
         seed=seed,
         zones=[*"abc"[:zones]],
         workers=nodes,
@@ -76,7 +76,7 @@ def draw_promise(seed: int) -> Plan:
     return plan
 
 
-def _add_faults(plan: Plan, random: Random) -> None:
+def _add_faults(plan: RunPlan, random: Random) -> None:
     at_ms = _WARM_UP_MS + random.randrange(10_000)
     for _ in range(random.randint(*_FAULTS)):
         ends = sorted(one.at_ms + one.span_ms + _AFTERMATH_MS for one in plan.faults)
@@ -88,15 +88,17 @@ def _add_faults(plan: Plan, random: Random) -> None:
         at_ms += random.randrange(random.choice([4_000, span_ms, span_ms + 60_000]))
 
 
-def _fault(plan: Plan, at_ms: int, span_ms: int, random: Random) -> Fault:
+def _fault(plan: RunPlan, at_ms: int, span_ms: int, random: Random) -> PlannedFault:
     (kind,) = random.choices(KINDS, (6, 3, 1))
     machines = machines_of(plan)
     machine = random.choice(machines)
     if kind is FaultKind.RESTART:
-        return Fault(kind=kind, at_ms=at_ms, span_ms=min(span_ms, 5_000), where=[machine])
+        return PlannedFault(kind=kind, at_ms=at_ms, span_ms=min(span_ms, 5_000), where=[machine])
     if kind is FaultKind.MOVE:
         is_removed = not machine.endswith("/w0") and random.random() < 0.3  # noqa: PLR2004
-        return Fault(kind=kind, at_ms=at_ms, span_ms=span_ms, where=[machine], amount=is_removed)
+        return PlannedFault(
+            kind=kind, at_ms=at_ms, span_ms=span_ms, where=[machine], amount=is_removed
+        )
     zone = machines_of(plan, zone_of(machine))
     sides = {
         "machine": [machine],
@@ -111,4 +113,4 @@ def _fault(plan: Plan, at_ms: int, span_ms: int, random: Random) -> Fault:
     peer = random.choice(others)
     others = {"link": [peer], "zone-link": machines_of(plan, zone_of(peer))}.get(topology, others)
     pairs = [*product(sides[topology], others)]
-    return Fault(kind=kind, at_ms=at_ms, span_ms=span_ms, topology=topology, pairs=pairs)
+    return PlannedFault(kind=kind, at_ms=at_ms, span_ms=span_ms, topology=topology, pairs=pairs)

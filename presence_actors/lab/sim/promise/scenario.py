@@ -1,15 +1,15 @@
-"""Executes a plan of the scenario `promise`, and has its record judged."""
+"""Plays the scenario `promise`, and has its record judged."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from random import Random
 from typing import Final
 
 from presence_actors.core.ids import NodeName, zone_of
-from presence_actors.lab.sim.history import History
 from presence_actors.lab.sim.nemesis import Injected
-from presence_actors.lab.sim.plan import Fault, FaultKind, Plan, is_gateway
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
     NEVER,
@@ -30,10 +30,10 @@ from presence_actors.lab.sim.promise.workload import (
     Stream,
     Watcher,
 )
-from presence_actors.lab.sim.swarm.scenario import Violation
-from presence_actors.lab.sim.verdict import Verdict, first_violation, verdict_of
+from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["PromiseRun"]
+__all__ = ["Promise"]
 
 _STEP_MS: Final = 250
 #: Each interface with a connection is watched at this many gateways.
@@ -43,18 +43,17 @@ _HARMLESS_MS: Final = 12_000
 _BREACHES_SHOWN: Final = 5
 
 
-class PromiseRun:
+class Promise(Scenario):
     """Connects the machines, the people and the watchers."""
 
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self.history = History()
-        self.world = world = Machines(plan, self._log)
+    def __init__(self, plan: RunPlan) -> None:
+        self._machines = world = Machines(plan, self.log)
+        super().__init__(plan, world)
         self.record = Record(plan.knobs.client_lease_ms, plan.knobs.grace_connection_ms)
         self._injected: list[Injected] = []
         self._cases: dict[str, int] = {}
         self._people = [
-            Person(world, persona, self.record, may_unhide=self._may_unhide, log=self._log)
+            Person(world, persona, self.record, may_unhide=self._may_unhide, log=self.log)
             for persona in plan.people
         ]
         users = [*dict.fromkeys(persona.user for persona in plan.people), "nobody"]
@@ -70,34 +69,27 @@ class PromiseRun:
         world.notified = lambda node, notify, answer: receivers[zone_of(node)].take(notify, answer)
         world.on_death = self._note_death
 
-    def execute(self) -> Verdict:
-        """Run the faults and two more minutes, and return the verdict."""
-        violation = first_violation(self.world, self._phases)
-        if violation is not None:
-            # The lines after a breach do not explain it.
-            lines = [one for one in self.history.lines if int(one.split()[0]) <= violation.at_ms]
-            self.history.lines.clear()
-            self.history.lines.extend(lines)
-            self.history.log(violation.at_ms, f"* {violation}")
-        return verdict_of(self.plan, self.world, self._injected, violation, self._cases)
-
-    def _phases(self) -> Violation | None:
-        world, record = self.world, self.record
+    def steps(self) -> Iterator[int]:
+        """Play the faults and two more minutes."""
+        world, record = self._machines, self.record
         for fault in self.plan.faults:
             world.after(fault.at_ms, partial(self._begin, fault))
         last_ms = max((one.at_ms + one.span_ms for one in self.plan.faults), default=SETTLED_MS)
         while world.elapsed_ms <= last_ms or self._is_faulty:
-            world.run(_STEP_MS)
+            yield _STEP_MS
             is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
             if self._is_faulty and is_over:
-                self._log("! all machines are back, or removed")
+                self.log("! all machines are back, or removed")
                 record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
         for person in self._people:
             person.rests = True
-        world.run(SETTLED_MS + FRESH_MS)
+        yield SETTLED_MS + FRESH_MS
         record.end = world.elapsed_ms
         record.cuts += [cut for _, cut in world.replaced]
-        judge = Judge(record)
+
+    def check_end(self) -> Violation | None:
+        """Have the record judged."""
+        judge = Judge(self.record)
         breaches = judge.breaches()
         self._cases = dict(judge.cases)
         if not breaches:
@@ -105,12 +97,27 @@ class PromiseRun:
         what = [f"{one.at} ms, {one.rule}: {one.text}" for one in breaches[:_BREACHES_SHOWN]]
         return Violation(invariant=breaches[0].rule, at_ms=breaches[0].at, what=what)
 
+    def injected(self) -> list[Injected]:
+        """Return the faults of the machines. Each counts as effective."""
+        return self._injected
+
+    def cases(self) -> dict[str, int]:
+        """Return the cases of the judge."""
+        return self._cases
+
+    def log_violation(self, violation: Violation) -> None:
+        """End the time line at the breach, since later lines do not explain it."""
+        lines = [one for one in self.history.lines if int(one.split()[0]) <= violation.at_ms]
+        self.history.lines.clear()
+        self.history.lines.extend(lines)
+        self.history.log(violation.at_ms, f"* {violation}")
+
     @property
     def _is_faulty(self) -> bool:
         return bool(self.record.faults) and self.record.faults[-1][1] == NEVER
 
-    def _begin(self, fault: Fault) -> None:
-        world, injected = self.world, Injected(fault, self.world.elapsed_ms, hits=1)
+    def _begin(self, fault: PlannedFault) -> None:
+        world, injected = self._machines, Injected(fault, self.world.elapsed_ms, hits=1)
         self._injected.append(injected)
         if not self._is_faulty:
             self.record.faults.append((world.elapsed_ms, NEVER))
@@ -128,14 +135,14 @@ class PromiseRun:
             world.crash(fault.where[0], fault.span_ms)
 
         def end() -> None:
-            self._log(f"! {what} ends")
+            self.log(f"! {what} ends")
             injected.ended_ms = world.elapsed_ms
             if fault.kind is FaultKind.CUT:
                 cut.end = world.elapsed_ms + world.end_cut(cut)
             elif fault.kind is FaultKind.MOVE:
                 world.power_on(fault.where[0], may_remove=bool(fault.amount))
 
-        self._log(f"! {what} begins")
+        self.log(f"! {what} begins")
         world.after(fault.span_ms, end)
 
     def _note_death(self) -> None:
@@ -167,6 +174,3 @@ class PromiseRun:
                 is_short = one.kind is FaultKind.CUT and one.span_ms < _HARMLESS_MS
                 is_harmless &= is_between_zones or is_short
         return is_known and is_harmless
-
-    def _log(self, what: str) -> None:
-        self.history.log(self.world.elapsed_ms, what)

@@ -72,7 +72,7 @@ __all__ = [
     "show_frame",
 ]
 
-# Users who sign in, roam, vanish and hide, whatever happens to the machines meanwhile.
+# Users, who sign in, roam, vanish and hide, whatever happens to the machines meanwhile.
 
 #: A request reaches a gateway in less than this, so the next action does not undo it.
 _PAUSE_MS_MIN: Final = 100
@@ -212,7 +212,7 @@ class Person:
             client.ask(Intent(status=self._random.choice(["", "away"])))
 
 
-# Turns the state of each kind of client into looks, in the simulator and on real machines.
+# What each kind of client shows, in the simulator and on real machines.
 
 
 def show_client(screen: Screen, at: int, state: SessionMachine, users: Sequence[str]) -> None:
@@ -271,7 +271,7 @@ def _by_ref(presences: dict[str, dict[str, list[dict[str, str]]]]) -> dict[str, 
     return {meta["phx_ref"]: user for user, found in presences.items() for meta in found["metas"]}
 
 
-# One watcher for each interface. Each records what it is told on a screen.
+# Watchers. Each records what it is told on a screen.
 
 _NAMESPACE: Final = Namespace("default")
 #: By then the cluster has started, and its zones have met.

@@ -14,17 +14,18 @@ from presence_actors.core.values import NOTIFIED_KEY, IntentStatus, decode_notif
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, is_worker
-from presence_actors.lab.sim.swarm.end_checks import is_outside_core
-from presence_actors.lab.sim.swarm.ground_truth import expected_status, settles_ms
-from presence_actors.lab.sim.swarm.justified_leaves import may_be_kicked
-from presence_actors.lab.sim.swarm.scene import Scene
-from presence_actors.lab.sim.swarm.watcher_checks import (
+from presence_actors.lab.sim.swarm.ground_truth import (
     PRESENT_STATUSES,
     SPREAD_MS,
-    EventCheckState,
+    expected_status,
+    is_outside_core,
+    may_be_kicked,
     settled_intent,
+    settles_ms,
     was_invisible,
 )
+from presence_actors.lab.sim.swarm.scene import Scene
+from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
 from presence_actors.lab.sim.swarm.workload import ROOMS
 
 __all__ = ["CommandCheckState"]

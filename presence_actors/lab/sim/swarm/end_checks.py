@@ -1,4 +1,8 @@
-"""Checks the final state, after the healed core has had time to converge."""
+"""Checks the final state, after the healed core has had time to converge.
+
+The state must then match the ground truth exactly: replicas are equal, every watcher sees all and
+only the present devices, and no request is pending.
+"""
 
 from __future__ import annotations
 
@@ -21,26 +25,22 @@ from presence_actors.core.session import Phase
 from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.shared.user_status import fold_user, intent_of
-from presence_actors.core.values import (
-    INTENT_KEY,
-    IntentStatus,
-    decode_entry,
-    decode_intent,
-)
+from presence_actors.core.values import INTENT_KEY, IntentStatus, decode_entry, decode_intent
 from presence_actors.core.vocabulary import Intent, Quality, StatusFrame, UserStatus
 from presence_actors.lab.sim.history import Device, Gone
-from presence_actors.lab.sim.plan import Behaviour, is_gateway
+from presence_actors.lab.sim.plan import Behaviour
+from presence_actors.lab.sim.swarm.ground_truth import (
+    PRESENT_STATUSES,
+    SPREAD_MS,
+    is_outside_core,
+    settled_intent,
+)
 from presence_actors.lab.sim.swarm.replica_checks import canonical, cutoff_ms, difference
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
-from presence_actors.lab.sim.swarm.watcher_checks import PRESENT_STATUSES, SPREAD_MS, settled_intent
 from presence_actors.lab.sim.swarm.workload import ROOMS, WARM_UP_MS
 
-__all__ = ["differences", "is_doubt", "is_outside_core"]
+__all__ = ["differences", "is_doubt"]
 
-# Checks the final state, after the healed core has had time to converge.
-#
-# The state must then match the ground truth exactly: replicas are equal, every watcher sees all and
-# only the present devices, and no request is pending.
 
 #: A change younger than this may not have been published yet.
 _SETTLES_MS: Final = 2_000
@@ -397,12 +397,6 @@ def _connected(scene: Scene) -> list[Device]:
     ]
 
 
-def is_outside_core(scene: Scene, device: Device) -> bool:
-    """Return whether a device's gateway is outside the core, which hides the device's state."""
-    gateway = scene.gateway_of(device)
-    return gateway is not None and is_gateway(gateway) and gateway not in scene.plan.core
-
-
 def _keys(device: Device) -> list[Key]:
     if not device.is_up or device.session is None:
         return []
@@ -418,7 +412,7 @@ def _rows(scene: Scene, key: Key, *, which: int = PRESENCE) -> Iterator[tuple[st
             yield name, row
 
 
-# Checks that scaling and rolling restarts go unnoticed, come to an end, and leave nothing.
+# Scaling and rolling restarts: they go unnoticed, come to an end, and leave nothing.
 
 
 def is_doubt(event: Presence) -> bool:

@@ -1,4 +1,8 @@
-"""Checks the inside of servers: rows, stamps and version vectors, files, and use of resources."""
+"""Checks the inside of servers: rows, stamps and version vectors, files, and use of resources.
+
+Bounds on memory and traffic are invariants too. Unbounded growth or endless retransmission causes
+failures later and elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
 
 __all__ = ["SETTLED_MS", "SLACK_BYTES", "DiskCheckState", "ReplicaCheckState", "canonical"]
 
-# Checks the internal state of replicas: their rows, stamps and version vectors.
+# Rows, stamps and version vectors.
 
 #: A map's (log position, row count). While it is unchanged, so are the rows, apart from tombstones
 #: that are too old to compare.
@@ -214,7 +218,7 @@ def i11_no_stamp_beyond_the_bound(scene: Scene, state: ReplicaCheckState) -> Ite
             yield f"{name}: its own vector component decreased"
 
 
-# Checks that records reach the disks in time, and come back from them after a restart.
+# Disks: records reach them in time, and come back after a restart.
 
 #: The promise to users: a crash loses no intent that was acknowledged earlier than this.
 _SAVED_MS: Final = 100
@@ -300,10 +304,7 @@ def files_match_replicas(scene: Scene) -> Iterator[str]:
                 yield f"{name} has not saved {row}"
 
 
-# Checks resource use: retained state, repair traffic, and activity after faults have ended.
-#
-# Bounds on memory and traffic are invariants too. Unbounded growth or endless retransmission causes
-# failures later and elsewhere.
+# Resources: retained state, repair traffic, and activity after faults have ended.
 
 #: Bytes of rows that a repair may send without needing to, for each peer of a replica. All replicas
 #: start their rounds at the same moment, so the same few rows can cross on every link.

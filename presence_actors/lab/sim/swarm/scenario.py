@@ -1,60 +1,143 @@
-"""Lists all checkers by invariant, and runs them until the first violation.
+"""Plays a plan in two phases, and lists all checkers by invariant.
 
-A checker is a function that yields one message per violation. Some run at every step, others once
-the healed core has had time to converge. docs/internals/simulator.md explains why the remaining
-invariants are not checked here.
+In the first phase, faults and users follow the plan, and the checkers run at every step. In the
+second, a core of processes is healed, the rest stay broken, and users stop acting. After
+`RunPlan.quiet_ms` the core's state must match the ground truth exactly.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-import msgspec
-
-from presence_actors.lab.sim.swarm import (
-    command_checks,
-    end_checks,
-    replica_checks,
-    subscriber_view_checks,
-    watcher_checks,
-)
-from presence_actors.lab.sim.swarm import end_checks as change_checks
-from presence_actors.lab.sim.swarm import replica_checks as cost_checks
-from presence_actors.lab.sim.swarm import replica_checks as disk_checks
+from presence_actors.lab.sim.cluster.network import Cut, TrafficMeter
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.nemesis import Injected, Nemesis
+from presence_actors.lab.sim.plan import Change, FaultKind, RunPlan
+from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_checks, watcher_checks
 from presence_actors.lab.sim.swarm.command_checks import CommandCheckState
 from presence_actors.lab.sim.swarm.replica_checks import DiskCheckState, ReplicaCheckState
-from presence_actors.lab.sim.swarm.scene import Scene
+from presence_actors.lab.sim.swarm.scene import STEP_MS, Availability, Scene
 from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState, ReachabilityCheckState
+from presence_actors.lab.sim.swarm.workload import AppServers, Workload
+from presence_actors.lab.sim.verdict import Tallies, Violation
 
-__all__ = ["COLUMNS", "Checkers", "Violation"]
+__all__ = ["Swarm"]
 
-#: {column of the fault matrix: its invariants}.
-COLUMNS: Final[dict[str, tuple[str, ...]]] = {
-    "I1-3": ("I1", "I2", "I3"),
-    "I4-6": ("I4", "I5", "I6"),
-    "I7-9": ("I7", "I8", "I9"),
-    "I10": ("I10",),
-    "I11-13": ("I11", "I12", "I13"),
-    "I14-15": ("I14",),
-    "I16-17": ("I16", "I17"),
-    "I21-23": ("I21", "I23"),
-}
 
 _MESSAGES_MAX: Final = 5
 
 
-class Violation(msgspec.Struct, frozen=True, kw_only=True):
-    """A violated invariant, with the time and the checker's messages."""
+#: An invariant, and one of its checkers with its arguments.
+_Check = tuple[str, partial[Iterator[str]]]
 
-    invariant: str
-    at_ms: int
-    what: list[str]
 
-    def __str__(self) -> str:
-        return f"{self.invariant} at {self.at_ms} ms: " + "\n    ".join(self.what)
+class Swarm(Scenario):
+    """Random users and faults, and checkers that see the inside of every process."""
+
+    def __init__(self, plan: RunPlan) -> None:
+        late = [name for one in plan.faults if one.kind is FaultKind.LATE for name in one.where]
+        world = World(
+            plan.config(), seed=plan.seed, zones=tuple(plan.zones), late=late, disks=plan.disks
+        )
+        super().__init__(plan, world)
+        self.nemesis = Nemesis(world, self.log)
+        self.workload = Workload(world, plan, self.history)
+        self.app = AppServers(world, plan, self.history)
+        self.scene = Scene(plan, world, self.history, self.nemesis, self.app)
+        self.checkers = Checkers(self.scene)
+        self.availability = Availability(self.scene)
+
+    def steps(self) -> Iterator[int]:
+        """Play the faults and changes, then heal the core and let it converge."""
+        self.workload.begin()
+        self.app.begin()
+        self.nemesis.schedule(self.plan.faults)
+        for change in self.plan.changes:
+            self.world.after(change.at_ms, partial(self._change, change))
+        yield from self._until(self.plan.span_ms)
+        if self.plan.changes:
+            yield from self._finish_changes()
+        yield from self._sync_core()
+        self._heal()
+        yield from self._until(self.world.elapsed_ms + self.plan.quiet_ms)
+
+    def check_step(self) -> Violation | None:
+        """Observe the world, and run the checkers of each step."""
+        self.scene.observe()
+        self.availability.observe()
+        return self.checkers.step()
+
+    def check_end(self) -> Violation | None:
+        """Run the final checkers."""
+        return self.checkers.end()
+
+    def injected(self) -> list[Injected]:
+        """Return the faults of the nemesis."""
+        return self.nemesis.injected
+
+    def cases(self) -> dict[str, int]:
+        """Return the cases of the checkers."""
+        return self.checkers.by_invariant
+
+    def operations(self) -> Tallies:
+        """Return the tallies for each side of a partition."""
+        return self.availability.tallies()
+
+    def _until(self, end_ms: int) -> Iterator[int]:
+        while self.world.elapsed_ms < end_ms:
+            yield min(STEP_MS, end_ms - self.world.elapsed_ms)
+
+    def _change(self, change: Change) -> None:
+        self.log(f"! {change}")
+        rollout = self.world.rollout(change.zone)
+        rollout.scale(workers=change.workers, gateways=change.gateways, replicas=change.replicas)
+        if change.restarts:
+            rollout.restart()
+
+    def _finish_changes(self) -> Iterator[int]:
+        """End the faults, and give each process the time for a drain and a restart."""
+        self._end_faults()
+        end_ms = self.world.elapsed_ms + len(self.plan.hosts) * self.plan.quiet_ms
+        while self.world.elapsed_ms < end_ms and self._is_changing():
+            yield STEP_MS
+
+    def _is_changing(self) -> bool:
+        return any(one.step is not None for one in self.world.rollouts.values())
+
+    def _sync_core(self) -> Iterator[int]:
+        """End the faults and let the core sync, or the heal could remove its only source."""
+        self._end_faults()
+        end_ms = self.world.elapsed_ms + self.plan.quiet_ms
+        while self.world.elapsed_ms < end_ms and not self.scene.has_ready_core():
+            self.world.open_shards()
+            yield STEP_MS
+
+    def _end_faults(self) -> None:
+        self.nemesis.heal()
+        self.world.network.heal()
+        self.world.relink(*self.plan.hosts)
+        meter = self.world.network.meter = TrafficMeter(frozenset(self.plan.core))
+        meter.note_stored(self.scene.replicas(core=True))
+
+    def _heal(self) -> None:
+        world, plan = self.world, self.plan
+        for name in plan.dead:
+            if world.processes[name].alive:
+                world.kill(name, restart_after_ms=None)
+        rest = Cut()
+        pairs = [(one, other) for one in plan.lost for other in plan.core]
+        world.network.impair(rest, [*pairs, *((other, one) for one, other in pairs)])
+        world.relink(*plan.core)
+        self.workload.quiesce()
+        self.app.quiesce()
+        self.scene.healed_ms = world.elapsed_ms
+        losses = f"; dead: {', '.join(plan.dead)}" if plan.dead else ""
+        losses += f"; cut off: {', '.join(plan.lost)}" if plan.lost else ""
+        self.log(f"! the core heals{losses}")
 
 
 @dataclass(slots=True)
@@ -74,132 +157,94 @@ class Checkers:
 
     def step(self) -> Violation | None:
         """Run the per-step checkers, and return the first violation, if any."""
-        scene, replicas, readers = self.scene, self.replicas, self.readers
-        watcher_checks.read_events(scene, readers)
-        at_replicas: list[tuple[str, Callable[[Scene, ReplicaCheckState], Iterator[str]]]] = [
-            ("I1", replica_checks.i1_equal_vectors_mean_equal_rows),
-            ("I3", replica_checks.i3_a_stamp_names_one_value),
-            ("I12", replica_checks.i12_no_two_updates_share_a_dot),
-            ("I5", replica_checks.i5_goodbye_is_final),
-            ("I11", replica_checks.i11_no_stamp_beyond_the_bound),
-        ]
-        at_readers: list[tuple[str, Callable[[Scene, EventCheckState], Iterator[str]]]] = [
-            ("I6", watcher_checks.i6_readers_never_go_back),
-            ("I7", watcher_checks.i7_leaves_are_justified),
-            ("I8", watcher_checks.i8_departed_users_disappear),
-            ("I10", watcher_checks.i10_no_duplicate_events),
-            ("I13", watcher_checks.i13_no_offline_from_unsynced_replicas),
-            ("I16", watcher_checks.i16_operations_are_answered_in_time),
-            ("I18", watcher_checks.i18_no_events_for_invisible_users),
-        ]
-        found = self._first(
-            [
-                *((name, partial(check, scene, replicas)) for name, check in at_replicas),
-                *((name, partial(check, scene, readers)) for name, check in at_readers),
-                (
-                    "I7",
-                    partial(
-                        watcher_checks.i7_connected_users_are_reachable,
-                        scene,
-                        self.reach,
-                    ),
-                ),
-                (
-                    "I8",
-                    partial(watcher_checks.i8_partitions_are_reported, scene, self.reach),
-                ),
-                ("I2", partial(end_checks.i2_the_core_agrees_soon, scene)),
-                ("I14", partial(cost_checks.i14_tombstones_are_dropped, scene)),
-                *self._app_server_checks(),
-                *self._disk_checks(),
-                *self._change_checks(),
-            ]
-        )
-        watcher_checks.apply_events(scene, readers)
-        return found or self._first(
-            [
-                ("I4", partial(subscriber_view_checks.i4_rooms_match_ground_truth, scene, readers)),
-                ("I4", partial(subscriber_view_checks.i4_statuses_match_ground_truth, scene)),
-                (
-                    "I8",
-                    partial(subscriber_view_checks.i8_expired_sessions_leave_rooms, scene, readers),
-                ),
-                (
-                    "I10",
-                    partial(subscriber_view_checks.i10_events_match_local_state, scene, readers),
-                ),
-            ]
-        )
+        watcher_checks.read_events(self.scene, self.readers)
+        found = self._first(self._step_checks())
+        watcher_checks.apply_events(self.scene, self.readers)
+        return found or self._first(self._view_checks())
 
-    def _app_server_checks(self) -> Iterator[tuple[str, Callable[[], Iterator[str]]]]:
-        scene = self.scene
+    def end(self) -> Violation | None:
+        """Run the final checkers, and return the first violation, if any."""
+        checks = list(self._end_checks())
+        # Final checkers scan the whole state, so each counts as evaluated.
+        for invariant, check in checks:
+            self._note_evaluated(invariant, check.func.__name__)
+        return self._first(checks)
+
+    def _step_checks(self) -> Iterator[_Check]:
+        scene, replicas, readers = self.scene, self.replicas, self.readers
+        yield "I1", partial(replica_checks.i1_equal_vectors_mean_equal_rows, scene, replicas)
+        yield "I3", partial(replica_checks.i3_a_stamp_names_one_value, scene, replicas)
+        yield "I12", partial(replica_checks.i12_no_two_updates_share_a_dot, scene, replicas)
+        yield "I5", partial(replica_checks.i5_goodbye_is_final, scene, replicas)
+        yield "I11", partial(replica_checks.i11_no_stamp_beyond_the_bound, scene, replicas)
+        yield "I6", partial(watcher_checks.i6_readers_never_go_back, scene, readers)
+        yield "I7", partial(watcher_checks.i7_leaves_are_justified, scene, readers)
+        yield "I8", partial(watcher_checks.i8_departed_users_disappear, scene, readers)
+        yield "I10", partial(watcher_checks.i10_no_duplicate_events, scene, readers)
+        yield "I13", partial(watcher_checks.i13_no_offline_from_unsynced_replicas, scene, readers)
+        yield "I16", partial(watcher_checks.i16_operations_are_answered_in_time, scene, readers)
+        yield "I18", partial(watcher_checks.i18_no_events_for_invisible_users, scene, readers)
+        yield "I7", partial(watcher_checks.i7_connected_users_are_reachable, scene, self.reach)
+        yield "I8", partial(watcher_checks.i8_partitions_are_reported, scene, self.reach)
+        yield "I2", partial(end_checks.i2_the_core_agrees_soon, scene)
+        yield "I14", partial(replica_checks.i14_tombstones_are_dropped, scene)
         if scene.plan.app is not None:
-            spared = command_checks.i7_kicks_spare_later_sessions
-            yield "I7", partial(spared, scene, self.commands)
-            yield (
-                "I7",
-                partial(command_checks.i7_http_sessions_last_their_lease, scene, self.readers),
-            )
+            yield "I7", partial(command_checks.i7_kicks_spare_later_sessions, scene, self.commands)
+            yield "I7", partial(command_checks.i7_http_sessions_last_their_lease, scene, readers)
             yield "I8", partial(command_checks.i8_http_sessions_expire, scene)
             yield "I5", partial(command_checks.i5_kicks_take_effect_soon, scene)
             yield "webhooks", partial(command_checks.webhooks_match_presence, scene)
             yield "webhooks", partial(command_checks.webhooks_match_status, scene)
-
-    def _disk_checks(self) -> Iterator[tuple[str, Callable[[], Iterator[str]]]]:
-        scene = self.scene
         if scene.plan.disks:
-            yield "disks", partial(disk_checks.intents_are_saved_in_time, scene, self.disks)
-            yield "disks", partial(disk_checks.synced_replicas_have_all_files, scene, self.disks)
+            yield "disks", partial(replica_checks.intents_are_saved_in_time, scene, self.disks)
+            yield "disks", partial(replica_checks.synced_replicas_have_all_files, scene, self.disks)
+        if scene.plan.changes:
+            yield "changes", partial(end_checks.changes_cause_no_doubt, scene)
 
-    def _change_checks(self) -> Iterator[tuple[str, Callable[[], Iterator[str]]]]:
-        if self.scene.plan.changes:
-            yield "changes", partial(change_checks.changes_cause_no_doubt, self.scene)
+    def _view_checks(self) -> Iterator[_Check]:
+        """Yield the checks that need the events of this step applied."""
+        scene, readers = self.scene, self.readers
+        yield "I4", partial(watcher_checks.i4_rooms_match_ground_truth, scene, readers)
+        yield "I4", partial(watcher_checks.i4_statuses_match_ground_truth, scene)
+        yield "I8", partial(watcher_checks.i8_expired_sessions_leave_rooms, scene, readers)
+        yield "I10", partial(watcher_checks.i10_events_match_local_state, scene, readers)
 
-    def end(self) -> Violation | None:
-        """Run the final checkers, and return the first violation, if any."""
-        checks: list[tuple[str, Callable[[Scene], Iterator[str]]]] = [
-            ("I23", end_checks.i23_the_core_serves),
-            ("I2", end_checks.i2_the_core_agrees),
-            ("I9", end_checks.i9_present_devices_have_entries),
-            ("I4", end_checks.i4_nothing_acknowledged_is_lost),
-            ("I4", end_checks.i4_statuses_match_replicas),
-            ("I5", end_checks.i5_no_entry_after_leaving),
-            ("I8", end_checks.i8_no_ghost_is_left),
-            ("I8", end_checks.i8_last_seen_matches_departure),
-            ("I18", end_checks.i18_invisible_users_look_offline),
-            ("I7", end_checks.i7_watchers_see_present_devices),
-            ("I16", end_checks.i16_nothing_waits),
-            ("I14", cost_checks.i14_unused_state_is_released),
-        ]
-        at_end = [(name, partial(check, self.scene)) for name, check in checks]
-        if self.scene.plan.app is not None:
-            at_end.append(("I5", partial(command_checks.i5_kicked_sessions_are_ended, self.scene)))
-            truth = command_checks.webhooks_converge
-            at_end.append(("webhooks", partial(truth, self.scene)))
-        if self.scene.plan.disks:
-            at_end.append(("disks", partial(disk_checks.files_match_replicas, self.scene)))
-        if self.scene.plan.changes:
-            at_end.insert(0, ("changes", partial(change_checks.changes_are_complete, self.scene)))
-        meter = self.scene.world.network.meter
+    def _end_checks(self) -> Iterator[_Check]:
+        scene = self.scene
+        if scene.plan.changes:
+            yield "changes", partial(end_checks.changes_are_complete, scene)
+        yield "I23", partial(end_checks.i23_the_core_serves, scene)
+        yield "I2", partial(end_checks.i2_the_core_agrees, scene)
+        yield "I9", partial(end_checks.i9_present_devices_have_entries, scene)
+        yield "I4", partial(end_checks.i4_nothing_acknowledged_is_lost, scene)
+        yield "I4", partial(end_checks.i4_statuses_match_replicas, scene)
+        yield "I5", partial(end_checks.i5_no_entry_after_leaving, scene)
+        yield "I8", partial(end_checks.i8_no_ghost_is_left, scene)
+        yield "I8", partial(end_checks.i8_last_seen_matches_departure, scene)
+        yield "I18", partial(end_checks.i18_invisible_users_look_offline, scene)
+        yield "I7", partial(end_checks.i7_watchers_see_present_devices, scene)
+        yield "I16", partial(end_checks.i16_nothing_waits, scene)
+        yield "I14", partial(replica_checks.i14_unused_state_is_released, scene)
+        if scene.plan.app is not None:
+            yield "I5", partial(command_checks.i5_kicked_sessions_are_ended, scene)
+            yield "webhooks", partial(command_checks.webhooks_converge, scene)
+        if scene.plan.disks:
+            yield "disks", partial(replica_checks.files_match_replicas, scene)
+        meter = scene.world.network.meter
         if meter is not None:
-            at_end.append(("I17", partial(cost_checks.i17_repair_traffic_is_bounded, meter)))
-            at_end.append(("I21", partial(cost_checks.i21_the_cluster_settles, self.scene, meter)))
-        # Final checkers scan the whole state, so each counts as evaluated.
-        for name, check in at_end:
-            self._note_evaluated(name, check)
-        return self._first(at_end)
+            yield "I17", partial(replica_checks.i17_repair_traffic_is_bounded, meter)
+            yield "I21", partial(replica_checks.i21_the_cluster_settles, scene, meter)
 
-    def _first(self, checks: Iterable[tuple[str, Callable[[], Iterator[str]]]]) -> Violation | None:
-        for name, check in checks:
+    def _first(self, checks: Iterable[_Check]) -> Violation | None:
+        for invariant, check in checks:
             before = self.scene.evaluated
             messages = [what for what, _ in zip(check(), range(_MESSAGES_MAX), strict=False)]
             if self.scene.evaluated > before:
-                self._note_evaluated(name, check)
+                self._note_evaluated(invariant, check.func.__name__)
             if messages:
-                return Violation(invariant=name, at_ms=self.scene.now_ms, what=messages)
+                return Violation(invariant=invariant, at_ms=self.scene.now_ms, what=messages)
         return None
 
-    def _note_evaluated(self, invariant: str, check: Callable[[], Iterator[str]]) -> None:
+    def _note_evaluated(self, invariant: str, checker: str) -> None:
         self.by_invariant[invariant] = self.by_invariant.get(invariant, 0) + 1
-        checker = str(getattr(check, "func", check).__name__)
         self.by_checker[checker] = self.by_checker.get(checker, 0) + 1

@@ -1,4 +1,9 @@
-"""Gives checkers access to the world, the ground truth and the record of calm periods."""
+"""Gives checkers access to the world, the ground truth and the record of calm periods.
+
+Invariants that hold only within a connected component or after a heal need to know how long the
+cluster has been calm. The scene maintains `CalmPeriods` by inspecting the network and each process
+directly, without relying on the system's own failure detection.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +18,11 @@ from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.history import Call, Device, History
+from presence_actors.lab.sim.history import Call, Device, History, Op
 from presence_actors.lab.sim.nemesis import Nemesis
-from presence_actors.lab.sim.plan import FaultKind, Plan, is_gateway, is_worker
+from presence_actors.lab.sim.plan import FaultKind, RunPlan, is_gateway, is_worker
 from presence_actors.lab.sim.swarm.workload import AppServers
+from presence_actors.lab.sim.verdict import Side, Tallies, Tally
 
 __all__ = [
     "GIVEN_UP_MS",
@@ -24,11 +30,11 @@ __all__ = [
     "PROPAGATION_MS",
     "SETTLES_MS",
     "STEP_MS",
+    "Availability",
     "CalmPeriods",
     "Scene",
 ]
 
-# Records the calm periods of a run, and which processes were disrupted between them.
 
 #: A resumed session is announced within this time.
 SETTLES_MS: Final = 1_500
@@ -70,12 +76,6 @@ class CalmPeriods:
     isolated_death_ms: int = -1
 
 
-# Gives checkers access to the world, the ground truth and the record of calm periods.
-#
-# Invariants that hold only within a connected component or after a heal need to know how long the
-# cluster has been calm. The scene maintains `CalmPeriods` by inspecting the network and each
-# process directly, without relying on the system's own failure detection.
-
 #: Virtual time between two observations.
 STEP_MS: Final = 500
 #: The faults that lose a disk, or keep an incarnation from using it.
@@ -86,7 +86,7 @@ _DISK_LOSSES: Final = (FaultKind.CRASH, FaultKind.MOVE, FaultKind.OLD_DISK, Faul
 class Scene:
     """The current state of a run, and the earlier observations that checkers need."""
 
-    plan: Plan
+    plan: RunPlan
     world: World
     history: History
     nemesis: Nemesis
@@ -484,3 +484,78 @@ class Scene:
             homes = {name_of(one.node) for one in attached if one.node is not None}
             self._homes[gateway] = homes
         return homes
+
+
+# Answer rates and latencies in calm periods and on each side of a partition (I16).
+
+_BY_GATEWAYS: Final = "operations"
+_BY_REPLICAS: Final = "choices"
+
+
+@dataclass(slots=True)
+class Availability:
+    """Classifies each operation at the first step after its request.
+
+    An operation is classified by how many workers of the zone its gateway could reach, in both
+    directions, at the time of the request. Operations that a gateway answers itself (rooms, status,
+    meta) are counted separately from intents, which a replica must acknowledge. An operation is
+    excluded if the device was down before the answer, because it was neither answered nor refused.
+    """
+
+    scene: Scene
+    #: {device number: how many of its operations are classified}.
+    _classified: dict[int, int] = field(default_factory=dict)
+    _sides: list[tuple[Op, Side]] = field(default_factory=list)
+
+    def observe(self) -> None:
+        """Classify new operations. Call once per step, after `Scene.observe`."""
+        for device in self.scene.history.devices:
+            classified = self._classified.get(device.number, 0)
+            if classified < len(device.ops):
+                self._classified[device.number] = len(device.ops)
+                for op in device.ops[classified:]:
+                    self._sides.append((op, self._side(device, op)))
+
+    def tallies(self) -> Tallies:
+        """Return the tallies of all uninterrupted operations."""
+        found: Tallies = {}
+        for op, side in self._sides:
+            if op.was_interrupted:
+                continue
+            what = _BY_REPLICAS if isinstance(op.message, Intent) else _BY_GATEWAYS
+            found.setdefault(what, {}).setdefault(side, Tally(times={})).add(op)
+        return found
+
+    def _side(self, device: Device, op: Op) -> Side:
+        if self.scene.calm_ms:
+            return Side.CALM
+        gateway = self.scene.gateway_of(device)
+        if gateway is None:
+            return Side.NONE
+        workers = [
+            name
+            for name in self.scene.hosts
+            if is_worker(name) and zone_of(name) == zone_of(gateway)
+        ]
+        reachable = [name for name in workers if self._can_reach(gateway, name)]
+        shard = self.scene.shard_of(f"default/user:{device.persona.user}")
+        if not any(
+            isinstance(machine := self.scene.world.processes[name].machine, WorkerMachine)
+            and (not isinstance(op.message, Intent) or machine.replica(shard) is not None)
+            for name in reachable
+        ):
+            return Side.NONE
+        return Side.MOST if 2 * len(reachable) > len(workers) else Side.FEW
+
+    def _can_reach(self, gateway: NodeName, worker: NodeName) -> bool:
+        world = self.scene.world
+        if world.network.is_cut(gateway, worker) or world.network.is_cut(worker, gateway):
+            return False
+        if any(
+            {gateway, worker} & set(injected.fault.where)
+            for injected in self.scene.nemesis.active
+            if injected.fault.kind is FaultKind.ZOMBIE
+        ):
+            return False  # The gateway may be linked to either incarnation.
+        processes = [world.processes[name] for name in (gateway, worker)]
+        return all(process.alive and process.inbox is None for process in processes)

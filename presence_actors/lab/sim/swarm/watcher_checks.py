@@ -1,4 +1,13 @@
-"""Checks what watchers are told against the ground truth."""
+"""Checks what watchers are told against the ground truth.
+
+A leave is a violation unless it was justified at some time since the watcher last saw the device as
+present (see `JustifiedLeaves`).
+
+Workers relay what they receive. A user must therefore not appear as `unreachable` while any path of
+workers connects the user's gateway to the watcher's.
+
+Only the checks of a watcher's local state detect an event that is missing.
+"""
 
 from __future__ import annotations
 
@@ -20,32 +29,29 @@ from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of, zone_of
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.values import IntentStatus, decode_entry
-from presence_actors.core.vocabulary import Entry, Intent, Quality, Set, Unset, UserStatus
+from presence_actors.core.values import decode_entry
+from presence_actors.core.vocabulary import Entry, Quality, Set, Unset, UserStatus
 from presence_actors.lab.sim.cluster.network import Pair
-from presence_actors.lab.sim.history import Call, CallOutcome, Device
+from presence_actors.lab.sim.history import Device, Gone
 from presence_actors.lab.sim.plan import Behaviour, FaultKind
-from presence_actors.lab.sim.swarm.justified_leaves import JustifiedLeaves
-from presence_actors.lab.sim.swarm.scene import PROPAGATION_MS, Scene
+from presence_actors.lab.sim.swarm.ground_truth import (
+    PRESENT_STATUSES,
+    SPREAD_MS,
+    JustifiedLeaves,
+    expected_status,
+    invisible_since_ms,
+    is_in_room,
+    is_outside_core,
+    settles_ms,
+    was_invisible,
+)
+from presence_actors.lab.sim.swarm.scene import SETTLES_MS, Scene
 from presence_actors.lab.sim.swarm.workload import ROOMS
 
-__all__ = [
-    "PRESENT_STATUSES",
-    "SPREAD_MS",
-    "EventCheckState",
-    "ReachabilityCheckState",
-    "settled_intent",
-    "was_invisible",
-]
+__all__ = ["EventCheckState", "ReachabilityCheckState"]
 
-# Checks the events that watchers receive against the ground truth.
-#
-# A leave is a violation unless it was justified at some time since the watcher last saw the device
-# as present (see `JustifiedLeaves`).
+# Events.
 
-PRESENT_STATUSES: Final = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND)
-#: The propagation time of a change, including one or two retransmissions.
-SPREAD_MS: Final = 2_500
 #: No event may reveal a user this long after the user became invisible.
 _REVOKED_MS: Final = 5_000
 
@@ -268,35 +274,6 @@ def _may_leave(scene: Scene, device: Device, topic: str, since_ms: int) -> bool:
     )
 
 
-def was_invisible(scene: Scene, user: str, since_ms: int) -> bool:
-    """Return whether the user may have been invisible to any watcher since `since_ms`."""
-    intents = scene.history.intents_of(user)
-    for place, op in enumerate(intents):
-        if not isinstance(op.message, Intent) or op.message.status != "invisible":
-            continue
-        # A concurrent intent loses to an invisible one. An intent at a zombie node is lost with it.
-        later = [
-            other
-            for other in intents[place + 1 :]
-            if other.answered_ms is not None
-            and op.answered_ms is not None
-            and scene.was_calm_between(op.answered_ms, other.invoked_ms)
-            and not scene.had_zombie(other.answered_ms)
-            and not (scene.plan.disks and _may_return_from_disk(scene, op, other))
-        ]
-        # The other side of a partition may not have received the newer intent yet.
-        over = later[0].answered_ms if later else None
-        if over is None or over >= since_ms or scene.periods.calm_since_ms >= since_ms:
-            return True
-    return False
-
-
-def _may_return_from_disk(scene: Scene, invisible: Call, later: Call) -> bool:
-    """Return whether a later intent may be lost, or was taken by a replica with an older file."""
-    was_calm = scene.was_calm_between(later.invoked_ms - PROPAGATION_MS, later.invoked_ms)
-    return scene.may_be_lost(later) or (scene.may_be_lost(invisible) and not was_calm)
-
-
 def i8_departed_users_disappear(scene: Scene, _state: EventCheckState) -> Iterator[str]:
     """Check that, in a calm period, departed users go after lease, grace period and propagation."""
     knobs = scene.plan.knobs
@@ -386,7 +363,7 @@ def i18_no_events_for_invisible_users(scene: Scene, state: EventCheckState) -> I
                 user = frame.user
             case _:
                 continue
-        since = _invisible_since_ms(scene, user)
+        since = invisible_since_ms(scene, user)
         if since is None or user == watcher.persona.user:
             continue
         scene.evaluated += 1
@@ -396,61 +373,6 @@ def i18_no_events_for_invisible_users(scene: Scene, state: EventCheckState) -> I
         )
         if at_ms - since >= _REVOKED_MS and has_propagated:
             yield f"{watcher.name} saw at {at_ms} an event for {user}, invisible since {since}"
-
-
-def _invisible_since_ms(scene: Scene, user: str) -> int | None:
-    """Return when the user became invisible; None unless that certainly still applies."""
-    intents = scene.history.intents_of(user)
-    if (
-        not intents
-        or intents[-1].outcome is not CallOutcome.OK
-        or not _is_invisible_without_expiry(intents[-1])
-    ):
-        return None
-    *before, last = intents
-    if scene.may_be_lost(last) or not all(
-        map(_is_invisible_without_expiry, _rivals(scene, before, last))
-    ):
-        return None
-    return last.answered_ms
-
-
-def _is_invisible_without_expiry(call: Call) -> bool:
-    intent = call.message
-    return (
-        isinstance(intent, Intent)
-        and intent.status == IntentStatus.INVISIBLE
-        and intent.until is None
-    )
-
-
-def settled_intent(scene: Scene, user: str) -> Call | None:
-    """Return a user's last intent, if it was acknowledged and certainly wins."""
-    intents = scene.history.intents_of(user)
-    if not intents or intents[-1].outcome is not CallOutcome.OK:
-        return None
-    *before, last = intents
-    return None if _rivals(scene, before, last) else last
-
-
-def _rivals(scene: Scene, before: list[Call], last: Call) -> list[Call]:
-    """Return the earlier intents that may win over the last one.
-
-    Clocks order nearly simultaneous intents. An invisible intent also wins over a later one that
-    was set before the invisible one had propagated.
-    """
-    first_ms = last.invoked_ms - 2 * scene.plan.knobs.drift_ms_max
-    return [
-        op
-        for op in before
-        if op.answered_ms is None
-        or op.answered_ms >= first_ms
-        or (
-            isinstance(op.message, Intent)
-            and op.message.status == IntentStatus.INVISIBLE
-            and not scene.was_calm_between(op.answered_ms, last.invoked_ms)
-        )
-    ]
 
 
 def i16_operations_are_answered_in_time(scene: Scene, _state: EventCheckState) -> Iterator[str]:
@@ -474,10 +396,7 @@ def i16_operations_are_answered_in_time(scene: Scene, _state: EventCheckState) -
             yield f"{device.name} has waited for an answer since {since}"
 
 
-# Checks that `unreachable` matches the actual connectivity during a partition.
-#
-# Workers relay what they receive. A user must therefore not appear as `unreachable` while any path
-# of workers connects the user's gateway to the watcher's.
+# Reachability during a partition.
 
 #: The faults that leave each link steadily up or down. A flapping link may look up at every step.
 _CUTS: Final = (FaultKind.CUT, FaultKind.STAGED)
@@ -633,3 +552,139 @@ def _components(scene: Scene, shard: ShardId, cuts: frozenset[Pair]) -> dict[Nod
                 if other not in found and not {(name, other), (other, name)} & cuts
             ]
     return found
+
+
+# The local state of watchers, in calm periods.
+
+#: Steps between these checks, which scan the whole state.
+_EACH_STEPS: Final = 4
+
+
+def i4_rooms_match_ground_truth(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that watchers see each room member with its last meta, and no former member."""
+    until_ms = scene.now_ms - settles_ms(scene)
+    watchers = _room_watchers(scene)
+    if scene.periods.calm_since_ms > until_ms or not watchers:
+        return
+    for device in scene.history.devices:
+        if not device.is_up or device.session is None:
+            continue
+        for room in ROOMS:
+            present = is_in_room(scene, device, room, until_ms)
+            if present is None:
+                continue
+            scene.evaluated += 1
+            ref = state.ref_of(room, device.persona.user, device.session)
+            meta = device.client.machine.meta(room)
+            for watcher in watchers:
+                entry = watcher.client.machine.entries(room).get(ref)
+                if (entry is not None) != present:
+                    verb = "does not see" if present else "sees"
+                    yield f"{watcher.name} {verb} {device.name} in {room}: {entry}"
+                elif entry is not None and entry.meta != meta:
+                    yield f"{watcher.name} sees {entry.meta} of {device.name} in {room}, not {meta}"
+
+
+def i4_statuses_match_ground_truth(scene: Scene) -> Iterator[str]:
+    """Check that watchers see each user's intent, or else the combined status of the devices."""
+    until_ms = scene.now_ms - settles_ms(scene)
+    # Processes killed at the heal cause a period of silence.
+    calm_since_ms = max(scene.periods.calm_since_ms, scene.healed_ms or 0)
+    if scene.steps % _EACH_STEPS or calm_since_ms > until_ms:
+        return
+    expected_by_user: dict[str, str | None] = {}
+    for watcher in scene.watchers():
+        if (watcher.up_since_ms or scene.now_ms) > until_ms:
+            continue
+        for user, frame in watcher.client.machine.statuses.items():
+            if user not in expected_by_user:
+                expected_by_user[user] = expected_status(scene, user, until_ms)
+            expected = expected_by_user[user]
+            if expected is not None:
+                scene.evaluated += 1
+                if frame.status != expected:
+                    yield f"{watcher.name} should see {user} as {expected}: {frame}"
+
+
+def i8_expired_sessions_leave_rooms(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that expired sessions leave their rooms, even if the user has another session."""
+    least = settles_ms(scene)
+    watchers = _room_watchers(scene)
+    if scene.calm_ms < least or not watchers:
+        return
+    for device in scene.history.devices:
+        departed_ms = device.gone_ms if device.gone_ms is not None else device.down_since_ms
+        if (
+            departed_ms is None
+            or departed_ms < scene.periods.calm_since_ms
+            or device.session is None
+        ):
+            continue
+        if scene.now_ms - departed_ms < least + _lasts_ms(scene, device) or is_outside_core(
+            scene, device
+        ):
+            continue
+        scene.evaluated += 1
+        for room in ROOMS:
+            ref = state.ref_of(room, device.persona.user, device.session)
+            for watcher in watchers:
+                machine = watcher.client.machine
+                if ref in machine.entries(room) and ref not in machine.view(room).unreachable:
+                    yield f"{watcher.name} sees {device.name} in {room}, gone since {departed_ms}"
+
+
+def i10_events_match_local_state(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that replaying a client's events reproduces its local state."""
+    if scene.steps % _EACH_STEPS:
+        return
+    from_events: dict[int, set[str]] = {}
+    for number, ref in state.joined_ms:
+        from_events.setdefault(number, set()).add(ref)
+    for watcher in scene.history.devices:
+        if not watcher.persona.watches or watcher.gone_ms is not None:
+            continue
+        scene.evaluated += 1
+        machine = watcher.client.machine
+        shown = {ref for room in ROOMS for ref in machine.entries(room)}
+        if shown != from_events.get(watcher.number, set()):
+            wrong = sorted(shown ^ from_events.get(watcher.number, set()))
+            yield f"{watcher.name}: events and local state differ in entries {wrong}"
+        for user, frame in machine.statuses.items():
+            status = state.statuses.get((watcher.number, user))
+            if status != frame.status:
+                yield f"{watcher.name} last received {status} for {user}, but has {frame}"
+
+
+def _room_watchers(scene: Scene) -> list[Device]:
+    """Return the room watchers that have been up long enough; none on skipped steps."""
+    since_ms = scene.now_ms - settles_ms(scene)
+    return [
+        device
+        for device in (scene.watchers() if scene.steps % _EACH_STEPS == 0 else ())
+        if device.persona.behaviour is Behaviour.WATCHER
+        and (device.up_since_ms or scene.now_ms) <= since_ms - _catches_up_ms(scene, device)
+    ]
+
+
+def _catches_up_ms(scene: Scene, watcher: Device) -> int:
+    """Return how long a watcher may keep what was lost with its node, or wait for a snapshot."""
+    died_ms, lost_ms = scene.periods.isolated_death_ms, watcher.lost_ms
+    plan, knobs = scene.plan, scene.plan.knobs
+    is_silent = plan.dead or plan.lost
+    if is_silent and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
+        return knobs.unreachable_ms_max
+    # After a restart of all replicas, rooms are `starting` while other clients may reconnect.
+    returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
+    is_starting = (
+        plan.disks and (watcher.up_since_ms or 0) <= scene.periods.blackout_ms + returns_ms
+    )
+    return returns_ms if is_starting and scene.periods.blackout_ms >= 0 else 0
+
+
+def _lasts_ms(scene: Scene, device: Device) -> int:
+    """Return how long a session outlives its device."""
+    knobs = scene.plan.knobs
+    if device.gone is Gone.BYE:
+        return 0
+    # A sleeping device is detected only by its lease. It may have woken or vanished since.
+    return knobs.client_lease_ms + knobs.grace_connection_ms

@@ -1,4 +1,8 @@
-"""Draws and simulates the users and the app server of a run, each with its own random generator."""
+"""Draws and simulates the users and the app server of a run, each with its own random generator.
+
+The actions are also the ground truth for the checkers. Each device increases ``n`` in its meta
+with every change, which exposes a reader that goes back in time.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ from presence_actors.core.session import Phase
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Set, Sub, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.history import Call, CallOutcome, Device, Gone, History
-from presence_actors.lab.sim.plan import AppServer, Behaviour, Persona, Plan, is_gateway
+from presence_actors.lab.sim.plan import AppServer, Behaviour, Persona, RunPlan, is_gateway
 
 __all__ = [
     "ROOMS",
@@ -45,10 +49,7 @@ __all__ = [
     "has_app_server",
 ]
 
-# Simulates the users of a run, each with a behaviour and its own random generator.
-#
-# Their actions are also the ground truth for the checkers. Each device increases ``n`` in its meta
-# with every change, which exposes a reader that goes back in time.
+# Users.
 
 ROOMS: Final = ("room:a", "room:b", "room:big")
 _STATUSES: Final = ("online", "away", "dnd")
@@ -65,7 +66,7 @@ Action = Callable[[Device, Random], None]
 class Workload:
     """Drives all devices from their arrival until `quiesce`."""
 
-    def __init__(self, world: World, plan: Plan, history: History) -> None:
+    def __init__(self, world: World, plan: RunPlan, history: History) -> None:
         self._world = world
         self._plan = plan
         self._history = history
@@ -256,11 +257,7 @@ class Workload:
         device.client.ask(Bye())
 
 
-# Simulates an app server: HTTP commands, devices without a socket, and a webhook receiver.
-#
-# The app server kicks users and single sessions, sets intents, posts heartbeats for HTTP devices,
-# and receives status changes by webhook. During an outage it rejects webhooks, or its responses are
-# lost. Its commands are part of the ground truth; an unanswered command has the outcome `info`.
+# The app server.
 
 _ROUND_TRIP_MS: Final = 20
 _POSTS_IN_LEASE: Final = 3
@@ -290,10 +287,16 @@ class HttpDevice:
 
 @dataclass(slots=True)
 class AppServers:
-    """Sends the commands of a run's app server and records the webhooks that it receives."""
+    """Sends the commands of a run's app server and records the webhooks that it receives.
+
+    The app server kicks users and single sessions, sets intents, posts heartbeats for HTTP devices,
+    and receives status changes by webhook. During an outage it rejects webhooks, or its responses
+    are lost. Its commands are part of the ground truth; an unanswered command has the outcome
+    `info`.
+    """
 
     world: World
-    plan: Plan
+    plan: RunPlan
     history: History
     #: {entry ref: HTTP device}, including devices that stopped posting.
     by_ref: dict[str, HttpDevice] = field(default_factory=dict)
@@ -480,7 +483,7 @@ class AppServers:
         return UserStatus.OFFLINE if latest is None else latest[1].status
 
 
-# Draws the users of a plan, with their devices, gateways and behaviours, and its app server.
+# Drawing the users and the app server of a plan.
 
 #: The initial users arrive within this time, and faults begin after it.
 WARM_UP_MS: Final = 8_000
@@ -509,7 +512,7 @@ def has_app_server(seed: int) -> bool:
     return seed % 10 in _WITH_APP_SERVER
 
 
-def draw_app_server(plan: Plan) -> AppServer:
+def draw_app_server(plan: RunPlan) -> AppServer:
     """Draw an app server from a separate generator, so that users and faults are unaffected."""
     random = Random(f"{plan.seed}/app server")
     outages: list[tuple[int, int, bool]] = []
@@ -529,7 +532,7 @@ def draw_app_server(plan: Plan) -> AppServer:
     )
 
 
-def draw_personas(plan: Plan, random: Random) -> list[Persona]:
+def draw_personas(plan: RunPlan, random: Random) -> list[Persona]:
     """Draw a watcher per gateway, steady users, active users and, at random, large groups."""
     population = _Population(plan, random)
     population.add_watchers()
@@ -542,7 +545,7 @@ def draw_personas(plan: Plan, random: Random) -> list[Persona]:
 class _Population:
     """Collects personas as they are drawn."""
 
-    def __init__(self, plan: Plan, random: Random) -> None:
+    def __init__(self, plan: RunPlan, random: Random) -> None:
         self._random = random
         self._span_ms = plan.span_ms
         self._gateways = [name for name in plan.hosts if is_gateway(name)]

@@ -16,11 +16,11 @@ from presence_actors.lab.experiments.ours import (
     zones_of,
 )
 from presence_actors.lab.experiments.schedule import (
-    Fault,
-    FaultKind,
     Form,
     Layout,
     Schedule,
+    SiteFault,
+    SiteFaultKind,
     Status,
 )
 
@@ -46,7 +46,7 @@ def test_every_worker_of_a_layout_has_every_shard(layout, zones, counts) -> None
 
 def test_a_link_stands_for_all_processes_of_its_sites_in_one_direction() -> None:
     """Node 1 sends nothing to node 0."""
-    fault = Fault(kind=FaultKind.CUT, start_ms=0, end_ms=None, links=((1, 0),))
+    fault = SiteFault(kind=SiteFaultKind.CUT, start_ms=0, end_ms=None, links=((1, 0),))
     assert sorted(impaired_pairs(Layout(sites=2, form=Form.NODES), fault)) == [
         ("a/g1", "a/g0"),
         ("a/g1", "a/w0"),
@@ -57,7 +57,9 @@ def test_a_link_stands_for_all_processes_of_its_sites_in_one_direction() -> None
 
 def test_a_gateway_cut_includes_the_worker_of_its_own_site_and_spares_gossip() -> None:
     """The fault's links, which are for the other strategies, do not count."""
-    fault = Fault(kind=FaultKind.GATEWAY_CUT, start_ms=0, end_ms=None, links=((0, 1),), site=1)
+    fault = SiteFault(
+        kind=SiteFaultKind.GATEWAY_CUT, start_ms=0, end_ms=None, links=((0, 1),), site=1
+    )
     assert sorted(impaired_pairs(Layout(sites=2, form=Form.GATEWAYS), fault)) == [
         ("a/g1", "a/w0"),
         ("a/g1", "a/w1"),
