@@ -1,11 +1,16 @@
-"""Starts, inspects, changes and stops a cluster, and injects faults into it."""
+"""Starts, inspects, changes and stops a cluster, and injects faults into it.
+
+Used by the command line, the demo, benchmarks and tests. Every start, also that of a
+`ClusterProcess`, goes through `Cluster.start_with`. Every call blocks for a bounded time; in an
+event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
+"""
 
 import contextlib
 import os
 import secrets
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -13,25 +18,15 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 import ray
+from msgspec.structs import replace
 from ray.exceptions import RayError, RayTaskError
 
-from presence_actors.actors.control import change_rules
-from presence_actors.actors.control.change_rules import require_no_split
-from presence_actors.actors.control.preconditions import (
-    already_running,
-    older_release_error,
-    require_free_ports,
-    require_none_running,
-    require_usable_certificate,
-    require_usable_machine,
-    require_valid,
-)
+from presence_actors.actors.control import change_rules, preconditions
 from presence_actors.actors.control.readiness import (
     READY_SECONDS,
     START_SECONDS,
     Contact,
     Progress,
-    require_zones_follow_layouts,
     wait_until_ready,
 )
 from presence_actors.actors.directory import (
@@ -58,9 +53,9 @@ from presence_actors.actors.local.state_folder import (
     StateFolder,
     command_for,
     find_secret,
+    not_running,
 )
 from presence_actors.actors.ray import actor_factory, connection, machine_tasks
-from presence_actors.actors.ray.machine_tasks import collect_files
 from presence_actors.actors.release import require_ray, this_release
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, generation_of
 from presence_actors.config import NO_DATA, ClusterConfig
@@ -72,21 +67,270 @@ from presence_actors.runtime.clock import SystemClock
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
 
-__all__ = ["find_running", "prepare_start"]
+__all__ = ["Cluster", "start_or_attach"]
 
-# Asks the actors of a running cluster through Ray. Every call blocks for a bounded time.
-
-CALL_SECONDS: Final = 3.0
+_CALL_SECONDS: Final = 3.0
 #: The supervisor may wait for several actors, each with its own timeout, before it replies.
 _SUPERVISOR_SECONDS: Final = 10.0
+#: How long a failed or slow save gets to succeed. A worker repeats it within this time.
+_SAVE_SECONDS: Final = 3.0
+_POLL_SECONDS: Final = 0.2
+_RAY_POLL_SECONDS: Final = 0.5
+_LINK_SECRET_BYTES: Final = 32
+#: The default of an argument whose value stays as it is in the running cluster.
+_KEEP: Final[Any] = msgspec.UNSET
 
 
-class ClusterCalls:
-    """The part of `Cluster` that reads from its actors."""
+class Cluster:
+    """Controls the cluster of one zone. Create it with `start` or `attach`."""
 
-    def __init__(self, state: ClusterState, folder: StateFolder) -> None:
+    def __init__(
+        self, state: ClusterState, folder: StateFolder, watchdog: RayWatchdog | None = None
+    ) -> None:
         self._state = state
         self._folder = folder
+        self._watchdog = watchdog
+        #: The wanted generation, as last ordered or learnt.
+        self._generation = ""
+
+    # Starting.
+
+    @classmethod
+    def start(  # noqa: PLR0913  # once per cluster, from configuration
+        cls,
+        config: ClusterConfig,
+        *,
+        state_dir: Path,
+        address: str | None = None,
+        link_secret: bytes | None = None,
+        token_key: bytes | None = None,
+        old_token_key: bytes | None = None,
+        idp_key: bytes | None = None,
+        allowed_origins: Sequence[str] = (),
+        webhook_key: bytes | Sequence[bytes] | None = None,
+        metrics_token: bytes | None = None,
+        wait: bool = True,
+        timeout_s: float = START_SECONDS,
+        tied: bool = False,
+        progress: Progress = lambda _stage: None,
+    ) -> Self:
+        """Start a cluster. It outlives this process unless `tied` is set.
+
+        A cluster that joins another zone (`config.join`) needs that zone's secret. It waits briefly
+        for a link, and starts anyway if the zone does not respond (see `unreached`).
+
+        Args:
+            config: The cluster's configuration.
+            state_dir: The state folder of this zone.
+            address: A running Ray to use, `HOST:PORT` or `auto`. None starts a local Ray.
+            link_secret: Authenticates peer links. Defaults to a new secret or, with `config.join`,
+                to that of the joined zone, which must then have its state folder next to
+                `state_dir`.
+            token_key: The key that client tokens are signed with.
+            old_token_key: A second such key, which is accepted during a change.
+            idp_key: The secret of an identity provider (`config.idp`) that signs with HS256.
+            allowed_origins: Web origins that may connect, in addition to the gateways' own.
+            webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
+            metrics_token: The bearer token that a request for metrics must send.
+            wait: Whether to wait until all gateways are ready.
+            timeout_s: Time limit for the whole start.
+            tied: Whether the local Ray stops when this process exits or crashes. Still call `stop`
+                before a normal exit.
+            progress: Called with a short description of what the start is waiting for.
+
+        Raises:
+            PresenceError: The cluster cannot start, or the joined zone refuses it. Nothing is left
+                running.
+        """
+        requested = _with_arguments(
+            Settings(config=config, link_secret=Secret(link_secret or b"")),
+            allowed_origins,
+            webhook_key,
+            token_key=token_key,
+            old_token_key=old_token_key,
+            idp_key=idp_key,
+            metrics_token=metrics_token,
+        )
+        return cls.start_with(
+            requested,
+            state_dir=state_dir,
+            address=address,
+            wait=wait,
+            timeout_s=timeout_s,
+            tied=tied,
+            progress=progress,
+        )
+
+    @classmethod
+    def start_with(  # the arguments of `start`
+        cls,
+        requested: Settings,
+        *,
+        state_dir: Path,
+        address: str | None = None,
+        wait: bool = True,
+        timeout_s: float = START_SECONDS,
+        tied: bool = False,
+        progress: Progress = lambda _stage: None,
+    ) -> Self:
+        """Start a cluster like `start`. An empty link secret stands for the default."""
+        require_ray()
+        config = requested.config.check()
+        link_secret = requested.link_secret.value
+        if not link_secret and config.join:
+            link_secret = find_secret(config, state_dir.parent)
+        folder = StateFolder(state_dir)
+        data_folder = folder.data_folder(config)
+        preconditions.require_valid(requested, folder)
+        with folder.locked():
+            preconditions.require_none_running(folder)
+            if address is None:
+                preconditions.require_usable_machine(config)
+            watchdog = RayWatchdog(state_dir) if address is None else None
+            deadline = time.monotonic() + timeout_s
+            try:
+                ours = None
+                if watchdog is not None:
+                    ours = local_ray.start(
+                        state_dir,
+                        on_spawn=watchdog.watch,
+                        on_wait=lambda: progress("Ray"),
+                        timeout_s=timeout_s,
+                    )
+                address = address if ours is None else ours.address
+                state = ClusterState(config=config, address=str(address), local_ray=ours)
+                cluster = cls(state, folder, watchdog)
+                settings = replace(
+                    requested,
+                    link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
+                    ended=folder.read_end(),
+                    data_folder=None if data_folder is None else str(data_folder),
+                    default_log_folder=str(folder.log_folder()),
+                )
+                cluster._begin(settings, progress, ready_by=deadline if wait else None)
+            except BaseException:
+                _release(watchdog)
+                folder.forget()
+                raise
+            if not tied:
+                _release(watchdog)
+        return cluster
+
+    def wait_ready(
+        self, progress: Progress = lambda _stage: None, *, timeout_s: float = READY_SECONDS
+    ) -> None:
+        """Wait until all gateways are ready, then wait briefly for links to the joined zones.
+
+        Raises:
+            Unavailable: An actor is not ready within `timeout_s`.
+            UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
+        """
+        wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
+        self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
+
+    def _begin(self, settings: Settings, progress: Progress, *, ready_by: float | None) -> None:
+        """Create the actors, and wait for them if given a deadline. A failure leaves none."""
+        try:
+            self._connect()
+            self._require_no_supervisor()
+        except BaseException:
+            # This call has created no actors yet, so existing ones belong to another cluster.
+            self._end_local()
+            raise
+        try:
+            self._create(settings, progress)
+            if ready_by is not None:
+                self.wait_ready(progress, timeout_s=ready_by - time.monotonic())
+        except BaseException:
+            self._end()
+            raise
+
+    def _require_no_supervisor(self) -> None:
+        """Refuse to start if the Ray already hosts this zone, started from another machine."""
+        if self._has_supervisor():
+            raise preconditions.already_running(self.config.zone)
+
+    def _create(self, settings: Settings, progress: Progress) -> None:
+        settings = replace(
+            settings,
+            release=this_release(),
+            has_own_environment=self._state.local_ray is None
+            and machine_tasks.needs_own_environment(),
+        )
+        self._generation = generation_of(settings)
+        settings = replace(settings, generation=self._generation)
+        self._state = replace(self._state, generation=self._generation)
+        self._record_secrets(settings)
+        self._folder.write(self._state)
+        if settings.data_folder is not None:
+            with connection.translated(f"a machine of cluster {self.config.zone}"):
+                machines, folder = actor_factory.machines(), Path(settings.data_folder)
+                run_on = partial(actor_factory.run_on, settings=settings)
+                machine_tasks.collect_files(folder, self.config, machines, run_on)
+        progress("the supervisor")
+        # Another machine may have started the zone in the meantime.
+        with contextlib.suppress(ValueError):
+            _create_supervisor(settings)
+
+    # Connecting.
+
+    @classmethod
+    def find(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
+        """Look up a cluster that was started earlier, running or not, without connecting to it.
+
+        Args:
+            zone: The zone's name.
+            state_dir: The state folder of this zone.
+            address: The address of its Ray, if the cluster was started from another machine.
+
+        Raises:
+            UsageError: No cluster is recorded in `state_dir`, and no address is given.
+        """
+        require_ray()
+        folder = StateFolder(state_dir)
+        state = folder.read()
+        if state is None and address is None:
+            raise not_running(zone)
+        if state is None or (address is not None and address != state.address):
+            config = ClusterConfig(zone=zone)
+            state = ClusterState(config=config, address=str(address), local_ray=None)
+        return cls(state, folder)
+
+    @classmethod
+    def attach(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
+        """Connect to a running cluster. Takes the same arguments as `find`.
+
+        Raises:
+            UsageError: There is no such cluster.
+            Unavailable: Its Ray does not respond.
+        """
+        cluster = cls.find(zone, state_dir=state_dir, address=address)
+        cluster.connect()
+        return cluster
+
+    def connect(self) -> None:
+        """Connect this process to the cluster. Raises the same errors as `attach`."""
+        self._state.require_alive()
+        self._connect()
+        self._learn_config()
+
+    def disconnect(self) -> None:
+        """Disconnect this process. The cluster keeps running."""
+        connection.close()
+
+    def is_alive(self) -> bool:
+        """Return whether the local Ray is running. An external Ray is assumed to be."""
+        return self._state.is_alive()
+
+    def _connect(self) -> None:
+        ours = self._state.local_ray
+        connection.open_to(
+            self._state.address,
+            zone=self.config.zone,
+            settings={} if ours is None else local_ray.settings_of(self._folder.path),
+        )
+
+    # Inspecting.
 
     @property
     def config(self) -> ClusterConfig:
@@ -135,26 +379,12 @@ class ClusterCalls:
 
     def restart_wait(self) -> str | None:
         """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
-        gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
+        gateways = seats_of(self.config, "gateway")
         return restart_wait(self._inspect_seats(gateways).values())
 
     def sample_links(self) -> list[LinkSample]:
         """Return the counters of each seat's links. Raises the same errors as `ask`."""
         return [self.ask(seat, "sample_links") for seat in seats_of(self.config)]
-
-    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        """Call a method of a worker or a gateway, and return the result.
-
-        Raises:
-            Unavailable: The actor does not exist or does not respond.
-            UsageError: An older release started the cluster.
-        """
-        ask = getattr(self._require(actor_of(self.config, seat)), "ask", None)
-        if ask is None:
-            raise older_release_error(self.config.zone)
-        call = ask.remote(seat, method, *arguments)
-        with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
-            return ray.get(call, timeout=CALL_SECONDS)
 
     def supervisor_process_id(self) -> int:
         """Return the process id of the supervisor's current incarnation."""
@@ -167,73 +397,7 @@ class ClusterCalls:
         except Unavailable:
             return []
 
-    def _inspect_seats(
-        self, seats: list[Seat], method: str = "inspect"
-    ) -> dict[str, Inspection | None]:
-        """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
-        calls: dict[Seat, Any] = {}
-        for seat in seats:
-            handle = self._find(actor_of(self.config, seat))
-            calls[seat] = None if handle is None else _inspect(handle, seat, method)
-        deadline = time.monotonic() + CALL_SECONDS
-        inspections: dict[str, Inspection | None] = {}
-        for seat, call in calls.items():
-            inspections[seat.actor_name] = None
-            try:
-                if call is not None:
-                    left = max(0.1, deadline - time.monotonic())
-                    inspections[seat.actor_name] = ray.get(call, timeout=left)
-            except RayError as error:
-                if isinstance(error, RayTaskError) and method != "inspect":  # An earlier release.
-                    inspections |= self._inspect_seats([seat])
-        return inspections
-
-    def _find(self, name: str) -> "ActorHandle[Any] | None":
-        try:
-            return actor_factory.find_actor(name, self.config.zone)
-        except ValueError:
-            return None
-
-    def _require(self, name: str) -> "ActorHandle[Any]":
-        handle = self._find(name)
-        if handle is None and not actor_factory.actor_names(self.config.zone):
-            raise Unavailable(
-                what=f"cluster {self.config.zone} has ended: its Ray does not run it, as after the "
-                f"loss of the head; start it with: {command_for(self.config.zone, 'up')}",
-                where="",
-            )
-        if handle is None:
-            raise Unavailable(what=f"there is no {name}", where=f"cluster {self.config.zone}")
-        return handle
-
-    def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        ask = getattr(self._require(SUPERVISOR), method, None)
-        if ask is None:
-            raise older_release_error(self.config.zone)
-        with connection.translated(f"{SUPERVISOR} of cluster {self.config.zone}"):
-            return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
-
-
-def _inspect(handle: Any, seat: Seat, method: str) -> Any:  # noqa: ANN401  # Ray's types
-    """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
-    return handle.ask.remote(seat, method) if hasattr(handle, "ask") else handle.inspect.remote()
-
-
-# Orders changes of a running cluster, and follows them. The supervisor carries them out.
-
-_POLL_SECONDS: Final = 0.2
-#: The default of an argument whose value stays as it is in the running cluster.
-_KEEP: Final[Any] = msgspec.UNSET
-
-
-class ClusterChanges(ClusterCalls):
-    """The part of `Cluster` that changes it without a lost session or an event at subscribers.
-
-    A change goes on if this process exits. A later one replaces it, wherever it has got to.
-    """
-
-    #: The wanted generation, as last ordered or learnt.
-    _generation = ""
+    # Scaling and restarting.
 
     def scale(  # each is an option of the command
         self,
@@ -248,6 +412,9 @@ class ClusterChanges(ClusterCalls):
         progress: Progress = lambda _stage: None,
     ) -> None:
         """Add or remove processes, or change the number of replicas. Other counts stay.
+
+        A change loses no session and causes no event at subscribers. The supervisor carries it out,
+        so it goes on if this process exits. A later one replaces it, wherever it has got to.
 
         Args:
             nodes: The number of nodes.
@@ -273,10 +440,8 @@ class ClusterChanges(ClusterCalls):
         config = change_rules.resized(
             running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
         )
-        order = msgspec.structs.replace(
-            running.order, is_restart=self._is_restarting(running), over_ms=over_ms
-        )
-        self._order(running, msgspec.structs.replace(running, config=config, order=order))
+        order = replace(running.order, is_restart=self._is_restarting(running), over_ms=over_ms)
+        self._order(running, replace(running, config=config, order=order))
         if wait:
             self.wait_changed(progress, timeout_s=timeout_s)
 
@@ -303,24 +468,16 @@ class ClusterChanges(ClusterCalls):
         as it is. With `refuse_old_tokens`, a new key may disconnect the clients of the old one.
         """
         running = self.settings()
-        keys = {
-            "link_secret": link_secret,
-            "token_key": token_key,
-            "old_token_key": old_token_key,
-            "idp_key": idp_key,
-            "metrics_token": metrics_token,
-        }
-        fields: dict[str, Any] = {
-            name: None if key is None else Secret(key)
-            for name, key in keys.items()
-            if key is not _KEEP
-        }
-        if allowed_origins is not _KEEP:
-            fields["allowed_origins"] = tuple(allowed_origins)
-        if webhook_key is not _KEEP:
-            signing = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
-            fields["webhook_keys"] = tuple(map(Secret, signing))
-        wanted = msgspec.structs.replace(running, config=config or running.config, **fields)
+        wanted = _with_arguments(
+            replace(running, config=config or running.config),
+            allowed_origins,
+            webhook_key,
+            link_secret=link_secret,
+            token_key=token_key,
+            old_token_key=old_token_key,
+            idp_key=idp_key,
+            metrics_token=metrics_token,
+        )
         self.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
         if wait:
             self.wait_changed(progress, timeout_s=timeout_s)
@@ -330,7 +487,7 @@ class ClusterChanges(ClusterCalls):
     ) -> None:
         """Order a restart like `restart`, with a changed copy of `settings()`. Does not wait."""
         running, release = self.settings(), this_release()
-        wanted = msgspec.structs.replace(
+        wanted = replace(
             changed,
             release=release,
             has_own_environment=running.has_own_environment or release != running.release,
@@ -345,8 +502,8 @@ class ClusterChanges(ClusterCalls):
             is_restart=True,
             over_ms=over_ms,
         )
-        wanted = msgspec.structs.replace(wanted, order=order)
-        wanted = msgspec.structs.replace(wanted, generation=generation_of(wanted))
+        wanted = replace(wanted, order=order)
+        wanted = replace(wanted, generation=generation_of(wanted))
         self._order(running, wanted, refuse_old_tokens=refuse_old_tokens)
 
     def change(self) -> Change | None:
@@ -402,9 +559,9 @@ class ClusterChanges(ClusterCalls):
             machine_tasks.require_installed()
         self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
         zone = wanted.config.zone
-        order = msgspec.structs.replace(wanted.order, number=wanted.order.number + 1)
+        order = replace(wanted.order, number=wanted.order.number + 1)
         try:
-            successor = create_supervisor(msgspec.structs.replace(wanted, order=order))
+            successor = _create_supervisor(replace(wanted, order=order))
         except ValueError as error:
             raise UsageError(
                 f"another command is changing cluster {zone}",
@@ -415,7 +572,7 @@ class ClusterChanges(ClusterCalls):
                 ray.get(successor.process_id.remote(), timeout=READY_SECONDS)
         except Unavailable as error:
             self._abandon(order.number, error)
-        self._state = msgspec.structs.replace(self._state, config=wanted.config)
+        self._state = replace(self._state, config=wanted.config)
         self._generation = wanted.generation
         # Commands keep signing with the earlier key until all gateways accept the new one.
         old = wanted.old_token_key
@@ -451,17 +608,19 @@ class ClusterChanges(ClusterCalls):
             wanted.generation
         }
         inspections = self.inspect().values()
-        require_zones_follow_layouts(inspections, directory)
+        change_rules.require_zones_follow_layouts(inspections, directory)
         if restarts:
-            require_valid(wanted, self._folder)
-            require_no_split(running, wanted, inspections, directory)
+            preconditions.require_valid(wanted, self._folder)
+            change_rules.require_no_split(running, wanted, inspections, directory)
         if restarts and not refuse_old_tokens:
             change_rules.require_same_tokens(in_use, wanted)
         if restarts or bool(config.nodes) != bool(running.config.nodes):
             change_rules.require_stand_ins(directory, config)
         if self._state.local_ray is not None:
-            require_usable_certificate(config)
-            require_free_ports(config, besides=_own_ports(config, running.config, directory))
+            preconditions.require_usable_certificate(config)
+            preconditions.require_free_ports(
+                config, besides=preconditions.own_ports(config, running.config, directory)
+            )
 
     def _settings_in_use(self) -> list[Settings]:
         """Return the settings of one actor of each generation that answers."""
@@ -470,85 +629,65 @@ class ClusterChanges(ClusterCalls):
             actor: Any = None if one.generation in found else self._find(one.actor)
             if actor is not None:
                 with contextlib.suppress(RayError):
-                    found[one.generation] = ray.get(actor.settings.remote(), timeout=CALL_SECONDS)
+                    found[one.generation] = ray.get(actor.settings.remote(), timeout=_CALL_SECONDS)
         return list(found.values())
 
     def _is_restarting(self, running: Settings) -> bool:
         return running.order.is_restart and self.change() is not None
 
-    def _has_supervisor(self) -> bool:
-        return self._find(SUPERVISOR) is not None
-
     def _overview(self) -> Overview:
         overview: Overview = self._ask_supervisor("overview")
         return overview
 
-    def _learn_config(self) -> Overview:
-        """Adopt the wanted configuration, and bring the state folder up to date after a change.
+    # Giving up zones, machines and records.
 
-        Every command does this, since the one that ordered the change may have been interrupted.
+    def retire_zone(self, zone: str) -> list[str]:
+        """Retire another zone: this zone reports its users as gone and stops waiting for it.
+
+        Returns:
+            The same as `inject`.
+
+        Raises:
+            UsageError: `zone` is this zone, or is unknown.
         """
-        overview = self._overview()
-        self._generation = overview.generation
-        self._state = msgspec.structs.replace(self._state, config=overview.config)
-        if overview.change is None:
-            self._state = msgspec.structs.replace(self._state, generation=overview.generation)
-            if self._is_recorded() and self._folder.read() != self._state:
-                self._record_change(self.settings(), with_key=True)
-        return overview
+        if zone == self.config.zone:
+            raise UsageError(
+                f"zone {zone} cannot retire itself", remedy="run this in another zone with --zone"
+            )
+        self._require_known(zone)
+        return self._tell_actors("retire_zone", zone)
 
-    def _record_change(self, settings: Settings, *, with_key: bool) -> None:
-        if not self._is_recorded():
-            return
-        urls = [one.url for one in self._descriptions_or_empty() if one.url is not None]
-        # If the folder is locked, the cluster is stopping, or another command is recording it.
-        with contextlib.suppress(UsageError), self._folder.locked():
-            if self._is_recorded():
-                self._record_secrets(settings, with_key=with_key)
-                if urls:
-                    self._folder.note_gateways(urls)
-                self._folder.update(self._state)
+    def restore_zone(self, zone: str) -> list[str]:
+        """Undo `retire_zone`. Returns and raises the same."""
+        self._require_known(zone)
+        return self._tell_actors("restore_zone", zone)
 
-    def _is_recorded(self) -> bool:
-        """Return whether the state folder is that of this cluster, and not of another machine's."""
-        recorded = self._folder.read()
-        return recorded is not None and recorded.address == self._state.address
+    def remove_machine(self, machine: str) -> list[str]:
+        """Declare a lost machine switched off for good. Return the same as `inject`.
 
-    def _record_secrets(self, settings: Settings, *, with_key: bool = True) -> None:
-        """Write the secrets with which other commands join the cluster and sign tokens."""
-        self._folder.write_link_secret(settings.link_secret.value)
-        key = settings.token_key
-        if with_key:
-            self._folder.write_client_key(None if key is None else key.value)
+        Raises:
+            UsageError: The zone has no machine with this address, or Ray still has it.
+        """
+        return self._tell_actors("remove_machine", machine)
 
+    def open_shards(self) -> list[int]:
+        """Let the shards that lack their records serve without them, and return those."""
+        workers = seats_of(self.config, "worker")
+        return sorted({shard for seat in workers for shard in self.ask(seat, "open_shards")})
 
-def create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handle
-    """Create the supervisor for an order. Raises like `actor_factory.create_supervisor`."""
-    # Imported lazily: most commands create none.
-    from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
+    def _require_known(self, zone: str) -> None:
+        """Refuse an unknown zone, such as a mistyped name."""
+        directory = self.directory()
+        zones = sorted({*directory.retired, *(report.zone for report in directory.zones)})
+        if zone not in zones:
+            raise UsageError(
+                f"zone {self.config.zone} knows no zone {zone}",
+                remedy=f"choose one of {', '.join(zones)}"
+                if zones
+                else "no other zone has joined it",
+            )
 
-    return actor_factory.create_supervisor(SupervisorActor, settings)
-
-
-def _own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Directory) -> set[int]:
-    """Return the ports that are to stay with the seats that listen on them, or are about to."""
-    gateways = {entry.name for entry in directory.gateways}
-    gateways.update(seat.node_name for seat in seats_of(ordered) if seat.role == "gateway")
-    links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
-    ports: set[int] = set()
-    for seat in seats_of(config):
-        if seat.node_name in gateways:
-            ports.add(config.port + seat.index)
-        if links.get(seat.node_name) == config.link_port + seat.index:
-            ports.add(config.link_port + seat.index)
-    return ports
-
-
-# Kills the processes of a running cluster, injects faults, and retires other zones.
-
-
-class ClusterFaults(ClusterCalls):
-    """The part of `Cluster` that causes failures, and gives up failed zones."""
+    # Injecting faults.
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
         """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it.
@@ -598,11 +737,12 @@ class ClusterFaults(ClusterCalls):
         if self.config.zone not in (zone_of(one), zone_of(other)):
             raise UsageError(f"neither {source} nor {target} is in zone {self.config.zone}")
         directions = [(one, other)] if one_way else [(one, other), (other, one)]
-        return self._inject(
+        return self._tell_actors(
+            "inject",
             [
                 Fault(kind, source, target, delay_ms=delay_ms, loss=loss)
                 for source, target in directions
-            ]
+            ],
         )
 
     def shift_clock(self, seat: str, offset_ms: int) -> list[str]:
@@ -615,7 +755,7 @@ class ClusterFaults(ClusterCalls):
             UsageError: The cluster does not allow faults, or the seat does not exist.
         """
         name = find_seat(self.config, seat).node_name
-        return self._inject([Fault("clock", name, name, delay_ms=-offset_ms)])
+        return self._tell_actors("inject", [Fault("clock", name, name, delay_ms=-offset_ms)])
 
     def cut_zone(self, zone: str, workers: int, *, is_scripted: bool = False) -> list[str]:
         """Silently drop all frames between this zone's workers and another's, until `heal`.
@@ -632,15 +772,16 @@ class ClusterFaults(ClusterCalls):
             raise UsageError(
                 f"zone {zone} cannot be partitioned from itself", remedy="name two zones"
             )
-        ours = [seat.node_name for seat in seats_of(self.config) if seat.role == "worker"]
+        ours = [seat.node_name for seat in seats_of(self.config, "worker")]
         theirs = [NodeName(f"{zone}/w{index}") for index in range(workers)]
         directions = [*product(ours, theirs), *product(theirs, ours)]
-        return self._inject([Fault("cut", *ends, is_scripted=is_scripted) for ends in directions])
+        return self._tell_actors(
+            "inject", [Fault("cut", *ends, is_scripted=is_scripted) for ends in directions]
+        )
 
     def heal(self) -> list[str]:
         """Remove all faults. Return the actors that could not be reached, like `inject`."""
-        unreached: list[str] = self._ask_supervisor("heal")
-        return unreached
+        return self._tell_actors("heal")
 
     def set_faults(self, faults: list[Fault]) -> list[str]:
         """Replace all faults in one step. A fault that stays is not interrupted.
@@ -648,61 +789,7 @@ class ClusterFaults(ClusterCalls):
         Returns:
             The same as `inject`.
         """
-        unreached: list[str] = self._ask_supervisor("set_faults", faults)
-        return unreached
-
-    def retire_zone(self, zone: str) -> list[str]:
-        """Retire another zone: this zone reports its users as gone and stops waiting for it.
-
-        Returns:
-            The same as `inject`.
-
-        Raises:
-            UsageError: `zone` is this zone, or is unknown.
-        """
-        if zone == self.config.zone:
-            raise UsageError(
-                f"zone {zone} cannot retire itself", remedy="run this in another zone with --zone"
-            )
-        self._require_known(zone)
-        unreached: list[str] = self._ask_supervisor("retire_zone", zone)
-        return unreached
-
-    def remove_machine(self, machine: str) -> list[str]:
-        """Declare a lost machine switched off for good. Return the same as `inject`.
-
-        Raises:
-            UsageError: The zone has no machine with this address, or Ray still has it.
-        """
-        unreached: list[str] = self._ask_supervisor("remove_machine", machine)
-        return unreached
-
-    def open_shards(self) -> list[int]:
-        """Let the shards that lack their records serve without them, and return those."""
-        workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
-        return sorted({shard for seat in workers for shard in self.ask(seat, "open_shards")})
-
-    def restore_zone(self, zone: str) -> list[str]:
-        """Undo `retire_zone`. Returns and raises the same."""
-        self._require_known(zone)
-        unreached: list[str] = self._ask_supervisor("restore_zone", zone)
-        return unreached
-
-    def _inject(self, faults: list[Fault]) -> list[str]:
-        unreached: list[str] = self._ask_supervisor("inject", faults)
-        return unreached
-
-    def _require_known(self, zone: str) -> None:
-        """Refuse an unknown zone, such as a mistyped name."""
-        directory = self.directory()
-        zones = sorted({*directory.retired, *(report.zone for report in directory.zones)})
-        if zone not in zones:
-            raise UsageError(
-                f"zone {self.config.zone} knows no zone {zone}",
-                remedy=f"choose one of {', '.join(zones)}"
-                if zones
-                else "no other zone has joined it",
-            )
+        return self._tell_actors("set_faults", faults)
 
     def _kill(self, seat: Seat, *, hard: bool) -> None:
         if not hard:
@@ -713,219 +800,7 @@ class ClusterFaults(ClusterCalls):
         description: Description = self.ask(seat, "describe")
         os.kill(description.process_id, signal.SIGKILL)
 
-
-# Starts, inspects and stops a cluster, and injects faults into it.
-#
-# Used by the command line, the demo, benchmarks and tests. Every call blocks for a bounded time; in
-# an event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
-
-_LINK_SECRET_BYTES: Final = 32
-#: How long a failed or slow save gets to succeed. A worker repeats it within this time.
-_SAVE_SECONDS: Final = 3.0
-
-
-class Cluster(ClusterChanges, ClusterFaults):
-    """Controls the cluster of one zone. Create it with `start` or `attach`."""
-
-    def __init__(
-        self, state: ClusterState, folder: StateFolder, watchdog: RayWatchdog | None = None
-    ) -> None:
-        super().__init__(state, folder)
-        self._watchdog = watchdog
-
-    @classmethod
-    def start(  # noqa: PLR0913  # once per cluster, from configuration
-        cls,
-        config: ClusterConfig,
-        *,
-        state_dir: Path,
-        address: str | None = None,
-        link_secret: bytes | None = None,
-        token_key: bytes | None = None,
-        old_token_key: bytes | None = None,
-        idp_key: bytes | None = None,
-        allowed_origins: Sequence[str] = (),
-        webhook_key: bytes | Sequence[bytes] | None = None,
-        metrics_token: bytes | None = None,
-        wait: bool = True,
-        timeout_s: float = START_SECONDS,
-        tied: bool = False,
-        progress: Progress = lambda _stage: None,
-    ) -> Self:
-        """Start a cluster. It outlives this process unless `tied` is set.
-
-        A cluster that joins another zone (`config.join`) needs that zone's secret. It waits briefly
-        for a link, and starts anyway if the zone does not respond (see `unreached`).
-
-        Args:
-            config: The cluster's configuration.
-            state_dir: The state folder of this zone.
-            address: A running Ray to use, `HOST:PORT` or `auto`. None starts a local Ray.
-            link_secret: Authenticates peer links. Defaults to a new secret or, with `config.join`,
-                to that of the joined zone, which must then have its state folder next to
-                `state_dir`.
-            token_key: The key that client tokens are signed with.
-            old_token_key: A second such key, which is accepted during a change.
-            idp_key: The secret of an identity provider (`config.idp`) that signs with HS256.
-            allowed_origins: Web origins that may connect, in addition to the gateways' own.
-            webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
-            metrics_token: The bearer token that a request for metrics must send.
-            wait: Whether to wait until all gateways are ready.
-            timeout_s: Time limit for the whole start.
-            tied: Whether the local Ray stops when this process exits or crashes. Still call `stop`
-                before a normal exit.
-            progress: Called with a short description of what the start is waiting for.
-
-        Raises:
-            PresenceError: The cluster cannot start, or the joined zone refuses it. Nothing is left
-                running.
-        """
-        webhook_keys = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
-        requested = Settings(
-            config=config,
-            link_secret=Secret(link_secret or b""),
-            token_key=None if token_key is None else Secret(token_key),
-            old_token_key=None if old_token_key is None else Secret(old_token_key),
-            idp_key=None if idp_key is None else Secret(idp_key),
-            allowed_origins=tuple(allowed_origins),
-            webhook_keys=tuple(map(Secret, webhook_keys)),
-            metrics_token=None if metrics_token is None else Secret(metrics_token),
-        )
-        return cls.start_with(
-            requested,
-            state_dir=state_dir,
-            address=address,
-            wait=wait,
-            timeout_s=timeout_s,
-            tied=tied,
-            progress=progress,
-        )
-
-    @classmethod
-    def start_with(  # the arguments of `start`
-        cls,
-        requested: Settings,
-        *,
-        state_dir: Path,
-        address: str | None = None,
-        wait: bool = True,
-        timeout_s: float = START_SECONDS,
-        tied: bool = False,
-        progress: Progress = lambda _stage: None,
-    ) -> Self:
-        """Start a cluster like `start`. An empty link secret stands for the default."""
-        require_ray()
-        config = requested.config.check()
-        link_secret = requested.link_secret.value
-        if not link_secret and config.join:
-            link_secret = find_secret(config, state_dir.parent)
-        folder = StateFolder(state_dir)
-        data_folder = folder.data_folder(config)
-        require_valid(requested, folder)
-        with folder.locked():
-            require_none_running(folder)
-            if address is None:
-                require_usable_machine(config)
-            watchdog = RayWatchdog(state_dir) if address is None else None
-            deadline = time.monotonic() + timeout_s
-            try:
-                ours = None
-                if watchdog is not None:
-                    ours = local_ray.start(
-                        state_dir,
-                        on_spawn=watchdog.watch,
-                        on_wait=lambda: progress("Ray"),
-                        timeout_s=timeout_s,
-                    )
-                address = address if ours is None else ours.address
-                state = ClusterState(config=config, address=str(address), local_ray=ours)
-                cluster = cls(state, folder, watchdog)
-                settings = msgspec.structs.replace(
-                    requested,
-                    link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
-                    ended=folder.read_end(),
-                    data_folder=None if data_folder is None else str(data_folder),
-                    default_log_folder=str(folder.log_folder()),
-                )
-                cluster._begin(settings, progress)
-                if wait:
-                    cluster._wait_or_end(progress, timeout_s=deadline - time.monotonic())
-            except BaseException:
-                _release(watchdog)
-                folder.forget()
-                raise
-            if not tied:
-                _release(watchdog)
-        return cluster
-
-    @classmethod
-    def find(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
-        """Look up a cluster that was started earlier, running or not, without connecting to it.
-
-        Args:
-            zone: The zone's name.
-            state_dir: The state folder of this zone.
-            address: The address of its Ray, if the cluster was started from another machine.
-
-        Raises:
-            UsageError: No cluster is recorded in `state_dir`, and no address is given.
-        """
-        require_ray()
-        folder = StateFolder(state_dir)
-        state = folder.read()
-        if state is None and address is None:
-            raise UsageError(
-                f"no cluster {zone} is running here",
-                remedy=f"start one with: {command_for(zone, 'up')}",
-            )
-        if state is None or (address is not None and address != state.address):
-            config = ClusterConfig(zone=zone)
-            state = ClusterState(config=config, address=str(address), local_ray=None)
-        return cls(state, folder)
-
-    @classmethod
-    def attach(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
-        """Connect to a running cluster. Takes the same arguments as `find`.
-
-        Raises:
-            UsageError: There is no such cluster.
-            Unavailable: Its Ray does not respond.
-        """
-        cluster = cls.find(zone, state_dir=state_dir, address=address)
-        cluster.connect()
-        return cluster
-
-    def connect(self) -> None:
-        """Connect this process to the cluster. Raises the same errors as `attach`."""
-        ours = self._state.local_ray
-        if ours is not None and not local_ray.is_running(ours):
-            raise UsageError(
-                f"cluster {self.config.zone} was started here, but its Ray is gone",
-                remedy=f"clean up with: {command_for(self.config.zone, 'down')}",
-            )
-        self._connect()
-        self._learn_config()
-
-    def disconnect(self) -> None:
-        """Disconnect this process. The cluster keeps running."""
-        connection.close()
-
-    def wait_ready(
-        self, progress: Progress = lambda _stage: None, *, timeout_s: float = READY_SECONDS
-    ) -> None:
-        """Wait until all gateways are ready, then wait briefly for links to the joined zones.
-
-        Raises:
-            Unavailable: An actor is not ready within `timeout_s`.
-            UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
-        """
-        wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
-        self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
-
-    def is_alive(self) -> bool:
-        """Return whether the local Ray is running. An external Ray is assumed to be."""
-        ours = self._state.local_ray
-        return ours is None or local_ray.is_running(ours)
+    # Stopping.
 
     def unsaved(self) -> str | None:
         """Describe the changes that `stop` would lose because of failing disks, if there are any.
@@ -958,65 +833,14 @@ class Cluster(ClusterChanges, ClusterFaults):
             _release(self._watchdog)
         return lost
 
-    # Private methods.
-
-    def _begin(self, settings: Settings, progress: Progress) -> None:
-        try:
-            self._connect()
-            self._require_no_supervisor()
-        except BaseException:
-            # This call has created no actors yet, so existing ones belong to another cluster.
-            self._end_local()
-            raise
-        try:
-            self._create(settings, progress)
-        except BaseException:
-            self._end()
-            raise
-
-    def _wait_or_end(self, progress: Progress, *, timeout_s: float) -> None:
-        try:
-            self.wait_ready(progress, timeout_s=timeout_s)
-        except BaseException:
-            self._end()
-            raise
-
-    def _create(self, settings: Settings, progress: Progress) -> None:
-        settings = msgspec.structs.replace(
-            settings,
-            release=this_release(),
-            has_own_environment=self._state.local_ray is None
-            and machine_tasks.is_needed_at_start(),
-        )
-        self._generation = generation_of(settings)
-        settings = msgspec.structs.replace(settings, generation=self._generation)
-        self._state = msgspec.structs.replace(self._state, generation=self._generation)
-        self._record_secrets(settings)
-        self._folder.write(self._state)
-        if settings.data_folder is not None:
-            with connection.translated(f"a machine of cluster {self.config.zone}"):
-                machines, folder = actor_factory.machines(), Path(settings.data_folder)
-                run_on = partial(actor_factory.run_on, settings=settings)
-                collect_files(folder, self.config, machines, run_on)
-        progress("the supervisor")
-        # Another machine may have started the zone in the meantime.
-        with contextlib.suppress(ValueError):
-            create_supervisor(settings)
-
-    def _require_no_supervisor(self) -> None:
-        """Refuse to start if the Ray already hosts this zone, started from another machine."""
-        if self._find(SUPERVISOR) is not None:
-            raise already_running(self.config.zone)
-
     def _last_end(self) -> WallMs | None:
         """Return when clients lose this cluster: 0 if unknown, None if it has no clients."""
-        ours = self._state.local_ray
-        if ours is not None and not local_ray.is_running(ours):
+        if not self.is_alive():
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
             self._refresh()
             # Ray would print a stack trace for the inspection of an older release's worker.
-            gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
+            gateways = seats_of(self.config, "gateway")
             if has_clients(self._inspect_seats(gateways).values()):
                 return SystemClock().now().wall
         return None
@@ -1031,7 +855,7 @@ class Cluster(ClusterChanges, ClusterFaults):
         # The workers of a release without generations send inspections that this one cannot read.
         if self.config.data == NO_DATA or not (self._generation or self._state.generation):
             return None
-        workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
+        workers = seats_of(self.config, "worker")
         deadline = time.monotonic() + _SAVE_SECONDS
         while True:
             is_last = time.monotonic() > deadline
@@ -1067,7 +891,7 @@ class Cluster(ClusterChanges, ClusterFaults):
         if supervisor is not None:
             # Stop the supervisor first. Otherwise it would re-create the killed actors.
             with contextlib.suppress(RayError):
-                ray.get(supervisor.stop.remote(), timeout=2 * CALL_SECONDS)
+                ray.get(supervisor.stop.remote(), timeout=2 * _CALL_SECONDS)
 
     def _end_actors(self) -> None:
         zone = self.config.zone
@@ -1076,79 +900,180 @@ class Cluster(ClusterChanges, ClusterFaults):
         for name in actor_factory.actor_names(zone):  # The configuration may be unknown.
             actor_factory.end_actor(name, zone)
 
-    def _connect(self) -> None:
-        ours = self._state.local_ray
-        connection.open_to(
-            self._state.address,
-            zone=self.config.zone,
-            settings={} if ours is None else local_ray.settings_of(self._folder.path),
-        )
+    # Keeping the state folder up to date.
+
+    def _learn_config(self) -> Overview:
+        """Adopt the wanted configuration, and bring the state folder up to date after a change.
+
+        Every command does this, since the one that ordered the change may have been interrupted.
+        """
+        overview = self._overview()
+        self._generation = overview.generation
+        self._state = replace(self._state, config=overview.config)
+        if overview.change is None:
+            self._state = replace(self._state, generation=overview.generation)
+            if self._is_recorded() and self._folder.read() != self._state:
+                self._record_change(self.settings(), with_key=True)
+        return overview
+
+    def _record_change(self, settings: Settings, *, with_key: bool) -> None:
+        if not self._is_recorded():
+            return
+        urls = [one.url for one in self._descriptions_or_empty() if one.url is not None]
+        # If the folder is locked, the cluster is stopping, or another command is recording it.
+        with contextlib.suppress(UsageError), self._folder.locked():
+            if self._is_recorded():
+                self._record_secrets(settings, with_key=with_key)
+                if urls:
+                    self._folder.note_gateways(urls)
+                self._folder.update(self._state)
+
+    def _is_recorded(self) -> bool:
+        """Return whether the state folder is that of this cluster, and not of another machine's."""
+        recorded = self._folder.read()
+        return recorded is not None and recorded.address == self._state.address
+
+    def _record_secrets(self, settings: Settings, *, with_key: bool = True) -> None:
+        """Write the secrets with which other commands join the cluster and sign tokens."""
+        self._folder.write_link_secret(settings.link_secret.value)
+        key = settings.token_key
+        if with_key:
+            self._folder.write_client_key(None if key is None else key.value)
+
+    # Calling actors through Ray.
+
+    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Call a method of a worker or a gateway, and return the result.
+
+        Raises:
+            Unavailable: The actor does not exist or does not respond.
+            UsageError: An older release started the cluster.
+        """
+        ask = getattr(self._require(actor_of(self.config, seat)), "ask", None)
+        if ask is None:
+            raise preconditions.older_release_error(self.config.zone)
+        call = ask.remote(seat, method, *arguments)
+        with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
+            return ray.get(call, timeout=_CALL_SECONDS)
+
+    def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        ask = getattr(self._require(SUPERVISOR), method, None)
+        if ask is None:
+            raise preconditions.older_release_error(self.config.zone)
+        with connection.translated(f"{SUPERVISOR} of cluster {self.config.zone}"):
+            return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
+
+    def _tell_actors(self, method: str, *arguments: object) -> list[str]:
+        """Have the supervisor change the directory. Return the actors that it has not reached."""
+        unreached: list[str] = self._ask_supervisor(method, *arguments)
+        return unreached
+
+    def _inspect_seats(
+        self, seats: list[Seat], method: str = "inspect"
+    ) -> dict[str, Inspection | None]:
+        """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
+        calls: dict[Seat, Any] = {}
+        for seat in seats:
+            handle = self._find(actor_of(self.config, seat))
+            calls[seat] = None if handle is None else _inspect(handle, seat, method)
+        deadline = time.monotonic() + _CALL_SECONDS
+        inspections: dict[str, Inspection | None] = {}
+        for seat, call in calls.items():
+            inspections[seat.actor_name] = None
+            try:
+                if call is not None:
+                    left = max(0.1, deadline - time.monotonic())
+                    inspections[seat.actor_name] = ray.get(call, timeout=left)
+            except RayError as error:
+                if isinstance(error, RayTaskError) and method != "inspect":  # An earlier release.
+                    inspections |= self._inspect_seats([seat])
+        return inspections
+
+    def _has_supervisor(self) -> bool:
+        return self._find(SUPERVISOR) is not None
+
+    def _find(self, name: str) -> "ActorHandle[Any] | None":
+        try:
+            return actor_factory.find_actor(name, self.config.zone)
+        except ValueError:
+            return None
+
+    def _require(self, name: str) -> "ActorHandle[Any]":
+        handle = self._find(name)
+        if handle is None and not actor_factory.actor_names(self.config.zone):
+            raise Unavailable(
+                what=f"cluster {self.config.zone} has ended: its Ray does not run it, as after the "
+                f"loss of the head; start it with: {command_for(self.config.zone, 'up')}",
+                where="",
+            )
+        if handle is None:
+            raise Unavailable(what=f"there is no {name}", where=f"cluster {self.config.zone}")
+        return handle
 
 
-def _release(watchdog: RayWatchdog | None) -> None:
-    if watchdog is not None:
-        watchdog.release()
+def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
+    requested: Settings,
+    *,
+    machines: int,
+    require_same: Callable[[Settings], None],
+    state_dir: Path,
+    address: str | None,
+    wait: bool,
+    timeout_s: float,
+    tied: bool,
+    progress: Progress,
+) -> Cluster:
+    """Start a cluster like `Cluster.start_with`, or return the one that this machine has started.
 
-
-# Lets a repeated start reuse the running cluster.
-
-
-def find_running(zone: str, *, state_dir: Path, address: str | None) -> Cluster | None:
-    """Connect to the running cluster that was started from this machine, or return None.
-
-    Args:
-        zone: The zone's name.
-        state_dir: The state folder of this zone.
-        address: The address of the requested Ray; None for a local Ray.
+    An external Ray may be booting or have lost its state. The start waits until it has `machines`
+    machines; with 0, it must already be running. `require_same` gets the settings of a running
+    cluster, and raises if they will not do.
 
     Raises:
         UsageError: The cluster is running on another Ray.
+        Unavailable: Ray does not answer, or has too few machines in time.
     """
-    state = StateFolder(state_dir).read()
-    if state is None:
-        return None
-    ours = state.local_ray
-    if ours is not None and not local_ray.is_running(ours):
-        return None
+    zone, folder = requested.config.zone, StateFolder(state_dir)
+    if address is not None:
+        preconditions.require_valid(requested, folder)
+        _prepare_ray(address, folder, zone, progress, machines=machines, timeout_s=timeout_s)
+    state = folder.read()
+    if state is None or not state.is_alive():
+        return Cluster.start_with(
+            requested,
+            state_dir=state_dir,
+            address=address,
+            wait=wait,
+            timeout_s=timeout_s,
+            tied=tied,
+            progress=progress,
+        )
     cluster = Cluster.attach(zone, state_dir=state_dir)
-    if address != (state.address if ours is None else None):
+    if address != (state.address if state.local_ray is None else None):
         cluster.disconnect()
         raise UsageError(
             f"cluster {zone} is already running with different --address "
             f"({command_for(zone, 'status')})",
             remedy=f"stop it with: {command_for(zone, 'down')}",
         )
+    require_same(cluster.settings())
+    if wait:
+        cluster.wait_ready(progress, timeout_s=timeout_s)
     return cluster
 
 
-# Prepares a start on a Ray that the operator runs, which may be booting or have lost its state.
-
-_RAY_POLL_SECONDS: Final = 0.5
-
-
-def prepare_start(
+def _prepare_ray(
     address: str,
     folder: StateFolder,
-    *,
     zone: str,
+    progress: Progress,
+    *,
     machines: int,
     timeout_s: float,
-    progress: Progress,
 ) -> None:
     """Unless the Ray runs the zone, forget any record of it there, and wait for the machines.
 
     A start without all machines would lack the records on the missing ones.
-
-    Args:
-        address: The address of the Ray.
-        folder: The zone's state folder.
-        zone: The zone's name.
-        machines: How many machines to wait for. With 0, Ray must already be running.
-        timeout_s: Time limit for the wait.
-        progress: Called with a short description of what is missing.
-
-    Raises:
-        Unavailable: Ray does not answer, or has too few machines in time.
     """
     state = folder.read()
     if state is not None and state.address != address:
@@ -1183,3 +1108,39 @@ def _wait_for_ray(address: str, zone: str, progress: Progress, *, deadline: floa
             time.sleep(_RAY_POLL_SECONDS)
         else:
             return
+
+
+def _with_arguments(
+    settings: Settings,
+    allowed_origins: Sequence[str],
+    webhook_key: bytes | Sequence[bytes] | None,
+    **keys: bytes | None,
+) -> Settings:
+    """Return the settings with those arguments of `start` or `restart` that are not `_KEEP`."""
+    fields: dict[str, Any] = {
+        name: None if key is None else Secret(key) for name, key in keys.items() if key is not _KEEP
+    }
+    if allowed_origins is not _KEEP:
+        fields["allowed_origins"] = tuple(allowed_origins)
+    if webhook_key is not _KEEP:
+        signing = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
+        fields["webhook_keys"] = tuple(map(Secret, signing))
+    return replace(settings, **fields)
+
+
+def _create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handle
+    """Create the supervisor for an order. Raises like `actor_factory.create_supervisor`."""
+    # Imported lazily: most commands create none.
+    from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
+
+    return actor_factory.create_supervisor(SupervisorActor, settings)
+
+
+def _inspect(handle: Any, seat: Seat, method: str) -> Any:  # noqa: ANN401  # Ray's types
+    """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
+    return handle.ask.remote(seat, method) if hasattr(handle, "ask") else handle.inspect.remote()
+
+
+def _release(watchdog: RayWatchdog | None) -> None:
+    if watchdog is not None:
+        watchdog.release()

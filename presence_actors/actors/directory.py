@@ -1,173 +1,40 @@
-"""Defines the directory, and what each seat reports about itself."""
+"""Defines what the supervisor and the actors tell each other. Does no I/O.
+
+A *seat* is a position in the cluster that survives restarts (`a/w0`). The *directory* maps each
+seat to its current incarnation and the address of its peer links. It also lists the injected
+faults, so that a partitioned actor stays partitioned after a restart. The supervisor builds it from
+each seat's `Description`, and sends it to all actors. Operators get a seat's `Inspection`.
+
+Two releases run side by side during a rolling restart, so a new field needs a default.
+"""
 
 import re
-import time
-from collections import Counter
 from typing import Final, Literal, Self
 
 import msgspec
-import psutil
 
 from presence_actors.actors.portable import Portable
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.shared.placement import Progress
-from presence_actors.core.views import GatewayView, HttpSessionsView, ReplicaView, WorkerView
+from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import LinkInfo, SeedInfo
 from presence_actors.storage.driver import DiskInfo
 
-__all__ = ["Usage", "UsageMeter"]
-
-# Defines what each seat reports about its health, beyond the view of its machine.
-#
-# The package `health` measures, gathers and judges them.
-# Two releases run side by side during a rolling restart, so a new field needs a default.
-
-#: The span over which `Signals.recent` counts.
-RECENT_MS: Final = 10_000
-
-
-class PeerClock(msgspec.Struct, frozen=True):
-    """A peer's answer to the question for its time."""
-
-    #: How far the peer's clock is at least ahead of the asker's; negative if it is behind.
-    offset_ms: int
-    machine: str
-    process_id: int
-
-
-class FolderSpace(msgspec.Struct, frozen=True, kw_only=True):
-    """A folder that a process writes to."""
-
-    path: str
-    #: Why the process cannot write there; None if it can.
-    trouble: str | None = None
-    free_bytes: int = 0
-    total_bytes: int = 0
-    #: The permission bits.
-    mode: int = 0
-
-
-class Environment(msgspec.Struct, frozen=True, kw_only=True):
-    """The versions and limits that a process runs with, for `presence doctor`."""
-
-    release: str = ""
-    ray: str = ""
-    python: str = ""
-    #: The newest version of peer frames.
-    protocol: int = 0
-    descriptors_max: int = 0
-    #: The kernel's limit on connections that wait to be accepted; None if it is unknown.
-    backlog_max: int | None = None
-    memory_free_bytes: int = 0
-    memory_total_bytes: int = 0
-    #: By purpose, such as `data`.
-    folders: dict[str, FolderSpace] = {}
-    #: {path: `judged_mode`} of the files with keys that exist on the machine.
-    key_files: dict[str, int] = {}
-
-
-class Signals(msgspec.Struct, frozen=True, kw_only=True):
-    """One seat's signals."""
-
-    wall: WallMs
-    #: The latest clock reading of each peer, including peers that have become silent since.
-    peers: dict[NodeName, PeerClock] = {}
-    #: The growth of each counter of refusals within `RECENT_MS`, if it has grown.
-    recent: dict[str, int] = {}
-    #: The address of Ray's control service, and how long it has been silent; 0 if it answers.
-    ray_address: str = ""
-    ray_silent_ms: int = 0
-    ray_has_token: bool = False
-    #: The time since the supervisor's latest call.
-    supervisor_silent_ms: int = 0
-    #: Gateways: why new connections are refused, or None; and the limit on connections.
-    refusing: str | None = None
-    connections_max: int | None = None
-    #: Gateways: the cause for each source of public keys that has given none.
-    missing_keys: list[str] = []
-    #: None until the first measurement has finished.
-    environment: Environment | None = None
-
-
-# Measures what a seat's inspection carries for metrics only.
-
-
-class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """The resources of a seat's process, and a worker's totals."""
-
-    #: When the process started, in Unix milliseconds.
-    started: int = 0
-    cpu_ms: int = 0
-    memory_bytes: int = 0
-    #: The counters of a worker's replicas, summed over all replicas that it ever had.
-    totals: dict[str, int] = {}
-
-
-class UsageMeter:
-    """Measures one seat.
-
-    A plain sum over the replicas would fall when a shard moves away. Prometheus would take that for
-    a restart, and count all the rest again.
-    """
-
-    def __init__(self, started: int) -> None:
-        self._started = started
-        self._totals: Counter[str] = Counter()
-        self._previous: dict[ShardId, Counter[str]] = {}
-
-    def measure(self, view: object) -> Usage:
-        """Return the usage of the seat whose machine has this view."""
-        if isinstance(view, WorkerView):
-            current = {one.shard: _counters(one) for one in view.replicas if _has_counted(one)}
-            for shard, counters in current.items():
-                previous = self._previous.get(shard, Counter())
-                self._totals += counters - previous if previous <= counters else counters
-            self._previous = current
-        return Usage(
-            started=self._started,
-            cpu_ms=time.process_time_ns() // 1_000_000,
-            memory_bytes=_memory_bytes(),
-            totals=dict(self._totals),
-        )
-
-
-def _has_counted(replica: ReplicaView) -> bool:
-    return bool(replica.deltas_refused or replica.notices)
-
-
-def _counters(replica: ReplicaView) -> Counter[str]:
-    counters = Counter(deltas_refused=replica.deltas_refused)
-    if (notices := replica.notices) is not None:
-        counters.update(delivered=notices.sent, failed=notices.failed, abandoned=notices.dead_total)
-    return counters
-
-
-def _memory_bytes() -> int:
-    try:
-        return psutil.Process().memory_info().rss
-    except (OSError, psutil.Error):  # A gateway may have no descriptor left.
-        return 0
-
-
-# Defines the directory: the list of actors that the supervisor keeps and sends to all of them.
-#
-# A *seat* is a position in the cluster that survives restarts (`a/w0`). The directory maps each
-# seat to its current incarnation and the address of its peer links. It also lists the injected
-# faults, so that a partitioned actor stays partitioned after a restart.
-#
-# This module does no I/O. `cluster_changed` converts a directory for a machine, and `targets`
-# converts it for a link hub.
-
 Role = Literal["worker", "gateway"]
 FaultKind = Literal["cut", "delay", "loss", "clock"]
 
 SUPERVISOR = "supervisor"
+#: The span over which `Signals.recent` counts.
+RECENT_MS: Final = 10_000
+
+
+# Seats and their names.
 
 
 class Seat(msgspec.Struct, frozen=True, order=True):
@@ -188,10 +55,12 @@ class Seat(msgspec.Struct, frozen=True, order=True):
         return f"{self.role}-{self.index}"
 
 
-def seats_of(config: ClusterConfig) -> list[Seat]:
-    """Return all seats of a cluster, workers first."""
-    workers = [Seat(config.zone, "worker", index) for index in range(config.workers)]
-    return workers + [Seat(config.zone, "gateway", index) for index in range(config.gateways)]
+def seats_of(config: ClusterConfig, role: Role | None = None) -> list[Seat]:
+    """Return the seats of one role, or all seats of a cluster with the workers first."""
+    if role is None:
+        return seats_of(config, "worker") + seats_of(config, "gateway")
+    count = config.workers if role == "worker" else config.gateways
+    return [Seat(config.zone, role, index) for index in range(count)]
 
 
 def actor_of(config: ClusterConfig, seat: Seat) -> str:
@@ -267,6 +136,9 @@ def find_node(config: ClusterConfig, text: str) -> NodeName:
     if re.fullmatch(r"[a-z0-9-]{1,16}/[wg][0-9]+", text) and zone_of(text) != config.zone:
         return NodeName(text)
     return find_seat(config, text).node_name
+
+
+# What the supervisor publishes.
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):
@@ -373,6 +245,46 @@ class Directory(Portable, frozen=True):
         return msgspec.structs.replace(self, version=version)
 
 
+def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
+    """Return the public URL of the gateway at `seat`, which listens at `url`.
+
+    >>> config = ClusterConfig(public_url="wss://g{n}.presence.example")
+    >>> url_for_clients(config, Seat("a", "gateway", 1), "ws://10.0.0.4:4001")
+    'wss://g1.presence.example'
+    """
+    return config.public_url.replace("{n}", str(seat.index)) or url
+
+
+def cluster_changed(directory: Directory) -> ClusterChanged:
+    """Convert the directory to an event for machines: names and addresses, no incarnations."""
+    return ClusterChanged(
+        [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
+        {entry.name: entry.url for entry in directory.gateways},
+        version=directory.version,
+        retired=[ZoneId(zone) for zone in directory.retired],
+        reports=list(directory.zones),
+        layout=directory.layout,
+        roster=directory.roster,
+    )
+
+
+def is_same_cluster(one: ClusterChanged, other: ClusterChanged) -> bool:
+    """Return whether two events are equal apart from their versions."""
+    return msgspec.structs.replace(one, version=other.version) == other
+
+
+def targets(directory: Directory, *, name: NodeName, role: Role) -> dict[str, tuple[str, int]]:
+    """Return the workers to dial: all for a gateway, those with a greater name for a worker."""
+    return {
+        entry.name: entry.link_address
+        for entry in directory.workers
+        if entry.link_address is not None and (role == "gateway" or name < entry.name)
+    }
+
+
+# What a seat reports.
+
+
 class Description(Portable, frozen=True):
     """The identity, addresses and health of the incarnation at one seat."""
 
@@ -403,6 +315,80 @@ class Description(Portable, frozen=True):
     generation: str = ""
     #: The machine that its actor was created for; empty if Ray had only one.
     home: str = ""
+
+
+class PeerClock(msgspec.Struct, frozen=True):
+    """A peer's answer to the question for its time."""
+
+    #: How far the peer's clock is at least ahead of the asker's; negative if it is behind.
+    offset_ms: int
+    machine: str
+    process_id: int
+
+
+class FolderSpace(msgspec.Struct, frozen=True, kw_only=True):
+    """A folder that a process writes to."""
+
+    path: str
+    #: Why the process cannot write there; None if it can.
+    trouble: str | None = None
+    free_bytes: int = 0
+    total_bytes: int = 0
+    #: The permission bits.
+    mode: int = 0
+
+
+class Environment(msgspec.Struct, frozen=True, kw_only=True):
+    """The versions and limits that a process runs with, for `presence doctor`."""
+
+    release: str = ""
+    ray: str = ""
+    python: str = ""
+    #: The newest version of peer frames.
+    protocol: int = 0
+    descriptors_max: int = 0
+    #: The kernel's limit on connections that wait to be accepted; None if it is unknown.
+    backlog_max: int | None = None
+    memory_free_bytes: int = 0
+    memory_total_bytes: int = 0
+    #: By purpose, such as `data`.
+    folders: dict[str, FolderSpace] = {}
+    #: {path: `judged_mode`} of the files with keys that exist on the machine.
+    key_files: dict[str, int] = {}
+
+
+class Signals(msgspec.Struct, frozen=True, kw_only=True):
+    """A seat's health, beyond the view of its machine. The package `health` measures it."""
+
+    wall: WallMs
+    #: The latest clock reading of each peer, including peers that have become silent since.
+    peers: dict[NodeName, PeerClock] = {}
+    #: The growth of each counter of refusals within `RECENT_MS`, if it has grown.
+    recent: dict[str, int] = {}
+    #: The address of Ray's control service, and how long it has been silent; 0 if it answers.
+    ray_address: str = ""
+    ray_silent_ms: int = 0
+    ray_has_token: bool = False
+    #: The time since the supervisor's latest call.
+    supervisor_silent_ms: int = 0
+    #: Gateways: why new connections are refused, or None; and the limit on connections.
+    refusing: str | None = None
+    connections_max: int | None = None
+    #: Gateways: the cause for each source of public keys that has given none.
+    missing_keys: list[str] = []
+    #: None until the first measurement has finished.
+    environment: Environment | None = None
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True):
+    """The resources of a seat's process, and a worker's totals, for metrics only."""
+
+    #: When the process started, in Unix milliseconds.
+    started: int = 0
+    cpu_ms: int = 0
+    memory_bytes: int = 0
+    #: The counters of a worker's replicas, summed over all replicas that it ever had.
+    totals: dict[str, int] = {}
 
 
 class Inspection(Portable, frozen=True):
@@ -439,40 +425,3 @@ class LinkSample(Portable, frozen=True):
     links: list[LinkInfo]
     #: The frames and connection attempts that injected faults have hit.
     fault_hits: int
-
-
-def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
-    """Return the public URL of the gateway at `seat`, which listens at `url`.
-
-    >>> config = ClusterConfig(public_url="wss://g{n}.presence.example")
-    >>> url_for_clients(config, Seat("a", "gateway", 1), "ws://10.0.0.4:4001")
-    'wss://g1.presence.example'
-    """
-    return config.public_url.replace("{n}", str(seat.index)) or url
-
-
-def cluster_changed(directory: Directory) -> ClusterChanged:
-    """Convert the directory to an event for machines: names and addresses, no incarnations."""
-    return ClusterChanged(
-        [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
-        {entry.name: entry.url for entry in directory.gateways},
-        version=directory.version,
-        retired=[ZoneId(zone) for zone in directory.retired],
-        reports=list(directory.zones),
-        layout=directory.layout,
-        roster=directory.roster,
-    )
-
-
-def is_same_cluster(one: ClusterChanged, other: ClusterChanged) -> bool:
-    """Return whether two events are equal apart from their versions."""
-    return msgspec.structs.replace(one, version=other.version) == other
-
-
-def targets(directory: Directory, *, name: NodeName, role: Role) -> dict[str, tuple[str, int]]:
-    """Return the workers to dial: all for a gateway, those with a greater name for a worker."""
-    return {
-        entry.name: entry.link_address
-        for entry in directory.workers
-        if entry.link_address is not None and (role == "gateway" or name < entry.name)
-    }

@@ -1,4 +1,9 @@
-"""Moves the clients of a gateway, or of a whole zone, elsewhere without presence events."""
+"""Moves the clients of a gateway, or of a whole zone, elsewhere without presence events.
+
+A zone's drain, a takeover, also waits until the new zone needs nothing from the old one. The two
+may run on different versions of Ray, so the old zone questions the new one over the peer links.
+`Zones` decides, and `drain_zone` polls.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +40,13 @@ __all__ = [
     "wait_until_empty",
 ]
 
-# Drains a gateway: its clients move to other gateways without causing presence events.
-
 _POLL_SECONDS: Final = 0.25
 #: How long clients may take to disconnect after the last one was asked to move.
 _DISCONNECT_SECONDS: Final = 10.0
+_REASON: Final = "this zone is draining"
+
+
+# One gateway.
 
 
 def drain(cluster: Cluster, gateway: str, *, spread_ms: int) -> str:
@@ -71,7 +78,7 @@ def require_another(
     Raises:
         UsageError: No other gateway accepts clients.
     """
-    others = [seat for seat in seats_of(config) if seat.role == "gateway" and seat != leaving]
+    others = [seat for seat in seats_of(config, "gateway") if seat != leaving]
     if not others:
         option = "--nodes" if config.nodes else "--gateways"
         raise UsageError(
@@ -135,12 +142,7 @@ def _gateway(cluster: Cluster, text: str) -> Seat:
     return seat
 
 
-# Moves all clients of a zone to another zone, and waits until that zone needs nothing from it.
-#
-# The two zones may run on different versions of Ray, so the old zone questions the new one over the
-# peer links. `Zones` decides, and `drain_zone` polls.
-
-_REASON: Final = "this zone is draining"
+# A whole zone.
 
 
 class Zones(NamedTuple):

@@ -1,4 +1,7 @@
-"""The actor that runs workers and gateways: both seats of a node, or one seat if they are apart."""
+"""The actor that runs workers and gateways: both seats of a node, or one seat if they are apart.
+
+It also copies their metrics to `ray.util.metrics`, which Ray exports as `ray_presence_...`.
+"""
 
 import asyncio
 import logging
@@ -29,12 +32,14 @@ from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
 from presence_actors.runtime.timers import Ticker
 
-__all__ = ["RayExport", "ray_exports_metrics"]
-
-# The actor that runs workers and gateways: both seats of a node, or one seat if they are apart.
+_log = logging.getLogger(__name__)
 
 #: How often `wait_for_change` compares the descriptions.
 _COMPARE_SECONDS: Final = 0.5
+#: Ray's own default interval of reporting to its agent.
+_EXPORT_SECONDS: Final = 10.0
+#: Packages of `ray[default]`, without which Ray's agent serves no metrics.
+_AGENT_PACKAGES: Final = ("opencensus", "opentelemetry")
 
 
 class NodeActor:
@@ -152,16 +157,6 @@ def _host(
     return hosted
 
 
-# Copies a process's readings to `ray.util.metrics`, which Ray exports as `ray_presence_...`.
-
-_log = logging.getLogger(__name__)
-
-#: Ray's own default interval of reporting to its agent.
-_INTERVAL_SECONDS: Final = 10.0
-#: Packages of `ray[default]`, without which Ray's agent serves no metrics.
-_AGENT_PACKAGES: Final = ("opencensus", "opentelemetry")
-
-
 def ray_exports_metrics() -> bool:
     """Return whether this installation of Ray can export metrics."""
     return all(find_spec(package) is not None for package in _AGENT_PACKAGES)
@@ -180,7 +175,7 @@ class RayExport:
     async def run(self) -> None:
         """Report periodically, until cancelled."""
         while True:
-            await asyncio.sleep(_INTERVAL_SECONDS)
+            await asyncio.sleep(_EXPORT_SECONDS)
             try:
                 self.report()
             except Exception:  # noqa: BLE001  # metrics must not end the process

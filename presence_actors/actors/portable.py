@@ -5,7 +5,9 @@ A `Portable` is pickled as MessagePack with the names of its fields instead, so 
 fields that it does not know and gives the missing ones their defaults.
 
 A new field therefore needs a default. The pickle names the class and `restore`, so their modules
-and names are part of the format.
+and names are part of the format. So are those of each actor's class, of all its methods, and of the
+types in their annotations: `ray.get_actor` unpickles them. `tests/unit/actors/test_portable.py`
+lists these names.
 """
 
 import threading

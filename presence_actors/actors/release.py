@@ -1,4 +1,8 @@
-"""Identifies a release, and checks the Ray that it runs with."""
+"""Identifies a release, and checks the Ray that it runs with.
+
+Ray starts its processes with its own Python, which keeps the release that Ray was started from. A
+later release gives Ray another command for them, and Ray uses that command for restarts too.
+"""
 
 import hashlib
 import importlib
@@ -15,16 +19,26 @@ import msgspec
 
 from presence_actors.errors import UsageError
 
-__all__ = ["Installation", "Release", "print_installation", "this_installation", "this_release"]
-
-# Identifies a release, and starts Ray's processes in the environment that it is installed in.
-#
-# Ray starts its processes with its own Python, which keeps the release that Ray was started from. A
-# later release gives Ray another command for them, and Ray uses that command for restarts too.
+__all__ = [
+    "Installation",
+    "Release",
+    "print_installation",
+    "require_ray",
+    "this_installation",
+    "this_release",
+    "version_mismatch",
+]
 
 _PACKAGES: Final = ("crdt", "presence_actors")
 _SOURCES: Final = (".py", ".js", ".html", ".css")
 _DIGEST_BYTES: Final = 4
+#: The release on which token authentication and the required restart behaviour were verified.
+_RAY_MIN: Final = (2, 60)
+_RAY_MIN_TEXT: Final = ".".join(map(str, _RAY_MIN))
+#: Ray's message for a version mismatch: first the cluster's versions, then this process's.
+_MISMATCH: Final = re.compile(
+    r"Version mismatch.*?Ray: (\S+)\s+Python: (\S+).*?Ray: (\S+)\s+Python: (\S+)", re.DOTALL
+)
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,17 +108,6 @@ def print_installation() -> None:
     sys.stdout.write(msgspec.json.encode(this_installation()).decode())
 
 
-# Checks the versions of the installed Ray and of the Ray to connect to.
-
-#: The release on which token authentication and the required restart behaviour were verified.
-RAY_MIN: Final = (2, 60)
-
-#: Ray's message for a version mismatch: first the cluster's versions, then this process's.
-_MISMATCH: Final = re.compile(
-    r"Version mismatch.*?Ray: (\S+)\s+Python: (\S+).*?Ray: (\S+)\s+Python: (\S+)", re.DOTALL
-)
-
-
 def version_mismatch(refusal: str, address: str) -> UsageError | None:
     """Return an error if `refusal` reports a different Ray or Python version, otherwise None.
 
@@ -117,8 +120,7 @@ def version_mismatch(refusal: str, address: str) -> UsageError | None:
         return None
     ray, python, our_ray, our_python = found.groups()
     if _is_too_old(ray):
-        least = ".".join(str(part) for part in RAY_MIN)
-        remedy = f'install a newer one there: pip install "ray>={least}"'
+        remedy = f'install a newer one there: pip install "ray>={_RAY_MIN_TEXT}"'
     elif ray != our_ray:
         remedy = f'install the same here: pip install "ray=={ray}"'
     else:
@@ -139,17 +141,18 @@ def require_ray(version: str | None = None) -> None:
     Raises:
         UsageError: Ray is too old or not installed.
     """
-    least = ".".join(str(part) for part in RAY_MIN)
-    remedy = f'install one: pip install "ray>={least}"'
+    remedy = f'install one: pip install "ray>={_RAY_MIN_TEXT}"'
     if version is None:
         try:
             version = metadata.version("ray")
         except metadata.PackageNotFoundError as error:
             raise UsageError("Ray is not installed", remedy=remedy) from error
     if _is_too_old(version):
-        raise UsageError(f"Ray {version} is too old: {least} or newer is needed", remedy=remedy)
+        raise UsageError(
+            f"Ray {version} is too old: {_RAY_MIN_TEXT} or newer is needed", remedy=remedy
+        )
 
 
 def _is_too_old(version: str) -> bool:
     match = re.match(r"(\d+)\.(\d+)", version)
-    return match is None or (int(match[1]), int(match[2])) < RAY_MIN
+    return match is None or (int(match[1]), int(match[2])) < _RAY_MIN

@@ -11,13 +11,10 @@ from presence_actors.actors.release import Release
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
 
-__all__ = ["generation_of"]
-
-# The settings that every actor receives on creation and keeps across restarts.
-
 #: The service name in the handshake of peer links. It is the same in every zone.
 SERVICE: Final = "presence"
 OVER_MS: Final = 10_000
+_GENERATION_DIGITS: Final = 12
 
 
 class Secret(msgspec.Struct, frozen=True):
@@ -94,11 +91,6 @@ def namespace_of(zone: str) -> str:
     return f"presence-{zone}"
 
 
-# Names what an actor runs, so that a supervisor can tell which actors have to restart.
-
-_DIGITS: Final = 12
-
-
 def generation_of(settings: Settings) -> str:
     """Return a keyed hash of the release, the secrets and all settings except the sizes.
 
@@ -115,4 +107,4 @@ def generation_of(settings: Settings) -> str:
         generation="",
     )
     encoded = msgspec.msgpack.encode(relevant)
-    return hmac.digest(settings.zone_secret.value, encoded, "sha256").hex()[:_DIGITS]
+    return hmac.digest(settings.zone_secret.value, encoded, "sha256").hex()[:_GENERATION_DIGITS]

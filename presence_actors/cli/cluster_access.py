@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -12,6 +11,7 @@ from presence_actors.config import check_zone
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.state_folder import StateFolder
 
 
 def _zone_or_configured(context: typer.Context, zone: str) -> str:
@@ -27,22 +27,22 @@ Address = Annotated[
 ]
 
 
-def state_dir_of(zone: str) -> Path:
+def state_folder_of(zone: str) -> "StateFolder":
     """Return the state folder of a zone.
 
     Raises:
         ConfigError: The zone name is invalid.
     """
-    from presence_actors.actors.local.state_folder import states_folder
+    from presence_actors.actors.local.state_folder import StateFolder, states_folder
 
-    return states_folder() / check_zone(zone)
+    return StateFolder(states_folder() / check_zone(zone))
 
 
 def attach(zone: str, address: str | None) -> "Cluster":
     """Connect to the running cluster of a zone."""
     from presence_actors.actors.cluster import Cluster
 
-    return Cluster.attach(zone, state_dir=state_dir_of(zone), address=address)
+    return Cluster.attach(zone, state_dir=state_folder_of(zone).path, address=address)
 
 
 @contextlib.contextmanager
@@ -50,7 +50,7 @@ def attached_to(zone: str) -> Iterator["Cluster"]:
     """Connect to a zone's cluster temporarily: a process can use only one Ray at a time."""
     from presence_actors.actors.cluster import Cluster
 
-    cluster = Cluster.find(zone, state_dir=state_dir_of(zone))
+    cluster = Cluster.find(zone, state_dir=state_folder_of(zone).path)
     try:
         cluster.connect()
         yield cluster

@@ -1,4 +1,4 @@
-"""Prints results, warnings and progress. Users' text is printed literally."""
+"""Prints results, warnings and progress, without interpreting markup or control characters."""
 
 from __future__ import annotations
 
@@ -9,20 +9,13 @@ import sys
 import time
 import unicodedata
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 import typer
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-__all__ = ["clean", "console", "print_json", "table"]
-
-# Prints user-supplied text literally, without interpreting markup or control characters.
 
 #: Zero-width joiners are allowed: Persian, Indic scripts and many emoji need them.
 _JOINERS: Final = "\u200c\u200d"
@@ -31,6 +24,11 @@ _JOINERS: Final = "\u200c\u200d"
 _UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 #: Wide enough for any table, so that names are never wrapped in a pipe.
 _PIPE_COLUMNS: Final = 100_000
+ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
+#: Interval between progress lines when standard error is not a terminal.
+_PROGRESS_SECONDS: Final = 10.0
+
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def console(*, stderr: bool = False) -> Console:
@@ -76,14 +74,6 @@ def _replaced(text: str, replacement: Callable[[str], str]) -> str:
         for character in text
     )
 
-
-# Prints results, warnings and progress.
-
-ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
-#: Interval between progress lines when standard error is not a terminal.
-_PROGRESS_SECONDS: Final = 10.0
-
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 _out = console()
 _err = console(stderr=True)

@@ -33,7 +33,6 @@ __all__ = [
     "unit_warning",
 ]
 
-
 #: A comma only groups thousands. Otherwise 0,2 would be read as 2.
 _NUMBER: Final = (
     r"\+?((?:[1-9][0-9]*(?:[,_ ][0-9]{3})+|[0-9]+)(?:\.[0-9]*)?|\.[0-9]+)(e[+-]?[0-9]{1,2})?"

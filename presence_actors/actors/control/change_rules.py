@@ -1,4 +1,7 @@
-"""Refuses the changes of a running cluster that users would notice, or that could not work."""
+"""Refuses the changes of a running cluster that users would notice, or that could not work.
+
+This module does no I/O. Each error names the cause and the remedy.
+"""
 
 from collections.abc import Iterable, Sequence
 from itertools import permutations
@@ -13,6 +16,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import zone_of
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
+from presence_actors.wire.peer import LAYOUTS_SINCE
 
 __all__ = [
     "fixed_difference",
@@ -20,12 +24,9 @@ __all__ = [
     "require_no_split",
     "require_same_tokens",
     "require_stand_ins",
+    "require_zones_follow_layouts",
     "resized",
 ]
-
-# Refuses the changes of a running cluster that users would notice, or that could not work.
-#
-# This module does no I/O. Each error names the cause and the remedy.
 
 _REPLICAS: Final = ClusterConfig().replicas
 #: Constraints between a timeout of one process and an interval of another:
@@ -167,13 +168,6 @@ def require_stand_ins(directory: Directory, wanted: ClusterConfig) -> None:
             )
 
 
-def _is_open(settings: Settings) -> bool:
-    return not (settings.token_key or settings.config.jwt_public_keys or settings.config.idp)
-
-
-# Refuses a change of the cluster secret after which two running processes could not link.
-
-
 def require_no_split(
     running: Settings,
     requested: Settings,
@@ -218,6 +212,27 @@ def require_no_split(
             f"--secret-file drops a link secret, and zone {other} is out of contact",
             remedy=f"wait for that zone, or run: {command_for(zone, f'retire-zone {other}')}",
         )
+
+
+def require_zones_follow_layouts(
+    inspections: Iterable[Inspection | None], directory: Directory
+) -> None:
+    """Check that every linked zone would find this zone's replicas after they have moved.
+
+    Raises:
+        UsageError: A zone runs a release that does not read layouts.
+    """
+    for link in (link for one in inspections if one is not None for link in one.links):
+        zone = zone_of(link.name)
+        if (link.version or LAYOUTS_SINCE) < LAYOUTS_SINCE and zone not in directory.retired:
+            raise UsageError(
+                f"zone {zone} speaks peer protocol {link.version}, and cannot follow a change",
+                remedy=f"first upgrade zone {zone}, or retire it",
+            )
+
+
+def _is_open(settings: Settings) -> bool:
+    return not (settings.token_key or settings.config.jwt_public_keys or settings.config.idp)
 
 
 def _fingerprints(settings: Settings) -> set[str]:

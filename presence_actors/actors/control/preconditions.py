@@ -6,6 +6,7 @@ import socket
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
+from presence_actors.actors.directory import Directory, seats_of
 from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.state_folder import StateFolder, command_for, find_secret
 from presence_actors.actors.settings import Settings
@@ -78,6 +79,20 @@ def require_free_ports(config: ClusterConfig, *, besides: Collection[int] = ()) 
                 ) from error
 
 
+def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Directory) -> set[int]:
+    """Return the ports that are to stay with the seats that listen on them, or are about to."""
+    gateways = {entry.name for entry in directory.gateways}
+    gateways.update(seat.node_name for seat in seats_of(ordered, "gateway"))
+    links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
+    ports: set[int] = set()
+    for seat in seats_of(config):
+        if seat.node_name in gateways:
+            ports.add(config.port + seat.index)
+        if links.get(seat.node_name) == config.link_port + seat.index:
+            ports.add(config.link_port + seat.index)
+    return ports
+
+
 def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
     for index in range(config.gateways):
         yield "port", config.host, config.port + index
@@ -126,9 +141,7 @@ def require_startable(settings: Settings, folder: StateFolder, address: str | No
     config = settings.config
     require_valid(settings, folder)
     state = folder.read()
-    is_running = state is not None and (
-        state.local_ray is None or local_ray.is_running(state.local_ray)
-    )
+    is_running = state is not None and state.is_alive()
     if config.join and not settings.link_secret.value and not is_running:
         find_secret(config, folder.path.parent)
     if address not in (None, "auto"):

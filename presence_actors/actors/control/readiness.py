@@ -1,20 +1,16 @@
-"""Waits for a cluster to start, and to join the other zones."""
+"""Waits for a cluster to start and to join other zones, by polling its actors and gateways."""
 
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Final
 
-from presence_actors.actors.directory import Description, Directory, Inspection, seats_of
+from presence_actors.actors.directory import Description, seats_of
 from presence_actors.config import ClusterConfig, parse_address
-from presence_actors.core.ids import zone_of
-from presence_actors.errors import PresenceError, Unavailable, UsageError
+from presence_actors.errors import Unavailable, UsageError
 from presence_actors.links.connection import SeedInfo
-from presence_actors.wire.peer import LAYOUTS_SINCE
-
-# Waits for a cluster to start, by polling the actors' descriptions and the gateways.
 
 Progress = Callable[[str], None]
 """A callback that receives a short description of what a start is waiting for."""
@@ -27,6 +23,12 @@ _POLL_SECONDS: Final = 0.1
 _START_ERROR_SECONDS: Final = 3.0
 #: How long a start waits for the zones that it joins, after its own actors are ready.
 _CONTACT_SECONDS: Final = 5.0
+#: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
+_FINAL_CODES: Final = frozenset(
+    {"version", "cluster", "shards", "proof", "self", "zone", "role", "tls", "certificate"}
+)
+#: Ignores proxies set in the environment: the gateways are on the local network.
+_direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def wait_until_ready(
@@ -98,10 +100,6 @@ def not_ready(config: ClusterConfig, described: Sequence[Description]) -> list[s
     return waiting
 
 
-#: Ignores proxies set in the environment: the gateways are on the local network.
-_direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
 def _is_ready(url: str) -> bool:
     http = "http" + url.removeprefix("ws")
     try:
@@ -112,14 +110,6 @@ def _is_ready(url: str) -> bool:
         return False
     except OSError:
         return False
-
-
-# Reports whether a starting zone has joined the other zones, and what they can follow.
-
-#: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
-_FINAL_CODES: Final = frozenset(
-    {"version", "cluster", "shards", "proof", "self", "zone", "role", "tls", "certificate"}
-)
 
 
 class Contact:
@@ -148,30 +138,7 @@ class Contact:
         Raises:
             UsageError: A zone has refused. The message includes its reason.
         """
-        refusal = self._refusal()
-        if refusal is not None:
-            raise refusal
-
-    def _refusal(self) -> PresenceError | None:
         for (host, port), seeds in self._seeds.items():
             for seed in seeds:
                 if not seed.open and seed.code in _FINAL_CODES:
-                    return UsageError(f"cannot join {host}:{port}: {seed.trouble}")
-        return None
-
-
-def require_zones_follow_layouts(
-    inspections: Iterable[Inspection | None], directory: Directory
-) -> None:
-    """Check that every linked zone would find this zone's replicas after they have moved.
-
-    Raises:
-        UsageError: A zone runs a release that does not read layouts.
-    """
-    for link in (link for one in inspections if one is not None for link in one.links):
-        zone = zone_of(link.name)
-        if (link.version or LAYOUTS_SINCE) < LAYOUTS_SINCE and zone not in directory.retired:
-            raise UsageError(
-                f"zone {zone} speaks peer protocol {link.version}, and cannot follow a change",
-                remedy=f"first upgrade zone {zone}, or retire it",
-            )
+                    raise UsageError(f"cannot join {host}:{port}: {seed.trouble}")

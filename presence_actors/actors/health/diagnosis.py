@@ -1,4 +1,8 @@
-"""Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O."""
+"""Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O.
+
+Each trouble is one sentence with its cause and its remedy. Causes come before their consequences,
+and a consequence that adds nothing is left out. docs/monitoring.md lists the rules.
+"""
 
 import datetime as dt
 import enum
@@ -24,12 +28,18 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo
 
-__all__ = ["Trouble", "TroubleKind", "diagnose", "listed", "notes_of", "seconds", "utc_text"]
-
-# Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O.
-#
-# Each trouble is one sentence with its cause and its remedy. Causes come before their consequences,
-# and a consequence that adds nothing is left out. docs/monitoring.md lists the rules.
+__all__ = [
+    "Trouble",
+    "TroubleKind",
+    "diagnose",
+    "has_clients",
+    "listed",
+    "notes_of",
+    "restart_wait",
+    "seconds",
+    "unsaved_records",
+    "utc_text",
+]
 
 #: A supervisor calls each actor at least every 15 s.
 _SUPERVISOR_SILENCE_MS: Final = 35_000
@@ -544,7 +554,7 @@ def utc_text(wall_ms: int) -> str:
     return f"{dt.datetime.fromtimestamp(wall_ms // 1_000, dt.UTC):%Y-%m-%d %H:%M} UTC"
 
 
-# Summarises the inspections of several actors.
+# What a start and a stop need to know.
 
 
 def has_clients(inspections: Iterable[Inspection | None]) -> bool:

@@ -1,4 +1,9 @@
-"""Defines every metric, and reads them from surveys and a gateway's counters. Does no I/O."""
+"""Defines every metric, and reads them from surveys and a gateway's counters. Does no I/O.
+
+Machines and drivers only count. Their figures become readings when a gateway is scraped, or a node
+reports to Ray. Names and labels are released; `docs/monitoring.md` lists them. No label holds a
+user, a topic or a shard, so the number of series grows only with the processes.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -22,16 +27,6 @@ from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.runtime.timers import Ticker
 
 __all__ = ["METRICS", "PREFIX", "Reading", "families", "of_edge", "of_seat", "of_survey"]
-
-# Exports a zone's figures to Prometheus, and through Ray.
-#
-# Machines and drivers only count. `readings` turns their figures into the metrics of `catalog`,
-# when `server` is scraped or `ray_export` reports.
-
-
-# Defines every metric. Names and labels are released; `docs/monitoring.md` lists them.
-#
-# No label holds a user, a topic or a shard, so the number of series grows only with the processes.
 
 PREFIX: Final = "presence_"
 
@@ -91,6 +86,7 @@ METRICS: Final = {
 }
 
 _BOUNDS: Final = (*(floatToGoString(bound / 1_000) for bound in BOUNDS_MS), "+Inf")  # type: ignore[no-untyped-call]
+_WEBHOOK_OUTCOMES: Final = ("delivered", "failed", "abandoned")
 
 
 class Reading(NamedTuple):
@@ -135,9 +131,7 @@ def _samples(reading: Reading) -> Iterator[tuple[str, dict[str, str], float]]:
     yield "_sum", labels, value.sum_ms / 1_000
 
 
-# Turns surveys, inspections and a gateway's counters into readings. Does no I/O.
-
-_WEBHOOK_OUTCOMES: Final = ("delivered", "failed", "abandoned")
+# From figures to readings.
 
 
 class _Labelled:

@@ -1,18 +1,21 @@
-"""Measures one seat's `Signals`, and logs when a zone, a machine or a clock is silent or back."""
+"""Measures one seat's `Signals`, and logs when a zone, a machine or a clock is silent or back.
+
+The work happens in a round every two seconds, outside the path of changes and heartbeats.
+"""
 
 import asyncio
 import contextlib
 import errno
-import functools
 import logging
 import os
 import platform
 import resource
 import shutil
 import stat
-from collections import deque
+import time
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
+from functools import cache, partial
 from importlib import metadata
 from pathlib import Path
 from typing import Final
@@ -27,6 +30,7 @@ from presence_actors.actors.directory import (
     FolderSpace,
     PeerClock,
     Signals,
+    Usage,
     is_worker,
     seats_of,
 )
@@ -38,89 +42,14 @@ from presence_actors.actors.health.survey import (
     survey_of,
 )
 from presence_actors.config import ClusterConfig
-from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.ids import NodeName, ShardId, zone_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.views import ZoneView
+from presence_actors.core.views import ReplicaView, WorkerView, ZoneView
 from presence_actors.links.connection import LinkInfo
 from presence_actors.links.inquiries import Inquiries
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.operator_files import judged_mode
 from presence_actors.wire.peer import VERSION
-
-# Measures the versions and limits of this process. May block on a disk, so run it in a thread.
-
-_BACKLOG_FILE: Final = Path("/proc/sys/net/core/somaxconn")
-#: Inside a container, this folder describes the container's own control group.
-_CONTROL_GROUP: Final = Path("/sys/fs/cgroup")
-
-
-def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = ()) -> Environment:
-    """Return this process's environment, with the state of these folders and files."""
-    free_bytes, total_bytes = memory()
-    backlog_max = None
-    with contextlib.suppress(OSError, ValueError):
-        backlog_max = int(_BACKLOG_FILE.read_text())
-    return Environment(
-        release=_version("presence-actors"),
-        ray=_version("ray"),
-        python=platform.python_version(),
-        protocol=VERSION,
-        descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-        backlog_max=backlog_max,
-        memory_free_bytes=free_bytes,
-        memory_total_bytes=total_bytes,
-        folders={purpose: _space(path) for purpose, path in folders.items()},
-        key_files=modes_of(key_files),
-    )
-
-
-def modes_of(paths: Iterable[str]) -> dict[str, int]:
-    """Return the `judged_mode` of those paths that exist."""
-    modes: dict[str, int] = {}
-    for path in paths:
-        with contextlib.suppress(OSError):
-            modes[path] = judged_mode(Path(path).stat())
-    return modes
-
-
-def memory(control_group: Path = _CONTROL_GROUP) -> tuple[int, int]:
-    """Return the free and the total memory of the machine, or of the container if it has less."""
-    machine = psutil.virtual_memory()
-    # Without a limit, the file is missing or says `max`.
-    with contextlib.suppress(OSError, ValueError, KeyError):
-        limit = int((control_group / "memory.max").read_text())
-        used = dict(map(str.split, (control_group / "memory.stat").read_text().splitlines()))
-        return min(machine.available, limit - int(used["anon"])), min(machine.total, limit)
-    return machine.available, machine.total
-
-
-@functools.cache
-def _version(package: str) -> str:
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return "unknown"
-
-
-def _space(path: str) -> FolderSpace:
-    try:
-        usage, mode = shutil.disk_usage(path), stat.S_IMODE(Path(path).stat().st_mode)
-    except OSError as error:
-        return FolderSpace(path=path, trouble=error.strerror)
-    return FolderSpace(
-        path=path,
-        trouble=None if os.access(path, os.W_OK) else "Not writable",
-        free_bytes=usage.free,
-        total_bytes=usage.total,
-        mode=mode,
-    )
-
-
-# Notices when Ray's control service or the supervisor falls silent. Does not import Ray.
-#
-# A call through Ray's library blocks for minutes if the control service is gone, and an open port
-# proves little: the kernel accepts connections for a stopped process too. The probe therefore sends
-# the greeting of HTTP/2, which a running gRPC server answers at once, without a token.
 
 _log = logging.getLogger(__name__)
 
@@ -129,82 +58,13 @@ _GREETING: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("00000004
 _PROBE_SECONDS: Final = 2.0
 #: A single failure may be a stall of the probing process.
 _FAILURES_MIN: Final = 2
-
-
-async def ray_answers(address: str, *, timeout_s: float) -> bool | None:
-    """Return whether the control service at `HOST:PORT` runs; None without a free descriptor."""
-    host, _, port = address.rpartition(":")
-    try:
-        async with asyncio.timeout(timeout_s):
-            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port))
-            try:
-                writer.write(_GREETING)
-                # A server that requires TLS closes the connection, which also takes a live process.
-                with contextlib.suppress(ConnectionResetError):
-                    await reader.read(1)
-            finally:
-                writer.transport.abort()
-    except OSError as error:
-        return None if error.errno in (errno.EMFILE, errno.ENFILE) else False
-    except (ValueError, OverflowError):
-        return False
-    return True
-
-
-class RayContact:
-    """Tracks one process's contact with the control service at `address`, and the supervisor."""
-
-    def __init__(self, address: str, *, has_token: bool, clock: Clock | None = None) -> None:
-        self.has_token = has_token
-        self.address = address
-        self._clock = clock or SystemClock()
-        self._answered_at = self._supervised_at = self._clock.now().instant
-        #: Failed probes since the latest answer.
-        self._failures = 0
-
-    def ray_silent_ms(self, instant: Instant) -> int:
-        """Return how long the control service has been silent; 0 if it answers."""
-        return instant - self._answered_at if self._failures >= _FAILURES_MIN else 0
-
-    def supervisor_silent_ms(self, instant: Instant) -> int:
-        """Return the time since the supervisor's latest call."""
-        return instant - self._supervised_at
-
-    def note_supervisor(self) -> None:
-        """Record a call of the supervisor."""
-        self._supervised_at = self._clock.now().instant
-
-    def note_probe(self, *, answered: bool) -> None:
-        """Record the result of a probe, and log a change."""
-        if not answered:
-            self._failures += 1
-            if self._failures == _FAILURES_MIN:
-                _log.warning("RaySilent address=%s", self.address)
-            return
-        if self._failures >= _FAILURES_MIN:
-            _log.info("RayBack address=%s", self.address)
-            # Ray needs time to restart a supervisor that ran on the head.
-            self.note_supervisor()
-        self._failures, self._answered_at = 0, self._clock.now().instant
-
-    async def run(self) -> None:
-        """Probe the control service until cancelled."""
-        while True:
-            pause = asyncio.sleep(_PROBE_SECONDS)
-            probe = ray_answers(self.address, timeout_s=_PROBE_SECONDS)
-            answered, _ = await asyncio.gather(probe, pause)
-            if answered is not None:
-                self.note_probe(answered=answered)
-
-
-# Measures one seat's `Signals`, and logs when a zone, a machine or a clock is silent or back.
-#
-# The work happens in a round every two seconds, outside the path of changes and heartbeats.
-
 _ROUND_MS: Final = 2_000
 _ENVIRONMENT_SECONDS: Final = 20.0
 _START_SECONDS: Final = 0.5
 _SUBJECT: Final = "clock"
+_BACKLOG_FILE: Final = Path("/proc/sys/net/core/somaxconn")
+#: Inside a container, this folder describes the container's own control group.
+_CONTROL_GROUP: Final = Path("/sys/fs/cgroup")
 
 
 class _Time(msgspec.Struct, frozen=True):
@@ -335,11 +195,11 @@ class HealthMonitor:
         # The timeout allows for a slow link between zones.
         answer = await self._inquiries.ask(peer, _SUBJECT, timeout_s=_ROUND_MS / 1_000)
         try:
-            time = msgspec.msgpack.decode(answer or b"", type=_Time)
+            told = msgspec.msgpack.decode(answer or b"", type=_Time)
         except ValueError:
             return
-        offset_ms = least_offset_ms(time.wall, before=before, after=self._clock.now().wall)
-        self._peers[peer] = PeerClock(offset_ms, time.machine, time.process_id)
+        offset_ms = least_offset_ms(told.wall, before=before, after=self._clock.now().wall)
+        self._peers[peer] = PeerClock(offset_ms, told.machine, told.process_id)
         is_off = abs(offset_ms) > self._config.knobs.drift_ms_max
         if not self._has_changed("Clock", peer, is_bad=is_off):
             return
@@ -377,3 +237,191 @@ class HealthMonitor:
             return False
         self._logged ^= {(kind, name)}
         return True
+
+
+# The contact with Ray's control service and the supervisor.
+
+
+async def ray_answers(address: str, *, timeout_s: float) -> bool | None:
+    """Return whether the control service at `HOST:PORT` runs; None without a free descriptor.
+
+    A call through Ray's library blocks for minutes if the control service is gone, and an open port
+    proves little: the kernel accepts connections for a stopped process too. The probe therefore
+    sends the greeting of HTTP/2, which a running gRPC server answers at once, without a token.
+    """
+    host, _, port = address.rpartition(":")
+    try:
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+            try:
+                writer.write(_GREETING)
+                # A server that requires TLS closes the connection, which also takes a live process.
+                with contextlib.suppress(ConnectionResetError):
+                    await reader.read(1)
+            finally:
+                writer.transport.abort()
+    except OSError as error:
+        return None if error.errno in (errno.EMFILE, errno.ENFILE) else False
+    except (ValueError, OverflowError):
+        return False
+    return True
+
+
+class RayContact:
+    """Tracks one process's contact with the control service at `address`, and the supervisor."""
+
+    def __init__(self, address: str, *, has_token: bool, clock: Clock | None = None) -> None:
+        self.has_token = has_token
+        self.address = address
+        self._clock = clock or SystemClock()
+        self._answered_at = self._supervised_at = self._clock.now().instant
+        #: Failed probes since the latest answer.
+        self._failures = 0
+
+    def ray_silent_ms(self, instant: Instant) -> int:
+        """Return how long the control service has been silent; 0 if it answers."""
+        return instant - self._answered_at if self._failures >= _FAILURES_MIN else 0
+
+    def supervisor_silent_ms(self, instant: Instant) -> int:
+        """Return the time since the supervisor's latest call."""
+        return instant - self._supervised_at
+
+    def note_supervisor(self) -> None:
+        """Record a call of the supervisor."""
+        self._supervised_at = self._clock.now().instant
+
+    def note_probe(self, *, answered: bool) -> None:
+        """Record the result of a probe, and log a change."""
+        if not answered:
+            self._failures += 1
+            if self._failures == _FAILURES_MIN:
+                _log.warning("RaySilent address=%s", self.address)
+            return
+        if self._failures >= _FAILURES_MIN:
+            _log.info("RayBack address=%s", self.address)
+            # Ray needs time to restart a supervisor that ran on the head.
+            self.note_supervisor()
+        self._failures, self._answered_at = 0, self._clock.now().instant
+
+    async def run(self) -> None:
+        """Probe the control service until cancelled."""
+        while True:
+            pause = asyncio.sleep(_PROBE_SECONDS)
+            probe = ray_answers(self.address, timeout_s=_PROBE_SECONDS)
+            answered, _ = await asyncio.gather(probe, pause)
+            if answered is not None:
+                self.note_probe(answered=answered)
+
+
+# Resources and totals, for the metrics.
+
+
+class UsageMeter:
+    """Measures one seat.
+
+    A plain sum over the replicas would fall when a shard moves away. Prometheus would take that for
+    a restart, and count all the rest again.
+    """
+
+    def __init__(self, started: int) -> None:
+        self._started = started
+        self._totals: Counter[str] = Counter()
+        self._previous: dict[ShardId, Counter[str]] = {}
+
+    def measure(self, view: object) -> Usage:
+        """Return the usage of the seat whose machine has this view."""
+        if isinstance(view, WorkerView):
+            current = {one.shard: _counters(one) for one in view.replicas if _has_counted(one)}
+            for shard, counters in current.items():
+                previous = self._previous.get(shard, Counter())
+                self._totals += counters - previous if previous <= counters else counters
+            self._previous = current
+        return Usage(
+            started=self._started,
+            cpu_ms=time.process_time_ns() // 1_000_000,
+            memory_bytes=_memory_bytes(),
+            totals=dict(self._totals),
+        )
+
+
+def _has_counted(replica: ReplicaView) -> bool:
+    return bool(replica.deltas_refused or replica.notices)
+
+
+def _counters(replica: ReplicaView) -> Counter[str]:
+    counters = Counter(deltas_refused=replica.deltas_refused)
+    if (notices := replica.notices) is not None:
+        counters.update(delivered=notices.sent, failed=notices.failed, abandoned=notices.dead_total)
+    return counters
+
+
+def _memory_bytes() -> int:
+    try:
+        return psutil.Process().memory_info().rss
+    except (OSError, psutil.Error):  # A gateway may have no descriptor left.
+        return 0
+
+
+# Versions and limits. Measuring them may block on a disk, so a seat does it in a thread.
+
+
+def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = ()) -> Environment:
+    """Return this process's environment, with the state of these folders and files."""
+    free_bytes, total_bytes = memory()
+    backlog_max = None
+    with contextlib.suppress(OSError, ValueError):
+        backlog_max = int(_BACKLOG_FILE.read_text())
+    return Environment(
+        release=_version("presence-actors"),
+        ray=_version("ray"),
+        python=platform.python_version(),
+        protocol=VERSION,
+        descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        backlog_max=backlog_max,
+        memory_free_bytes=free_bytes,
+        memory_total_bytes=total_bytes,
+        folders={purpose: _space(path) for purpose, path in folders.items()},
+        key_files=modes_of(key_files),
+    )
+
+
+def modes_of(paths: Iterable[str]) -> dict[str, int]:
+    """Return the `judged_mode` of those paths that exist."""
+    modes: dict[str, int] = {}
+    for path in paths:
+        with contextlib.suppress(OSError):
+            modes[path] = judged_mode(Path(path).stat())
+    return modes
+
+
+def memory(control_group: Path = _CONTROL_GROUP) -> tuple[int, int]:
+    """Return the free and the total memory of the machine, or of the container if it has less."""
+    machine = psutil.virtual_memory()
+    # Without a limit, the file is missing or says `max`.
+    with contextlib.suppress(OSError, ValueError, KeyError):
+        limit = int((control_group / "memory.max").read_text())
+        used = dict(map(str.split, (control_group / "memory.stat").read_text().splitlines()))
+        return min(machine.available, limit - int(used["anon"])), min(machine.total, limit)
+    return machine.available, machine.total
+
+
+@cache
+def _version(package: str) -> str:
+    try:
+        return metadata.version(package)
+    except metadata.PackageNotFoundError:
+        return "unknown"
+
+
+def _space(path: str) -> FolderSpace:
+    try:
+        usage, mode = shutil.disk_usage(path), stat.S_IMODE(Path(path).stat().st_mode)
+    except OSError as error:
+        return FolderSpace(path=path, trouble=error.strerror)
+    return FolderSpace(
+        path=path,
+        trouble=None if os.access(path, os.W_OK) else "Not writable",
+        free_bytes=usage.free,
+        total_bytes=usage.total,
+        mode=mode,
+    )

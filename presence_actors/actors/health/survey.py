@@ -12,12 +12,12 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.inquiries import Inquiries
 
-# Gathers the inspections of all seats of a zone over the peer links. Does not import Ray.
-
 #: The subject of the inquiry for a seat's inspection. Its body is empty or `_WITH_DIGESTS`.
 _SUBJECT: Final = "inspect"
 _WITH_DIGESTS: Final = b"digests"
 TIMEOUT_SECONDS: Final = 0.3
+#: The name of the clock of the command that asked for the survey.
+COMMAND: Final = NodeName("")
 
 
 class Survey(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,10 +123,7 @@ def _with_typed_view(inspection: Inspection) -> Inspection:
     return msgspec.structs.replace(inspection, view=view)
 
 
-# Decides which clocks are off, from readings that only compare two clocks each. Does no I/O.
-
-#: The name of the clock of the command that asked for the survey.
-COMMAND: Final = NodeName("")
+# Which clocks are off, from readings that only compare two clocks each.
 
 
 def least_offset_ms(wall: int, *, before: int, after: int) -> int:
@@ -140,7 +137,7 @@ def least_offset_ms(wall: int, *, before: int, after: int) -> int:
     return wall - max(before, min(wall, after))
 
 
-def clock_offsets(survey: "Survey") -> dict[NodeName, int]:
+def clock_offsets(survey: Survey) -> dict[NodeName, int]:
     """Return how far each clock is ahead of the one that most others agree with, in ms.
 
     Covers the seats that answered, the linked workers of other zones, and `COMMAND` if the survey
@@ -181,7 +178,7 @@ def wrong_clocks(offsets: Mapping[NodeName, int], drift_ms_max: int) -> dict[Nod
     }
 
 
-def _offsets_from_source(survey: "Survey") -> dict[NodeName, int]:
+def _offsets_from_source(survey: Survey) -> dict[NodeName, int]:
     """Follow the readings over open links, outwards from the seat that made the survey."""
     readings: dict[NodeName, dict[NodeName, int]] = {}
     for name, inspection in survey.answers().items():

@@ -13,11 +13,12 @@ from presence_actors.errors import UsageError
 
 __all__ = ["bracketed", "external_address", "free_ports", "is_wildcard", "local_host"]
 
-# Finds the addresses at which local and remote programs reach this machine.
-
 #: {wildcard host: the loopback address of the same family}.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # compared, not bound
 _ROUTES: Final = Path("/proc/net")
+#: Above Ray's ports and below the kernel's ephemeral ones, so that neither takes a chosen port.
+_PORT_FIRST: Final = 20_000
+_PORT_END: Final = 30_000
 
 
 def is_wildcard(host: str) -> bool:
@@ -86,20 +87,13 @@ def _rows(path: Path) -> Iterator[list[str]]:
             yield fields
 
 
-# Finds ports for a temporary cluster on loopback.
-
-#: Above Ray's ports and below the kernel's ephemeral ones, so that neither takes a chosen port.
-_FIRST: Final = 20_000
-_END: Final = 30_000
-
-
 def free_ports(count: int) -> int:
-    """Return the first of `count` consecutive free ports.
+    """Return the first of `count` consecutive free ports on loopback, for a temporary cluster.
 
     Raises:
         UsageError: No such ports are free.
     """
-    candidates = list(range(_FIRST, _END, count))
+    candidates = list(range(_PORT_FIRST, _PORT_END, count))
     # The ports stay free while Ray starts. In a fixed order, two callers would pick the same.
     random.shuffle(candidates)
     for first in candidates:
@@ -108,5 +102,6 @@ def free_ports(count: int) -> int:
                 stack.enter_context(socket.create_server(("127.0.0.1", port)))
             return first
     raise UsageError(
-        f"no {count} consecutive ports from {_FIRST} to {_END} are free", remedy="free some"
+        f"no {count} consecutive ports from {_PORT_FIRST} to {_PORT_END} are free",
+        remedy="free some",
     )

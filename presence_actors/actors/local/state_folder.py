@@ -1,4 +1,7 @@
-"""Stores the state of the clusters started from this machine, in one folder per zone."""
+"""Stores the state of the clusters started from this machine, in one folder per zone.
+
+A zone that joins another zone of this machine finds their link secret there (`find_secret`).
+"""
 
 import contextlib
 import fcntl
@@ -13,15 +16,13 @@ import psutil
 
 from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.addresses import bracketed, local_host
-from presence_actors.actors.local.local_ray import LocalRay, discard_log
+from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.config import NO_DATA, ClusterConfig, parse_address
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.cluster_secret import SECRET_SIZE_MIN, ClusterSecret
 from presence_actors.runtime.operator_files import plain_key
-
-# Stores the state of the clusters started from this machine, in one folder per zone.
 
 STATE_FILE: Final = "state.json"
 LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
@@ -56,6 +57,13 @@ def command_for(zone: str, arguments: str) -> str:
     return f"presence {arguments}{named}"
 
 
+def not_running(zone: str) -> UsageError:
+    """Return the error for a zone that has no recorded cluster."""
+    return UsageError(
+        f"no cluster {zone} is running here", remedy=f"start one with: {command_for(zone, 'up')}"
+    )
+
+
 class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     """The record of a cluster that was started from this machine. Contains no secrets."""
 
@@ -66,6 +74,18 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     local_ray: LocalRay | None
     #: The generation of the settings that the folder has the secrets of.
     generation: str = ""
+
+    def is_alive(self) -> bool:
+        """Return whether the local Ray is running. An external Ray is assumed to be."""
+        return self.local_ray is None or local_ray.is_running(self.local_ray)
+
+    def require_alive(self) -> None:
+        """Raise `UsageError` if the local Ray is gone."""
+        if not self.is_alive():
+            raise UsageError(
+                f"cluster {self.config.zone} was started here, but its Ray is gone",
+                remedy=f"clean up with: {command_for(self.config.zone, 'down')}",
+            )
 
     def gateway_urls(self) -> list[str]:
         """Return the gateways' URLs for local programs; empty if the Ray is external."""
@@ -246,7 +266,7 @@ class StateFolder:
         try:
             with tempfile.TemporaryDirectory(prefix=f"{_LOG_FOLDER}-", dir=self.path) as temporary:
                 yield str(Path(temporary).absolute())
-            discard_log(self.path)  # Not after a failed start, whose error refers to it.
+            local_ray.discard_log(self.path)  # Not after a failed start, whose error refers to it.
         finally:
             self.note_end(ended)
             self._note_log_folder(logs)
@@ -299,9 +319,6 @@ class StateFolder:
 def zones_of(states: Path) -> list[StateFolder]:
     """Return the state folders of all zones on this machine."""
     return [StateFolder(path) for path in sorted(states.glob("*")) if path.is_dir()]
-
-
-# Finds the link secret of the zone to join.
 
 
 def parse_secret(text: bytes, source: str) -> bytes:

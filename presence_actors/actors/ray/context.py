@@ -16,7 +16,7 @@ NODE_HOST: Final = "node"
 
 def ray_node() -> str:
     """Return the machine that this process runs on: its address, which outlives its Ray."""
-    return _node_address()
+    return str(ray.util.get_node_ip_address())  # type: ignore[no-untyped-call]  # ships no types
 
 
 def control_address() -> str:
@@ -45,19 +45,15 @@ def is_restarted() -> bool:
 
 def link_host(config: ClusterConfig) -> str:
     """Return the host on which this process's peer links listen and are dialled."""
-    return _node_address() if config.link_host == NODE_HOST else config.link_host
+    return ray_node() if config.link_host == NODE_HOST else config.link_host
 
 
 def public_host(host: str) -> str:
     """Return the host at which other machines reach a server of this process that binds `host`."""
     if not is_wildcard(host):
         return host
-    node = _node_address()
+    node = ray_node()
     # Ray's node address is IPv4. For a local Ray it is loopback, which other machines cannot reach.
     if host == "::" or is_loopback(node):
         return external_address(host) or local_host(host)
     return node
-
-
-def _node_address() -> str:
-    return str(ray.util.get_node_ip_address())  # type: ignore[no-untyped-call]  # ships no types

@@ -17,9 +17,13 @@ from presence_actors.runtime.logs.files import Cursor, read_after
 from presence_actors.storage import moving
 from presence_actors.storage.errors import DiskError
 
-__all__ = ["collect_files", "is_needed_at_start", "move_file", "require_installed"]
-
-# Checks that this process's release can run on every machine of its Ray.
+__all__ = [
+    "MachineLogs",
+    "collect_files",
+    "move_file",
+    "needs_own_environment",
+    "require_installed",
+]
 
 _REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
 #: The exit status of a shell that does not find the program.
@@ -39,7 +43,7 @@ def require_installed() -> None:
         raise error
 
 
-def is_needed_at_start() -> bool:
+def needs_own_environment() -> bool:
     """Return whether Ray runs in another environment, while all machines have this release's."""
 
     def prefix() -> str:
@@ -85,12 +89,6 @@ def _find_error(address: str, machine: str) -> UsageError | None:
     return None
 
 
-# Moves record files from machines that will host no worker, and with a worker that moves.
-#
-# Only workers read files. Otherwise a cluster that starts with fewer workers than before would lack
-# the records on the remaining machines, and could reveal invisible users.
-
-
 class RunOn(Protocol):
     """Calls a function on a machine, and returns the result."""
 
@@ -103,6 +101,9 @@ def collect_files(
     folder: Path, config: ClusterConfig, machines: Sequence[str], run_on: RunOn
 ) -> None:
     """Move the zone's files from the machines without a worker to those with one.
+
+    Only workers read files. Otherwise a cluster that starts with fewer workers than before would
+    lack the records on the remaining machines, and could reveal invisible users.
 
     Args:
         folder: The data folder on every machine.
@@ -140,9 +141,6 @@ def move_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
     content = run_on(source, moving.read_file, path.parent, path.name)
     run_on(target, moving.add_file, path.parent, path.name, content)
     run_on(source, moving.remove_file, path.parent, path.name)
-
-
-# Reads a zone's log on all machines of a Ray.
 
 
 class MachineLogs:

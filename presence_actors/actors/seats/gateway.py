@@ -60,14 +60,13 @@ class HostedGateway(HostedSeat):
             own_worker=own_worker,
             limits=config.limits,
         )
+        secret = ClusterSecret.decode(settings.link_secret.value)
         self._driver = driver = GatewayDriver(
             machine,
             verifier=TokenVerifier.of(config, *settings.token_keys),
             send_peer=process.send,
             on_broken=end_process,
-            abuse=AbuseGuard(
-                config.limits, Pseudonyms(ClusterSecret.decode(settings.link_secret.value).hashing)
-            ),
+            abuse=AbuseGuard(config.limits, Pseudonyms(secret.hashing)),
             ticker=ticker,
             name=process.node,
             rings=config.io_uring,
@@ -76,7 +75,6 @@ class HostedGateway(HostedSeat):
         self.serve_inquiries(machine, self._seat_state)
         process.health.counters = self._refusals
         process.health.zones = machine.zones
-        secret = ClusterSecret.decode(settings.link_secret.value)
         self._server = EdgeServer(
             driver,
             host=config.host,

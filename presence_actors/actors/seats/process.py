@@ -1,4 +1,11 @@
-"""Connects a machine, its host and its peer links at one seat."""
+"""Connects a machine, its host and its peer links at one seat.
+
+The path of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
+frame -> link hub. Ray is not on this path, and this module does not import Ray.
+
+The two seats of a node have a `Process` each. Between them there is no link and no frame: `Send`
+becomes `MessagesReceived` with the same objects.
+"""
 
 import asyncio
 import logging
@@ -17,14 +24,13 @@ from presence_actors.actors.directory import (
     Inspection,
     LinkSample,
     Seat,
-    UsageMeter,
     actor_of,
     cluster_changed,
     is_same_cluster,
     is_worker,
     targets,
 )
-from presence_actors.actors.health.monitor import HealthMonitor
+from presence_actors.actors.health.monitor import HealthMonitor, UsageMeter
 from presence_actors.actors.health.survey import serve_inspections
 from presence_actors.actors.settings import SERVICE, Settings
 from presence_actors.actors.takeover_reports import SEAT_SUBJECT, SeatState
@@ -49,14 +55,6 @@ from presence_actors.wire.peer import (
     decode_frame,
     encode_frame,
 )
-
-# Connects a machine, its host and its peer links at one seat.
-#
-# The path of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
-# frame -> link hub. Ray is not on this path, and this module does not import Ray.
-#
-# The two seats of a node have a `Process` each. Between them there is no link and no frame: `Send`
-# becomes `MessagesReceived` with the same objects.
 
 _log = logging.getLogger(__name__)
 
@@ -377,7 +375,10 @@ class Process:
 
 
 class HostedSeat:
-    """The methods that a worker and a gateway both offer to their actor and to `Cluster.ask`."""
+    """The methods that a worker and a gateway both offer to their actor and to `Cluster.ask`.
+
+    Other releases call the public methods by name, also those of the subclasses.
+    """
 
     def __init__(self, process: Process) -> None:
         self.process = process
@@ -459,6 +460,3 @@ def exit_on_failure(task: "asyncio.Task[None]") -> None:
             end_process(error)
 
     task.add_done_callback(finished)
-
-
-# Carries the question about a user from a gateway to all seats of its zone.

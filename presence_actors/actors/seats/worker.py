@@ -148,6 +148,13 @@ class HostedWorker(HostedSeat):
         self._host.post(OpenRequested())
         return waiting
 
+    def describe(self) -> Description:
+        """Return the description, with the worker's progress and its reports of other zones."""
+        reports = tuple(self._machine.zone_reports)
+        return msgspec.structs.replace(
+            self.process.describe(), zones=reports, progress=self._machine.progress()
+        )
+
     def inspect(self) -> Inspection:
         """Return the inspection, with the state of the worker's file."""
         return self._with_disk(super().inspect())
@@ -159,36 +166,10 @@ class HostedWorker(HostedSeat):
             view = self._machine.inspect()
         return self._with_disk(self.process.inspect(view))
 
-    def _with_disk(self, inspection: Inspection) -> Inspection:
-        disk = None if self._disk is None else self._disk.inspect()
-        if disk is not None and disk.trouble is None and self._owes_save:
-            disk = msgspec.structs.replace(disk, trouble="the last save has not finished")
-        return msgspec.structs.replace(inspection, disk=disk)
-
     async def ask_zone(self, worker: NodeName) -> ZoneState | None:
         """Return the state of a worker's zone, which may be another one, for a takeover."""
         answer = await self.process.inquiries.ask(worker, ZONE_SUBJECT, timeout_s=_ZONE_SECONDS)
         return ZoneState.from_answer(answer)
-
-    async def _tell_zone_state(self, _body: bytes) -> bytes:
-        settings, directory = self._settings, self.directory()
-        keys = (settings.token_key, settings.old_token_key)
-        answers = await self.process.inquiries.ask_all(
-            directory.seat_names(), SEAT_SUBJECT, timeout_s=SEATS_SECONDS
-        )
-        state = ZoneState(
-            seats={name: SeatState.from_answer(answer) for name, answer in answers.items()},
-            urls=tuple(dict.fromkeys(entry.url for entry in directory.gateways)),
-            token_keys=tuple(fingerprint_of(key.value) for key in keys if key is not None),
-            has_webhook=bool(settings.config.webhook),
-            has_storage=settings.data_folder is not None,
-        )
-        return msgspec.msgpack.encode(state)
-
-    def _seat_state(self) -> SeatState:
-        view = self._machine.inspect(digests=False)
-        is_ready = view.ready and not view.handing_over
-        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
 
     def export(
         self, shard: ShardId, node: NodeId | None, saved: SavedUpTo
@@ -216,6 +197,32 @@ class HostedWorker(HostedSeat):
         self._host.post(RestoreRequested(shard, records, replace))
         return self._restored.counts
 
+    def _with_disk(self, inspection: Inspection) -> Inspection:
+        disk = None if self._disk is None else self._disk.inspect()
+        if disk is not None and disk.trouble is None and self._owes_save:
+            disk = msgspec.structs.replace(disk, trouble="the last save has not finished")
+        return msgspec.structs.replace(inspection, disk=disk)
+
+    async def _tell_zone_state(self, _body: bytes) -> bytes:
+        settings, directory = self._settings, self.directory()
+        keys = (settings.token_key, settings.old_token_key)
+        answers = await self.process.inquiries.ask_all(
+            directory.seat_names(), SEAT_SUBJECT, timeout_s=SEATS_SECONDS
+        )
+        state = ZoneState(
+            seats={name: SeatState.from_answer(answer) for name, answer in answers.items()},
+            urls=tuple(dict.fromkeys(entry.url for entry in directory.gateways)),
+            token_keys=tuple(fingerprint_of(key.value) for key in keys if key is not None),
+            has_webhook=bool(settings.config.webhook),
+            has_storage=settings.data_folder is not None,
+        )
+        return msgspec.msgpack.encode(state)
+
+    def _seat_state(self) -> SeatState:
+        view = self._machine.inspect(digests=False)
+        is_ready = view.ready and not view.handing_over
+        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
+
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:
             case Send(to=to, messages=messages):
@@ -232,10 +239,3 @@ class HostedWorker(HostedSeat):
                 self._restored = effect
             case Notify() | Save() | Discard():
                 pass
-
-    def describe(self) -> Description:
-        """Return the description, with the worker's progress and its reports of other zones."""
-        reports = tuple(self._machine.zone_reports)
-        return msgspec.structs.replace(
-            self.process.describe(), zones=reports, progress=self._machine.progress()
-        )

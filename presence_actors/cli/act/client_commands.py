@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.gateways import (
+from presence_actors.cli.act.gateways import (
     KeyFile,
     LocalZone,
     Namespace,

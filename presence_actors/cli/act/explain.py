@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from presence_actors.cli.gateways import (
+from presence_actors.cli.act.gateways import (
     KeyFile,
     LocalZone,
     Namespace,
@@ -44,7 +44,7 @@ def explain(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
     """Say why a user shows as online, away or offline: the rule, sessions and last transitions."""
-    from presence_actors.cli.act.rendering import lines_of
+    from presence_actors.cli.act.rendering import explanation_lines
     from presence_actors.edge.auth.minting import mint
 
     if token is not None and namespace != "default":
@@ -69,7 +69,7 @@ def explain(
     if as_json:
         print_json(explanation)
         return
-    console().print("\n".join(lines_of(explanation)))
+    console().print("\n".join(explanation_lines(explanation)))
 
 
 def _name(text: str, what: str) -> str:

@@ -31,9 +31,16 @@ from presence_actors.core.ids import zone_of
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import Entry
 
-__all__ = ["clock", "entries_table", "event_fields", "line_of", "lines_of", "statuses_table"]
-
-# Formats the lines and tables that `presence watch`, `join` and `who` print.
+__all__ = [
+    "clock",
+    "entries_table",
+    "event_fields",
+    "explanation_lines",
+    "line_of",
+    "statuses_table",
+]
+#: The characters of a ref that tell the sessions of one user apart in the history.
+_REF_CHARACTERS: Final = 6
 
 
 def clock(wall_ms: int | None) -> str:
@@ -138,13 +145,10 @@ def _status_parts(status: Status) -> list[str]:
     return parts
 
 
-# Formats the explanation of a user's status for a terminal.
-
-#: The characters of a ref that tell the sessions of one user apart in the history.
-_REF_CHARACTERS: Final = 6
+# The explanation of a user's status.
 
 
-def lines_of(explanation: Explanation) -> list[str]:
+def explanation_lines(explanation: Explanation) -> list[str]:
     """Return the lines to print: the verdict, the sessions, the transitions and the reach."""
     entries, transitions = explanation.entries, explanation.transitions
     lines = [

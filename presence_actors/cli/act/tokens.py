@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from presence_actors.cli.gateways import KEY_VARIABLE, KeyFile, LocalZone, Namespace, find_key
+from presence_actors.cli.act.gateways import KEY_VARIABLE, KeyFile, LocalZone, Namespace, find_key
 from presence_actors.cli.output import console
 from presence_actors.cli.quantities import parse_or_warn
 from presence_actors.core.grants import Scope

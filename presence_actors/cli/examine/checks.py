@@ -1,4 +1,8 @@
-"""The checks of `presence doctor`: clocks, files, limits, versions and ports."""
+"""The checks of `presence doctor`: clocks, files, limits, versions and ports.
+
+`check_survey` judges what the processes report, without I/O. `check_ports` connects to the
+cluster's own ports. It sends no token, so no user signs in.
+"""
 
 import asyncio
 import base64
@@ -38,8 +42,6 @@ from presence_actors.wire.native import SUBPROTOCOL
 
 __all__ = ["Check", "Level", "check_ports", "check_socket", "check_survey", "privacy_check"]
 
-# Judges clocks, files, limits and versions for `presence doctor`. Does no I/O.
-
 _MB: Final = 10**6
 #: Below this, a worker's next save may fail.
 _DISK_BYTES_MIN: Final = 100 * _MB
@@ -56,6 +58,11 @@ _AREAS: Final = {
     TroubleKind.DISK: "files",
     TroubleKind.CERTIFICATE: "files",
 }
+_TIMEOUT_SECONDS: Final = 3.0
+_THREADS: Final = 32
+#: RFC 6455, section 1.3.
+_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+_NETWORK: Final = "check the firewall between this machine and that one"
 
 
 class Level(enum.StrEnum):
@@ -72,6 +79,12 @@ class Check(msgspec.Struct, frozen=True):
     area: str
     level: Level
     text: str
+
+
+Probe = Callable[[], Check]
+
+
+# What the processes report.
 
 
 def check_survey(survey: Survey, own: Environment) -> list[Check]:
@@ -233,15 +246,7 @@ def _size(count: int) -> str:
     return f"{count / _MB:.0f} MB" if count < 1_000 * _MB else f"{count / _MB / 1_000:.1f} GB"
 
 
-# Connects to a cluster's own ports for `presence doctor`. Sends no token, so no user signs in.
-
-_TIMEOUT_SECONDS: Final = 3.0
-_THREADS: Final = 32
-#: RFC 6455, section 1.3.
-_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-_NETWORK: Final = "check the firewall between this machine and that one"
-
-Probe = Callable[[], Check]
+# The ports, from outside.
 
 
 def check_ports(survey: Survey, urls: Sequence[str] = ()) -> list[Check]:

@@ -1,4 +1,7 @@
-"""`presence logs | pseudonym`: print a zone's log, and find out which user a line is about."""
+"""`presence logs | pseudonym`: print a zone's log, and find out which user a line is about.
+
+The log can be read whether its cluster is running or not.
+"""
 
 import contextlib
 import logging
@@ -13,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Zone, state_dir_of
+from presence_actors.cli.cluster_access import Zone, state_folder_of
 from presence_actors.cli.options.config_file import ConfigFile, read_config_file
 from presence_actors.cli.output import AsJson, say, warn
 from presence_actors.cli.quantities import parse_span
@@ -24,8 +27,6 @@ from presence_actors.runtime.logs.lines import Entry, parse_entries, time_text
 
 if TYPE_CHECKING:
     from presence_actors.actors.local.state_folder import StateFolder
-
-# `presence logs`: prints the log of a zone, whether its cluster is running or not.
 
 _POLL_SECONDS: Final = 0.25
 #: Each look at the other machines starts a task of Ray on each.
@@ -69,9 +70,7 @@ def logs(  # noqa: PLR0913  # each is an option
     config: ConfigFile = None,
 ) -> None:
     """Print the log of all processes in the order of time. Works after `presence down` too."""
-    from presence_actors.actors.local.state_folder import StateFolder
-
-    state = StateFolder(state_dir_of(zone))
+    state = state_folder_of(zone)
     path = log_path(_log_folder(state, folder, config), zone)
     is_wanted = _filter(level, process or [], since)
     if address is not None:
@@ -100,9 +99,7 @@ def echoed_log(config: ClusterConfig) -> Iterator[None]:
 
     A thread copies them, so that a reader that has stalled cannot keep the cluster from stopping.
     """
-    from presence_actors.actors.local.state_folder import StateFolder
-
-    state = StateFolder(state_dir_of(config.zone))
+    state = state_folder_of(config.zone)
     ended = threading.Event()
     readers: dict[Path, Callable[[], str]] = {}
 
@@ -217,9 +214,6 @@ def _actors_named(name: str) -> list[str]:
     return [f"{role}-{found[2]}", f"node-{found[2]}"]
 
 
-# `presence pseudonym`: finds out which user a line of the log is about.
-
-
 def pseudonym(
     users: Annotated[list[str], typer.Argument(metavar="USER...", help="The users' ids.")],
     *,
@@ -229,14 +223,13 @@ def pseudonym(
     """Print the keyed hashes under which the running cluster logs these users."""
     from presence_actors.actors.local.state_folder import (
         LINK_SECRET_FILE,
-        StateFolder,
         command_for,
         parse_secret,
     )
     from presence_actors.links.cluster_secret import ClusterSecret
     from presence_actors.runtime.logs.lines import Pseudonyms
 
-    folder = StateFolder(state_dir_of(zone))
+    folder = state_folder_of(zone)
     if folder.read() is None:
         raise UsageError(
             f"no cluster {zone} is running here",

@@ -1,11 +1,11 @@
-"""`presence status | doctor`: commands that examine a running cluster."""
+"""`presence status | doctor | webhooks`: commands that examine a running cluster."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, state_dir_of
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.output import AsJson, clean, console, print_json
 from presence_actors.cli.quantities import parse_or_warn
 from presence_actors.errors import ConfigError, Unavailable
@@ -36,6 +36,7 @@ def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(status)
     app.command()(doctor)
+    app.command()(webhooks)
 
 
 def status(
@@ -107,7 +108,7 @@ def doctor(
     else:
         checks = [*check_ports(survey, url or ()), *check_survey(survey, measure_environment({}))]
     if not url:
-        checks += _state_checks(state_dir_of(zone))
+        checks += _state_checks(state_folder_of(zone).path)
     checks.sort(key=lambda check: _AREAS.index(check.area))
     if as_json:
         print_json({"checks": checks})
@@ -117,6 +118,18 @@ def doctor(
             _out.print(line, style=_STYLES.get(check.level))
     if any(check.level is Level.FAILURE for check in checks):
         raise typer.Exit(1)
+
+
+def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
+    """Show how many webhooks are waiting, delivered, failed and abandoned."""
+    from presence_actors.cli.examine.tables import webhook_counts, webhook_tables_of
+
+    inspections = attach(zone, address).inspect()
+    if as_json:
+        print_json(webhook_counts(inspections))
+        return
+    for table in webhook_tables_of(inspections):
+        _out.print(table)
 
 
 def _state_checks(folder: Path) -> list["Check"]:

@@ -26,17 +26,17 @@ from presence_actors.actors.health.survey import (
     least_offset_ms,
     survey_of,
 )
-from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.addresses import bracketed
 from presence_actors.actors.local.state_folder import (
     LINK_SECRET_FILE,
     ClusterState,
     StateFolder,
     command_for,
+    not_running,
     parse_secret,
 )
-from presence_actors.cli.cluster_access import attach, state_dir_of
-from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.cluster_access import attach, state_folder_of
+from presence_actors.cli.options.table import read_secret
 from presence_actors.cli.output import clean, warn
 from presence_actors.edge.auth.headers import operator_token
 from presence_actors.errors import ConfigError, Unavailable, UsageError
@@ -82,7 +82,7 @@ def find_survey(
         UsageError: No such cluster runs, or the cluster secret is missing.
         Unavailable: Neither a gateway nor Ray answers.
     """
-    folder = StateFolder(state_dir_of(zone))
+    folder = state_folder_of(zone)
     query = f"timeout_ms={round(timeout_s * 1_000)}&digests={digests:d}"
     if urls:
         if address is not None:
@@ -94,18 +94,11 @@ def find_survey(
         return merge(surveys)
     state = folder.read()
     if state is None and address is None:
-        raise UsageError(
-            f"no cluster {zone} is running here",
-            remedy=f"start one with: {command_for(zone, 'up')}",
-        )
+        raise not_running(zone)
     if state is None or address not in (None, state.address):
         return _ask_ray(zone, address)
     # Gateways outlive the head of a local Ray, but only by seconds.
-    if state.local_ray is not None and not local_ray.is_running(state.local_ray):
-        raise UsageError(
-            f"cluster {zone} was started here, but its Ray is gone",
-            remedy=f"clean up with: {command_for(zone, 'down')}",
-        )
+    state.require_alive()
     known = folder.gateway_urls(state)
     bypass_proxy(known)
     surveys, reasons = [], "none is known"

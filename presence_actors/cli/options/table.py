@@ -21,7 +21,6 @@ from presence_actors.runtime.operator_files import exposure, plain_key, public_f
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Secret
 
-
 OFF: Final = "off"
 _VARIABLE: Final = re.compile(r"\$(?:[A-Za-z_]\w*|\{[^}]+\}|\(\w+\))")
 _SECRET_BYTES_MAX: Final = 1024 * 1024

@@ -29,17 +29,14 @@ from presence_actors.errors import ConfigError, UsageError
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Settings
 
-# Combines the options from flags, the environment, a file and a running cluster into `Settings`.
-#
-# Each source yields `Values`. An option's key is its name; a setting has `knob.NAME`, and a limit
-# `limit.NAME`.
-
 KNOB: Final = "knob."
 LIMIT: Final = "limit."
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
 _APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
 _STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
+_SIZES: Final = ("nodes", "workers", "gateways", "replicas")
+_RELEASE: Final = "release"
 
 
 class Value(NamedTuple):
@@ -278,10 +275,7 @@ def _config_of(values: Mapping[str, Any]) -> ClusterConfig:
     )
 
 
-# Says how requested options differ from those of a running cluster, and what applies them.
-
-_SIZES: Final = ("nodes", "workers", "gateways", "replicas")
-_RELEASE: Final = "release"
+# How requested options differ from those of a running cluster, and what applies them.
 
 
 class Difference(NamedTuple):

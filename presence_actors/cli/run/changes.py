@@ -5,20 +5,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
+from presence_actors.cli.cluster_access import Address, Zone, attach
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, Value, differences
 from presence_actors.cli.output import report_unreached, say, stages, warn
-from presence_actors.cli.quantities import parse_span
+from presence_actors.cli.quantities import parse_or_warn, parse_span
 from presence_actors.cli.run.configuration import print_warnings
-from presence_actors.errors import PresenceError, UsageError
+from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
-    from presence_actors.actors.local.state_folder import ClusterState, StateFolder
     from presence_actors.actors.settings import Settings
-
-# `presence scale | restart`: commands that change a cluster while it runs.
 
 Over = Annotated[str, typer.Option(help="Spread the reconnects of each gateway over this time.")]
 Wait = Annotated[bool, typer.Option(help="Wait until the change is complete.")]
@@ -30,8 +27,7 @@ def register(app: typer.Typer) -> None:
     app.command()(with_cluster_options(restart, changes=True))
     app.command(name="drain-zone")(drain_zone)
     app.command(name="retire-zone")(retire_zone)
-    app.command()(cut)
-    app.command()(heal)
+    app.command(name="drain")(drain_gateway)
 
 
 def scale(  # each is an option
@@ -134,7 +130,32 @@ def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:
     say(f"cluster {zone} is up to date: {', '.join(cluster.gateway_urls)}")
 
 
-# `presence drain-zone | retire-zone | cut | heal`: commands that involve several zones.
+def drain_gateway(
+    gateway: Annotated[str, typer.Argument(help="A gateway, such as g0.")],
+    *,
+    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
+    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Move a gateway's clients to other gateways, without presence events.
+
+    The gateway's process keeps running. On a node, its worker keeps serving its replicas.
+    """
+    from presence_actors.actors import drain
+    from presence_actors.actors.local.state_folder import command_for
+
+    spread_ms = parse_or_warn("--over", over)
+    cluster = attach(zone, address)
+    if undo:
+        say(f"{drain.end_drain(cluster, gateway)} accepts clients again")
+        return
+    name = drain.drain(cluster, gateway, spread_ms=spread_ms)
+    say(f"{name} is moving its clients to other gateways over {over}, and refuses new ones")
+    left = drain.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
+    again = command_for(zone, f"drain {gateway} --undo")
+    state = "is empty" if left is None else f"still has {left}"
+    say(f"{name} {state}; to accept clients again: {again}")
 
 
 def drain_zone(
@@ -180,67 +201,3 @@ def retire_zone(
         return
     report_unreached(cluster.retire_zone(retired))
     say(f"zone {retired} is retired in zone {zone}: its users leave")
-
-
-def cut(
-    source: Annotated[str, typer.Argument(help="A zone on this machine, such as a.")],
-    target: Annotated[str, typer.Argument(help="The other zone.")],
-) -> None:
-    """Silently partition two zones on this machine (both need up --faults)."""
-    _require_faults(source)
-    theirs = _require_faults(target)
-    cluster = attach(source, None)
-    report_unreached(cluster.cut_zone(target, theirs.config.workers))
-    say(f"zones {source} and {target} are partitioned; reconnect them with: presence heal")
-
-
-def heal() -> None:
-    """Remove all faults from the zones on this machine that allow them (up --faults)."""
-    from presence_actors.actors.local.state_folder import states_folder, zones_of
-
-    healed: list[str] = []
-    failures: list[str] = []
-    for folder in zones_of(states_folder()):
-        zone = folder.path.name
-        try:
-            if _heal_zone(folder):
-                healed.append(zone)
-        except PresenceError as error:
-            # One failure must not leave the other zones partitioned.
-            failures.append(f"zone {zone} is not healed: {error}")
-    if healed:
-        say(f"healed: {', '.join(healed)}")
-    if failures:
-        raise PresenceError(" | ".join(failures))
-    if not healed:
-        raise UsageError(
-            "no cluster on this machine allows faults",
-            remedy="start one with: presence up --faults",
-        )
-
-
-def _heal_zone(folder: "StateFolder") -> bool:
-    """Remove a zone's faults. Return False if it has no cluster that allows faults."""
-    state = folder.read()
-    if state is None or not state.config.faults:
-        return False
-    with attached_to(state.config.zone) as cluster:
-        report_unreached(cluster.heal())
-    return True
-
-
-def _require_faults(zone: str) -> "ClusterState":
-    from presence_actors.actors.local.state_folder import StateFolder, command_for
-
-    state = StateFolder(state_dir_of(zone)).read()
-    if state is None:
-        raise UsageError(
-            f"no zone {zone} was started on this machine",
-            remedy=f"start it with: {command_for(zone, 'up --faults')}",
-        )
-    if not state.config.faults:
-        raise UsageError(
-            f"zone {zone} does not allow faults",
-            remedy=f"start it with: {command_for(zone, 'up --faults')}",
-        )
-    return state

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.cluster_access import attach, state_dir_of
+from presence_actors.cli.cluster_access import attach, state_folder_of
 from presence_actors.cli.options.config_file import config_text
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.table import OPTIONS
@@ -35,12 +35,10 @@ def show(
 
     Secrets appear only as the paths of their files.
     """
-    from presence_actors.actors.local.state_folder import StateFolder
-
     address = given.address
     if running:
         settings = attach(given.zone, address).settings()
-        state = StateFolder(state_dir_of(given.zone)).read()
+        state = state_folder_of(given.zone).read()
         if address is None and state is not None and state.local_ray is None:
             address = state.address
     else:
@@ -68,11 +66,10 @@ def check(given: GivenOptions) -> None:
     Ports are checked unless the zone is running or --address is given.
     """
     from presence_actors.actors.control.preconditions import require_startable
-    from presence_actors.actors.local.state_folder import StateFolder
 
     settings = given.settings()
     with given.located_errors():
-        require_startable(settings, StateFolder(state_dir_of(given.zone)), given.address)
+        require_startable(settings, state_folder_of(given.zone), given.address)
     print_warnings(given, settings)
     say(f"the configuration of zone {given.zone} is valid")
 

@@ -1,15 +1,18 @@
-"""`presence fault`: injects faults into the links between actors, and into their clocks."""
+"""`presence fault | cut | heal`: inject faults into links and clocks, and between zones."""
 
 import contextlib
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
+from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_folder_of
 from presence_actors.cli.output import report_unreached, say
 from presence_actors.cli.quantities import parse_share
 from presence_actors.config import parse_duration
-from presence_actors.errors import ConfigError, UsageError
+from presence_actors.errors import ConfigError, PresenceError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 
 fault_app = typer.Typer(
     no_args_is_help=True, help="Inject faults into links and clocks (needs up --faults)."
@@ -22,6 +25,8 @@ _CLOCK_OFFSET_MS_MAX: Final = 60_000
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.add_typer(fault_app, name="fault")
+    app.command(name="cut")(cut_zones)
+    app.command(name="heal")(heal_zones)
 
 
 OneWay = Annotated[bool, typer.Option("--one-way", help="Only from source to target.")]
@@ -105,6 +110,70 @@ def heal(*, zone: Zone = "a", address: Address = None) -> None:
     say(f"zone {zone} has no faults")
 
 
+def cut_zones(
+    source: Annotated[str, typer.Argument(help="A zone on this machine, such as a.")],
+    target: Annotated[str, typer.Argument(help="The other zone.")],
+) -> None:
+    """Silently partition two zones on this machine (both need up --faults)."""
+    _require_faults(source)
+    theirs = _require_faults(target)
+    cluster = attach(source, None)
+    report_unreached(cluster.cut_zone(target, theirs.config.workers))
+    say(f"zones {source} and {target} are partitioned; reconnect them with: presence heal")
+
+
+def heal_zones() -> None:
+    """Remove all faults from the zones on this machine that allow them (up --faults)."""
+    from presence_actors.actors.local.state_folder import states_folder, zones_of
+
+    healed: list[str] = []
+    failures: list[str] = []
+    for folder in zones_of(states_folder()):
+        zone = folder.path.name
+        try:
+            if _heal_zone(folder):
+                healed.append(zone)
+        except PresenceError as error:
+            # One failure must not leave the other zones partitioned.
+            failures.append(f"zone {zone} is not healed: {error}")
+    if healed:
+        say(f"healed: {', '.join(healed)}")
+    if failures:
+        raise PresenceError(" | ".join(failures))
+    if not healed:
+        raise UsageError(
+            "no cluster on this machine allows faults",
+            remedy="start one with: presence up --faults",
+        )
+
+
+def _heal_zone(folder: "StateFolder") -> bool:
+    """Remove a zone's faults. Return False if it has no cluster that allows faults."""
+    state = folder.read()
+    if state is None or not state.config.faults:
+        return False
+    with attached_to(state.config.zone) as cluster:
+        report_unreached(cluster.heal())
+    return True
+
+
+def _require_faults(zone: str) -> "ClusterState":
+    from presence_actors.actors.local.state_folder import command_for
+
+    state = state_folder_of(zone).read()
+    if state is None:
+        raise UsageError(
+            f"no zone {zone} was started on this machine",
+            remedy=f"start it with: {command_for(zone, 'up --faults')}",
+        )
+    if not state.config.faults:
+        raise UsageError(
+            f"zone {zone} does not allow faults",
+            remedy=f"start it with: {command_for(zone, 'up --faults')}",
+        )
+    return state
+
+
 def _print_heal_hint(zone: str) -> None:
     from presence_actors.actors.local.state_folder import command_for
 
@@ -117,7 +186,6 @@ def _require_actors_elsewhere(zone: str, *names: str) -> None:
     The cluster itself checks the names of its own actors.
     """
     from presence_actors.actors.directory import find_seat
-    from presence_actors.actors.local.state_folder import StateFolder
 
     for name in names:
         other, slash, _ = name.partition("/")
@@ -125,6 +193,6 @@ def _require_actors_elsewhere(zone: str, *names: str) -> None:
             continue
         state = None
         with contextlib.suppress(ConfigError, UsageError):
-            state = StateFolder(state_dir_of(other)).read()
+            state = state_folder_of(other).read()
         if state is not None:
             find_seat(state.config, name)

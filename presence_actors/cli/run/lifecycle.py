@@ -9,28 +9,23 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
+from presence_actors.cli.cluster_access import Address, Zone, attached_to, state_folder_of
 from presence_actors.cli.examine.logs import echoed_log
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, require_same
 from presence_actors.cli.output import (
     ENDING_SIGNALS,
-    AsJson,
-    console,
-    print_json,
     say,
     stages,
     warn,
 )
-from presence_actors.cli.quantities import parse_or_warn, parse_span
+from presence_actors.cli.quantities import parse_span
 from presence_actors.cli.run.configuration import print_warnings
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.settings import Settings
-
-# `presence up`: starts a cluster from flags and a configuration file.
 
 #: How often `--foreground` checks that the cluster is alive.
 _POLL_SECONDS: Final = 0.2
@@ -53,8 +48,6 @@ def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(with_cluster_options(up))
     app.command()(down)
-    app.command()(drain)
-    app.command()(webhooks)
 
 
 def up(
@@ -88,6 +81,36 @@ def up(
             announce()
 
 
+def down(
+    *,
+    force: Annotated[bool, typer.Option("--force", help="Stop even if records are lost.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Stop a cluster, and the Ray that was started for it.
+
+    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
+    """
+    from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.state_folder import command_for
+
+    folder = state_folder_of(zone)
+    if address is None and folder.read() is None:
+        say(f"no cluster {zone} is running here")
+        return
+    cluster = Cluster.find(zone, state_dir=folder.path, address=address)
+    with stages("Stopping"):
+        if not force and (unsaved := cluster.unsaved()):
+            at = "" if address is None else f" --address {address}"
+            raise PresenceError(
+                f"cluster {zone} keeps running, as stopping would lose {unsaved}; free or mend "
+                f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
+                f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
+            )
+        lost = cluster.stop()
+    _report_down(zone, lost)
+
+
 def _start(
     requested: "Settings",
     given: GivenOptions,
@@ -101,42 +124,19 @@ def _start(
     from presence_actors.actors.release import require_ray
 
     require_ray()
-    from presence_actors.actors.cluster import Cluster, find_running, prepare_start
-    from presence_actors.actors.control.preconditions import require_valid
-    from presence_actors.actors.local.state_folder import StateFolder
+    from presence_actors.actors.cluster import start_or_attach
 
-    zone, address = requested.config.zone, given.address
-    state_dir = state_dir_of(zone)
     with stages("Starting Ray") as report:
-
-        def progress(stage: str) -> None:
-            report(f"waiting for {stage}")
-
-        if address is not None:
-            folder = StateFolder(state_dir)
-            require_valid(requested, folder)
-            prepare_start(
-                address,
-                folder,
-                zone=zone,
-                machines=machines,
-                timeout_s=timeout_s,
-                progress=progress,
-            )
-        running = find_running(zone, state_dir=state_dir, address=address)
-        if running is not None:
-            require_same(running.settings(), requested, given)
-            if wait:
-                running.wait_ready(progress, timeout_s=timeout_s)
-            return running
-        return Cluster.start_with(
+        return start_or_attach(
             requested,
-            state_dir=state_dir,
-            address=address,
+            machines=machines,
+            require_same=lambda running: require_same(running, requested, given),
+            state_dir=state_folder_of(requested.config.zone).path,
+            address=given.address,
             wait=wait,
             timeout_s=timeout_s,
             tied=tied,
-            progress=progress,
+            progress=lambda stage: report(f"waiting for {stage}"),
         )
 
 
@@ -193,7 +193,7 @@ def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
             signal.signal(number, handler)
     if not received:
         raise PresenceError(f"cluster {cluster.config.zone} has ended: its Ray is gone")
-    report_down(cluster.config.zone, lost)
+    _report_down(cluster.config.zone, lost)
     if received[0] == signal.SIGINT:
         raise KeyboardInterrupt
 
@@ -204,14 +204,13 @@ def _warn_if_retired(ours: "Cluster") -> None:
     The zones joined with this one are recognised by their shared link secret.
     """
     from presence_actors.actors.local.state_folder import (
-        StateFolder,
         command_for,
         states_folder,
         zones_of,
     )
 
     zone = ours.config.zone
-    secret = StateFolder(state_dir_of(zone)).read_link_secret()
+    secret = state_folder_of(zone).read_link_secret()
     # A process can be connected to only one Ray at a time.
     ours.disconnect()
     for folder in zones_of(states_folder()):
@@ -229,83 +228,8 @@ def _warn_if_retired(ours: "Cluster") -> None:
                 )
 
 
-# `presence down | drain | webhooks`: commands that operate a running cluster.
-
-_out = console()
-
-
-def drain(
-    gateway: Annotated[str, typer.Argument(help="A gateway, such as g0.")],
-    *,
-    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
-    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
-    zone: Zone = "a",
-    address: Address = None,
-) -> None:
-    """Move a gateway's clients to other gateways, without presence events.
-
-    The gateway's process keeps running. On a node, its worker keeps serving its replicas.
-    """
-    from presence_actors.actors import drain as drain_module
-    from presence_actors.actors.local.state_folder import command_for
-
-    spread_ms = parse_or_warn("--over", over)
-    cluster = attach(zone, address)
-    if undo:
-        say(f"{drain_module.end_drain(cluster, gateway)} accepts clients again")
-        return
-    name = drain_module.drain(cluster, gateway, spread_ms=spread_ms)
-    say(f"{name} is moving its clients to other gateways over {over}, and refuses new ones")
-    left = drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
-    again = command_for(zone, f"drain {gateway} --undo")
-    state = "is empty" if left is None else f"still has {left}"
-    say(f"{name} {state}; to accept clients again: {again}")
-
-
-def down(
-    *,
-    force: Annotated[bool, typer.Option("--force", help="Stop even if records are lost.")] = False,
-    zone: Zone = "a",
-    address: Address = None,
-) -> None:
-    """Stop a cluster, and the Ray that was started for it.
-
-    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
-    """
-    from presence_actors.actors.cluster import Cluster
-    from presence_actors.actors.local.state_folder import StateFolder, command_for
-
-    folder = StateFolder(state_dir_of(zone))
-    if address is None and folder.read() is None:
-        say(f"no cluster {zone} is running here")
-        return
-    cluster = Cluster.find(zone, state_dir=folder.path, address=address)
-    with stages("Stopping"):
-        if not force and (unsaved := cluster.unsaved()):
-            at = "" if address is None else f" --address {address}"
-            raise PresenceError(
-                f"cluster {zone} keeps running, as stopping would lose {unsaved}; free or mend "
-                f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
-                f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
-            )
-        lost = cluster.stop()
-    report_down(zone, lost)
-
-
-def report_down(zone: str, lost: str | None) -> None:
+def _report_down(zone: str, lost: str | None) -> None:
     """Say that a cluster has stopped, or raise `PresenceError` with what it has lost."""
     if lost is not None:
         raise PresenceError(f"cluster {zone} is down, and has lost {lost}")
     say(f"cluster {zone} is down")
-
-
-def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
-    """Show how many webhooks are waiting, delivered, failed and abandoned."""
-    from presence_actors.cli.examine.tables import webhook_counts, webhook_tables_of
-
-    inspections = attach(zone, address).inspect()
-    if as_json:
-        print_json(webhook_counts(inspections))
-        return
-    for table in webhook_tables_of(inspections):
-        _out.print(table)

@@ -16,9 +16,10 @@ if TYPE_CHECKING:
     from presence_actors.links.authority import KeyPair
     from presence_actors.links.cluster_secret import ClusterSecret
 
-# `presence cert`: makes a CA and the certificates of zones, for encrypted links.
-
 _CA_KEY_FILE: Final = "ca.key"
+_LINK_SECRET_BYTES: Final = 32
+
+File = Annotated[Path, typer.Argument(help="The file of --secret-file. It is changed in place.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -85,11 +86,7 @@ def _authority(folder: Path, now: dt.datetime) -> "KeyPair":
     return authority
 
 
-# `presence secret add | drop`: the two steps of a change of the cluster secret.
-
-_LINK_SECRET_BYTES: Final = 32
-
-File = Annotated[Path, typer.Argument(help="The file of --secret-file. It is changed in place.")]
+# The two steps of a change of the cluster secret.
 
 
 def add(file: File) -> None:
@@ -117,7 +114,7 @@ def drop(file: File) -> None:
 
 def _read(file: Path) -> "ClusterSecret":
     from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, parse_secret
-    from presence_actors.cli.gateways import read_secret
+    from presence_actors.cli.options.table import read_secret
     from presence_actors.links.cluster_secret import ClusterSecret
 
     if not file.exists():

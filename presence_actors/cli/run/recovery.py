@@ -11,8 +11,6 @@ import typer
 from presence_actors.cli.cluster_access import Address, Zone, attach
 from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages
 
-# `presence backup | restore`: copy users' records to a file, and back.
-
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
@@ -82,9 +80,6 @@ def restore(
     else:
         listed = ", ".join(f"{count:,} {outcome}" for outcome, count in by_outcome.items())
         say(f"restored {file}: {listed}")
-
-
-# `presence remove-machine | open-shards`: an operator's word on what a cluster cannot know.
 
 
 def remove_machine(

@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager, closing, suppress
 import aiohttp.connector
 import pytest
 
+from presence_actors.cli.act.gateways import get_topic
 from presence_actors.cli.examine.checks import check_socket
-from presence_actors.cli.gateways import get_topic
 from presence_actors.client import connect
 from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache

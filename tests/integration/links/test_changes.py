@@ -6,8 +6,10 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from presence_actors.actors.control.change_rules import require_no_split
-from presence_actors.actors.control.readiness import require_zones_follow_layouts
+from presence_actors.actors.control.change_rules import (
+    require_no_split,
+    require_zones_follow_layouts,
+)
 from presence_actors.actors.directory import Directory, Seat
 from presence_actors.actors.seats.process import HostEvent, Process
 from presence_actors.actors.settings import Secret, Settings

@@ -1,6 +1,7 @@
 """Two releases exchange structs through Ray's pickles, although their fields differ."""
 
 import pickle
+import pkgutil
 import random
 
 import msgspec
@@ -25,6 +26,41 @@ DIRECTORY = Directory(
     workers=(WorkerEntry("a/w0", "a/w0/01", "here", ("127.0.0.1", 1)),),
     faults=(Fault("cut", "a/w0", "a/g0"),),
 )
+
+#: {module: the names in it that another release unpickles or runs}
+SHARED_NAMES = {
+    "actors.directory": "Description Directory Fault Inspection LinkSample Overview Seat",
+    "actors.node": "NodeActor",
+    "actors.portable": "restore",
+    "actors.release": "print_installation",
+    "actors.settings": "Settings",
+    "actors.supervisor": "SupervisorActor",
+    "actors.takeover_reports": "ZoneState",
+    "core.ids": "NodeId",
+    "core.replica.disk_writer": "SavedUpTo",
+    "core.rollout": "Drain MoveShards Rest Start Stop Undrain Wait",
+    "core.stored": "Restored SessionNote Sessions ShardChanges ShardKey",
+    "errors": "ConfigError Unavailable UsageError",
+    "runtime.logs.files": "read_after",
+    "storage.errors": "DiskError",
+    "storage.moving": "add_file list_files read_file remove_file",
+}
+#: {class: the methods that another release unpickles or calls}
+SHARED_METHODS = {
+    "actors.node:NodeActor": """
+        _descriptions ask describe directory save_and_close set_directory settings stop
+        wait_for_change""",
+    "actors.supervisor:SupervisorActor": """
+        _actors_at _ask _call _carry_out _check_actor _clear_machines _end _fetch_file
+        _find_or_create _plan _poll _publish_directory _recover _require_faults _send_directory
+        _take_over _wait_for_change _wait_for_first_round _watch _watch_machines describe directory
+        heal inject overview process_id remove_machine restore_zone retire_zone set_faults settings
+        stop""",
+    "actors.seats.gateway:HostedGateway": "describe drain end_drain inspect sample_links",
+    "actors.seats.worker:HostedWorker": """
+        ask_zone describe export inspect open_shards read_arrived_files report restore
+        sample_links""",
+}
 
 
 def through_ray(value):
@@ -51,3 +87,15 @@ def test_an_inspection_keeps_the_type_of_its_view(role: str) -> None:
     description = Description(node[:4], node, role, "here", 1, 7, ("127.0.0.1", 1), None, None)
     inspection = Inspection(description, machine.inspect(), [], list(DIRECTORY.faults))
     assert through_ray(inspection) == inspection
+
+
+@pytest.mark.ray
+def test_what_other_releases_name_stays_in_place() -> None:
+    """A re-export is not enough: a pickle names the module of the definition."""
+    modules = {f"presence_actors.{module}": names for module, names in SHARED_NAMES.items()}
+    modules |= {"crdt.rows": "Row", "crdt.version_vector": "VersionVector"}
+    for module, names in modules.items():
+        for name in names.split():
+            assert pkgutil.resolve_name(f"{module}:{name}").__module__ == module, name
+    for kind, methods in SHARED_METHODS.items():
+        assert {*methods.split()} <= {*dir(pkgutil.resolve_name(f"presence_actors.{kind}"))}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from presence_actors.actors import drain as takeover
+from presence_actors.actors import drain
 from presence_actors.actors.directory import Directory, GatewayEntry, Seat, WorkerEntry
 from presence_actors.actors.drain import drain_zone, end_zone_drain
 from presence_actors.actors.takeover_reports import SeatState, ZoneState
@@ -70,7 +70,7 @@ DRAIN = "drain a/g0 (7, ('ws://b',), 'this zone is draining', 500)"
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(takeover.time, "sleep", lambda _seconds: None)
+    monkeypatch.setattr(drain.time, "sleep", lambda _seconds: None)
 
 
 def test_clients_move_after_the_new_zone_has_caught_up_and_last_writes_are_awaited() -> None:

@@ -18,8 +18,6 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.errors import ConfigError, Unavailable, UsageError
 from presence_actors.links.connection import SeedInfo
 
-# The timeout and progress reports of a start.
-
 
 def test_a_start_names_what_it_waits_for_and_gives_up_when_its_time_is_over() -> None:
     told: list[str] = []
@@ -28,8 +26,6 @@ def test_a_start_names_what_it_waits_for_and_gives_up_when_its_time_is_over() ->
         wait_until_ready(config, list, told.append, timeout_s=0.0)
     assert told == ["worker-0, gateway-0"]
 
-
-# Joining another zone: finding the secret, and interpreting the state of the seeds.
 
 ADDRESS = ("127.0.0.1", 4050)
 JOINING = ClusterConfig(zone="b", join=["127.0.0.1:4050"])

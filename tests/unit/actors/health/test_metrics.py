@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors import node
-from presence_actors.actors.directory import Usage, UsageMeter
+from presence_actors.actors.directory import Usage
 from presence_actors.actors.health.metrics import Reading, families, of_survey
+from presence_actors.actors.health.monitor import UsageMeter
 from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.views import NoticesView, PeerLag, ReplicaView, WorkerView
 from tests.unit.actors.surveys import REFUSED, Zone

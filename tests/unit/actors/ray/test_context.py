@@ -22,6 +22,6 @@ def test_clients_receive_an_address_that_other_machines_can_reach(
     monkeypatch: pytest.MonkeyPatch, host: str, in_ray: str, outer: str | None, expected: str
 ) -> None:
     """A local Ray has a loopback address, which would point remote clients at themselves."""
-    monkeypatch.setattr(context, "_node_address", lambda: in_ray)
+    monkeypatch.setattr(context, "ray_node", lambda: in_ray)
     monkeypatch.setattr(context, "external_address", lambda _host: outer)
     assert context.public_host(host) == expected

@@ -11,8 +11,6 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Entry, UserStatus
 
-# How the members of a room are printed.
-
 
 def test_a_user_has_the_chosen_status_on_every_device() -> None:
     """A room shows the same status as a list of users does."""
@@ -30,9 +28,6 @@ def test_a_user_has_the_chosen_status_on_every_device() -> None:
     with console.capture() as shown:
         console.print(entries_table([entry]))
     assert "bob   dnd" in shown.get()
-
-
-# How the statuses of users are printed.
 
 
 @pytest.mark.parametrize("as_of", [None, WallMs(1_764_000_070_000)])

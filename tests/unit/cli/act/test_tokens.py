@@ -4,8 +4,8 @@ import pytest
 from typer.testing import CliRunner
 
 from presence_actors.actors.cluster import Cluster
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.cli.commands import app
-from presence_actors.cli.gateways import mint_token
 from presence_actors.config import IdentityProvider
 from presence_actors.core.grants import Action, Grants, Names
 from presence_actors.edge.auth.tokens import TokenVerifier

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from presence_actors.actors.cluster import ClusterFaults
+from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
@@ -52,7 +52,7 @@ def test_without_a_free_name_the_error_names_a_remedy(tmp_path: Path) -> None:
         free_names(tmp_path, 2)
 
 
-class Supervised(ClusterFaults):
+class Supervised(Cluster):
     """A cluster whose supervisor runs in this process."""
 
     gateway_urls = ("ws://gateway",)

@@ -7,7 +7,7 @@ import pytest
 
 from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
-from presence_actors.cli.gateways import (
+from presence_actors.cli.act.gateways import (
     KEY_VARIABLE,
     URL_VARIABLE,
     find_gateways,

@@ -19,6 +19,7 @@ from urllib.parse import quote
 import msgspec
 import typer
 
+from presence_actors.cli.cluster_access import attached_to, state_folder_of
 from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.cli.options.table import read_secret
 from presence_actors.errors import PresenceError, Unavailable, UsageError
@@ -41,7 +42,6 @@ __all__ = [
     "get_from_any",
     "get_topic",
     "mint_token",
-    "read_secret",
     "token_factory",
 ]
 
@@ -135,10 +135,9 @@ def _state_folder(zone: str | None) -> StateFolder:
     Raises:
         UsageError: `zone` is given, but was not started on this machine.
     """
-    from presence_actors.actors.local.state_folder import StateFolder, command_for
-    from presence_actors.cli.cluster_access import state_dir_of
+    from presence_actors.actors.local.state_folder import command_for
 
-    folder = StateFolder(state_dir_of(zone or configured_zone()))
+    folder = state_folder_of(zone or configured_zone())
     if zone is not None and folder.read() is None:
         raise UsageError(
             f"no cluster {zone} is running here", remedy=f"start it: {command_for(zone, 'up')}"
@@ -148,14 +147,8 @@ def _state_folder(zone: str | None) -> StateFolder:
 
 def _query_urls(zone: str) -> list[str]:
     """Query the cluster for its gateway URLs: an external Ray may span several machines."""
-    from presence_actors.actors.cluster import Cluster
-    from presence_actors.cli.cluster_access import state_dir_of
-
-    cluster = Cluster.attach(zone, state_dir=state_dir_of(zone))
-    try:
+    with attached_to(zone) as cluster:
         return cluster.gateway_urls
-    finally:
-        cluster.disconnect()
 
 
 def mint_token(user: str, key: bytes | None, namespace: str) -> str:
