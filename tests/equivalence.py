@@ -25,7 +25,7 @@ from presence_actors.cli.commands import app
 from presence_actors.core.effects import Answer, CloseClient, CommandResult, Deliver, Notify, Send
 from presence_actors.core.gateway.machine import GatewayMachine
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.edge.http.openapi import document
+from presence_actors.edge.routes import document
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import new_run

@@ -1,4 +1,8 @@
-"""Decodes the files that operators supply, and judges whether one keeps a secret."""
+"""Decodes the files that operators supply, and judges whether one keeps a secret.
+
+Editors and shells save text in several encodings, on Windows too. A secret is judged by the
+permissions of its file, and by its content.
+"""
 
 import codecs
 import contextlib
@@ -7,8 +11,6 @@ import re
 import stat
 from pathlib import Path
 from typing import Final
-
-# Decodes text files as editors and shells save them, on Windows too.
 
 #: UTF-32 comes first, because one of its marks starts with one of UTF-16.
 _MARKS: Final = (
@@ -21,6 +23,17 @@ _UNMARKED: Final = (
     (re.compile(rb"(?:\0[\t\n\r -~]){4}"), "utf-16-be"),
 )
 _LINE_END: Final = re.compile(r"\r+\n?")
+
+_ROOT: Final = 0
+_PUBLIC_FORMS: Final = {
+    "a JWK or JWKS": re.compile(
+        rb'[{\[].*"kty"\s*:\s*"(RSA|EC|OKP)"|\{\s*"keys"\s*:\s*\[\s*\]', re.DOTALL
+    ),
+    "a discovery document": re.compile(rb'\{.*"jwks_uri"', re.DOTALL),
+    "a public key": re.compile(rb"-----BEGIN (RSA )?PUBLIC KEY|(ssh|ecdsa)-\S+ AAAA"),
+    "a certificate": re.compile(rb"-----BEGIN CERTIFICATE"),
+    "an address": re.compile(rb"https?://\S+\Z"),
+}
 
 
 def decode_text(content: bytes) -> str:
@@ -62,20 +75,6 @@ def plain_pem(content: bytes) -> bytes:
     with contextlib.suppress(UnicodeDecodeError):
         return decode_text(content).replace("\ufeff", "").encode()
     return content
-
-
-# Judges whether a file keeps a secret, by its permissions and by its content.
-
-_ROOT: Final = 0
-_PUBLIC_FORMS: Final = {
-    "a JWK or JWKS": re.compile(
-        rb'[{\[].*"kty"\s*:\s*"(RSA|EC|OKP)"|\{\s*"keys"\s*:\s*\[\s*\]', re.DOTALL
-    ),
-    "a discovery document": re.compile(rb'\{.*"jwks_uri"', re.DOTALL),
-    "a public key": re.compile(rb"-----BEGIN (RSA )?PUBLIC KEY|(ssh|ecdsa)-\S+ AAAA"),
-    "a certificate": re.compile(rb"-----BEGIN CERTIFICATE"),
-    "an address": re.compile(rb"https?://\S+\Z"),
-}
 
 
 def judged_mode(status: os.stat_result) -> int:

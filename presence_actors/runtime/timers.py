@@ -1,4 +1,9 @@
-"""Wakes machines: `Alarm` at one deadline, and `Ticker` all machines of a process together."""
+"""Wakes machines: `Alarm` at one deadline, and `Ticker` all machines of a process together.
+
+After a stall (suspended host, stopped process, blocked event loop) a machine must read its input
+before it handles deadlines. Otherwise it would treat peers as silent while their messages are still
+in the socket buffers.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -11,13 +16,7 @@ from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.shared.ticks import Role, TickSchedule
 from presence_actors.runtime.clock import Clock, SystemClock
 
-__all__ = ["TickTimer", "Ticker", "TimerFactory"]
-
-# A timer for one deadline that lets pending input go first after a stall.
-#
-# After a stall (suspended host, stopped process, blocked event loop) a machine must read its input
-# before it handles deadlines. Otherwise it would treat peers as silent while their messages are
-# still in the socket buffers.
+__all__ = ["LATE_MS", "Alarm", "TickTimer", "Ticker", "TimerFactory"]
 
 #: A timer that fires later than this indicates a stall.
 LATE_MS: Final = 250
@@ -25,6 +24,11 @@ LATE_MS: Final = 250
 #: Iterations of the event loop to wait after a stall. A stall may fall between polling sockets and
 #: running timers, and loops order the two differently. Two iterations always include a full poll.
 _HOPS: Final = 2
+
+#: Frames in a batch. Beyond: they are read at once, which slows their senders down.
+_BATCH_FRAMES_MAX: Final = 500
+#: The wait of one frame in this many is measured. A prime, so that clients' patterns average out.
+_SAMPLED_EVERY: Final = 7
 
 
 class Alarm:
@@ -103,14 +107,6 @@ class Alarm:
             self._handle = asyncio.get_running_loop().call_soon(self._fire, hops_left - 1)
             return
         self._on_due()
-
-
-# Runs the ticks of one process: one timer for all its machines (`core.shared.ticks`).
-
-#: Frames in a batch. Beyond: they are read at once, which slows their senders down.
-_BATCH_FRAMES_MAX: Final = 500
-#: The wait of one frame in this many is measured. A prime, so that clients' patterns average out.
-_SAMPLED_EVERY: Final = 7
 
 
 class TickTimer:

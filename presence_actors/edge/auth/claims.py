@@ -26,19 +26,25 @@ __all__ = [
     "NAMESPACE_RULE",
     "PERMIT_AUDIENCE",
     "Claims",
-    "PermissionClaims",
-    "Rooms",
     "TokenRefused",
     "is_namespace",
     "naming_the_claim",
     "permission_claims",
 ]
 
-# Reads and writes the claims ``rooms`` and ``users`` of login tokens and permits.
-
 LIFETIME_RULE: Final = (
     f"permits and tokens with permissions live at most {PERMISSION_MS_MAX // 86_400_000} days"
 )
+
+AUDIENCE: Final = "presence"
+DEFAULT_NAMESPACE: Final = Namespace("default")
+_NAMESPACE_CHARACTERS: Final = frozenset(
+    "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
+)
+_NAMESPACE_CHARACTERS_MAX: Final = 64
+NAMESPACE_RULE: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
+#: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
+_EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
 
 
 class Rooms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -104,20 +110,6 @@ def _room_names(written: Iterable[str], claim: str) -> list[str]:
     return [
         room_topic(one, what=f"{claim}[{i}]").removeprefix(ROOM) for i, one in enumerate(written)
     ]
-
-
-# The claims of tokens and permits, and the rules that they must meet.
-
-AUDIENCE: Final = "presence"
-DEFAULT_NAMESPACE: Final = Namespace("default")
-
-_NAMESPACE_CHARACTERS: Final = frozenset(
-    "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
-)
-_NAMESPACE_CHARACTERS_MAX: Final = 64
-NAMESPACE_RULE: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
-#: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
-_EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
 
 
 class TokenRefused(PresenceError):

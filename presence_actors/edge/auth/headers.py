@@ -1,4 +1,10 @@
-"""Checks the Origin, Host and Authorization headers, without the libraries that JWTs need."""
+"""Checks the Origin, Host and Authorization headers, without the libraries that JWTs need.
+
+A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
+exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
+reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
+page rebound to 127.0.0.1 still sends its own host name.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +29,6 @@ __all__ = [
     "origin_allowed",
 ]
 
-# Checks the origin and host of a request before its token is read.
-#
-# A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
-# exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
-# reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
-# page rebound to 127.0.0.1 still sends its own host name.
 
 #: The size of the caches below. The same few addresses and names recur.
 _CACHED_MAX: Final = 1_024
@@ -139,13 +139,12 @@ def bearer(authorization: str | None) -> str | None:
     return token.strip() or None
 
 
-# Derives the operators' token from the cluster secret, which exists whatever signs users' tokens.
-#
-# The token only reads the state of the cluster, and does not reveal the secret.
-
-
 def operator_token(keys: Iterable[bytes]) -> str:
-    """Return the token for the keys of a cluster secret. During a change it has two parts."""
+    """Derive the operators' token from the cluster secret. During a change it has two parts.
+
+    That secret exists whatever signs users' tokens. The token only reads the state of the cluster,
+    and does not reveal the secret.
+    """
     return ".".join(hmac.digest(key, b"token of operators", "sha256").hex() for key in keys)
 
 

@@ -1,4 +1,13 @@
-"""Verifies tokens and permits, which are JWTs."""
+"""Verifies tokens and permits, which are JWTs.
+
+Each configured key has one algorithm. A token can only select among these keys; headers that point
+to other keys (``jku``, ``x5u``, ``jwk``) are ignored (RFC 8725). Until the signature is verified,
+every final refusal but that of the size has the same message, so a forger learns nothing. After
+that the refusal names the invalid claim.
+
+Without any key the gateway is *open*: ``dev:NAME`` authenticates as any user, and
+``dev-server:NAME`` as an app server with every scope. An open gateway serves loopback only.
+"""
 
 from __future__ import annotations
 
@@ -56,136 +65,27 @@ __all__ = [
     "PERMITS_PER_SECOND_MAX",
     "PERMIT_AUDIENCE",
     "PermitGate",
-    "Provider",
     "TokenRefused",
     "TokenVerifier",
     "mint",
     "mint_permit",
 ]
 
-# Turns the token of an identity provider into an identity.
-#
-# A provider serves many applications, and its users can often influence claims. So the namespace
-# comes from the configuration alone, and a scope counts only if the configuration lists it.
-
 #: The claims that say whether `email` is verified: that of OpenID Connect, and that of Entra ID.
 _EMAIL_PROOFS: Final = ("email_verified", "xms_edov")
-
-
-class Provider:
-    """An identity provider and its keys: public ones, a secret that it shares, or both.
-
-    Raises:
-        ConfigError: A setting is missing or invalid.
-    """
-
-    def __init__(self, config: IdentityProvider, secret: bytes | None = None) -> None:
-        if not config.jwks and secret is None:
-            raise ConfigError(
-                "idp_jwks", "", "an identity provider needs --idp-jwks or --idp-key-file"
-            )
-        for name in ("issuer", "audience", "user_claim", "audience_claim"):
-            if not getattr(config, name):
-                option = f"--idp-{name.replace('_', '-')}"
-                raise ConfigError(f"idp_{name}", "", f"an identity provider needs {option}")
-        self._audiences = [config.audience, *filter(None, config.other_audiences)]
-        if PERMIT_AUDIENCE in self._audiences:
-            raise ConfigError("idp_audience", PERMIT_AUDIENCE, "is the audience of permits")
-        if not is_namespace(config.namespace):
-            raise ConfigError("idp_ns", config.namespace, f"must be {NAMESPACE_RULE}")
-        for scope in config.scopes:
-            if scope not in tuple(Scope):
-                raise ConfigError("idp_scope", scope, f"must be one of {', '.join(Scope)}")
-        self._config = config
-        self.issuers = [config.issuer, *filter(None, config.other_issuers)]
-        self.secrets = [] if secret is None else secret_keys(secret, "idp_key", "--idp-jwks")
-        self.keys = KeyCache("idp_jwks", config.jwks) if config.jwks else None
-
-    def warnings(self) -> Iterator[str]:
-        """Yield the likely mistakes in the settings. Call this after a load of the keys."""
-        if self.keys is not None and self.keys.issuer not in ("", *self.issuers):
-            yield (
-                f"--idp-issuer is {self._config.issuer!r}, but the provider's discovery document "
-                f"has {self.keys.issuer!r}; tokens with that issuer are refused"
-            )
-        if self._config.user_claim == "email" and not self._config.verified_email:
-            yield (
-                f"a token without {' or '.join(_EMAIL_PROOFS)} logs in as its email address, "
-                "which may not be its user's; refuse such tokens with --idp-verified-email"
-            )
-
-    def identity(self, payload: bytes) -> Identity:
-        """Return the bearer of a correctly signed token. Call this within `naming_the_claim`."""
-        config = self._config
-        given = msgspec.json.decode(payload, type=dict[str, object])
-        user = given.get(config.user_claim)
-        if not isinstance(user, str):
-            raise ValueError(f"{config.user_claim} must be a string that names the user")  # noqa: TRY004
-        if config.user_claim == "email" or config.verified_email:
-            self._check_email(given)
-        if config.audience_claim not in given:
-            raise ValueError(
-                f"it lacks `{config.audience_claim}`; if another claim names the application, "
-                "start the gateways with --idp-audience-claim"
-            )
-        replaced = {
-            "sub": identifier(user, what=config.user_claim),
-            "aud": given[config.audience_claim],
-            "ns": config.namespace,
-            "scope": " ".join(self._scopes(given)),
-        }
-        claims = msgspec.convert(given | replaced, Claims)
-        claims.check(
-            "token",
-            audiences=self._audiences,
-            issuers=self.issuers,
-            audience_claim=config.audience_claim,
-        )
-        return claims.identity(closed=not config.open)
-
-    def _check_email(self, given: Mapping[str, object]) -> None:
-        proofs = [name for name in _EMAIL_PROOFS if given.get(name) is not None]
-        for name in proofs:
-            # Some providers send a boolean as text or as a number.
-            if str(given[name]).lower() not in ("true", "1"):
-                raise ValueError(f"{name} is false: the email address is not verified")
-        if self._config.verified_email and not proofs:
-            raise ValueError(f"{' or '.join(_EMAIL_PROOFS)} must be true")
-
-    def _scopes(self, given: Mapping[str, object]) -> list[str]:
-        config = self._config
-        claimed: list[object] = []
-        for value in map(given.get, config.scope_claims):
-            if isinstance(value, str):
-                claimed += value.split(" ")
-            elif isinstance(value, list):
-                claimed += value
-        return [
-            scope
-            for scope in config.scopes
-            if config.scope_prefix + scope.removeprefix("presence:") in claimed
-        ]
-
-
-# Verifies tokens and permits, which are JWTs.
-#
-# Each configured key has one algorithm. A token can only select among these keys; headers that
-# point to other keys (``jku``, ``x5u``, ``jwk``) are ignored (RFC 8725). Until the signature is
-# verified, every final refusal but that of the size has the same message, so a forger learns
-# nothing. After that the refusal names the invalid claim.
-#
-# Without any key the gateway is *open*: ``dev:NAME`` authenticates as any user, and
-# ``dev-server:NAME`` as an app server with every scope. An open gateway serves loopback only.
 
 #: PyJWT's errors, and the parser errors that it does not wrap.
 _PARSE_ERRORS: Final = (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError)
 _SIGNATURES: Final = jwt.PyJWS(algorithms=[SECRET_ALGORITHM, *PUBLIC_ALGORITHMS])
-
 _OPEN: Final = (
     'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
     "start it with a key to use signed tokens"
 )
+#: Permits verified per second and connection. Beyond: `rate_limited`.
+PERMITS_PER_SECOND_MAX: Final = 500
+#: A long permit counts once more for each of these, since every name in it is checked.
+_CHARACTERS_PER_PERMIT: Final = 1024
 
 
 class _Unverified(msgspec.Struct, frozen=True):
@@ -374,6 +274,132 @@ class TokenVerifier:
         raise _not_valid(kind)
 
 
+class PermitGate:
+    """Verifies one connection's permits, at a limited rate. The machine checks their user."""
+
+    __slots__ = ("_bucket", "_clock", "_verifier")
+
+    def __init__(self, verifier: TokenVerifier, clock: Clock) -> None:
+        self._verifier = verifier
+        self._clock = clock
+        self._bucket = TokenBucket(PERMITS_PER_SECOND_MAX)
+
+    def __call__(self, text: str) -> Permit:
+        """Return the verified permit.
+
+        Raises:
+            FrameRefused: The permit is refused, with a code that leaves the connection open.
+        """
+        cost = 1 + len(text) // _CHARACTERS_PER_PERMIT
+        if not self._bucket.take(cost, self._clock.now().instant):
+            reason = f"a client may show {PERMITS_PER_SECOND_MAX} permits a second; slow down"
+            raise FrameRefused(ErrorCode.RATE_LIMITED, reason, retry_after_ms=REQUESTS_COOLDOWN_MS)
+        try:
+            return self._verifier.verify_permit(text)
+        except TokenRefused as refused:
+            is_temporary = refused.code is ErrorCode.UNAVAILABLE
+            code = refused.code if is_temporary else ErrorCode.FORBIDDEN
+            raise FrameRefused(code, refused.message) from refused
+
+
+class Provider:
+    """An identity provider and its keys: public ones, a secret that it shares, or both.
+
+    A provider serves many applications, and its users can often influence claims. So the namespace
+    comes from the configuration alone, and a scope counts only if the configuration lists it.
+
+    Raises:
+        ConfigError: A setting is missing or invalid.
+    """
+
+    def __init__(self, config: IdentityProvider, secret: bytes | None = None) -> None:
+        if not config.jwks and secret is None:
+            raise ConfigError(
+                "idp_jwks", "", "an identity provider needs --idp-jwks or --idp-key-file"
+            )
+        for name in ("issuer", "audience", "user_claim", "audience_claim"):
+            if not getattr(config, name):
+                option = f"--idp-{name.replace('_', '-')}"
+                raise ConfigError(f"idp_{name}", "", f"an identity provider needs {option}")
+        self._audiences = [config.audience, *filter(None, config.other_audiences)]
+        if PERMIT_AUDIENCE in self._audiences:
+            raise ConfigError("idp_audience", PERMIT_AUDIENCE, "is the audience of permits")
+        if not is_namespace(config.namespace):
+            raise ConfigError("idp_ns", config.namespace, f"must be {NAMESPACE_RULE}")
+        for scope in config.scopes:
+            if scope not in tuple(Scope):
+                raise ConfigError("idp_scope", scope, f"must be one of {', '.join(Scope)}")
+        self._config = config
+        self.issuers = [config.issuer, *filter(None, config.other_issuers)]
+        self.secrets = [] if secret is None else secret_keys(secret, "idp_key", "--idp-jwks")
+        self.keys = KeyCache("idp_jwks", config.jwks) if config.jwks else None
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the likely mistakes in the settings. Call this after a load of the keys."""
+        if self.keys is not None and self.keys.issuer not in ("", *self.issuers):
+            yield (
+                f"--idp-issuer is {self._config.issuer!r}, but the provider's discovery document "
+                f"has {self.keys.issuer!r}; tokens with that issuer are refused"
+            )
+        if self._config.user_claim == "email" and not self._config.verified_email:
+            yield (
+                f"a token without {' or '.join(_EMAIL_PROOFS)} logs in as its email address, "
+                "which may not be its user's; refuse such tokens with --idp-verified-email"
+            )
+
+    def identity(self, payload: bytes) -> Identity:
+        """Return the bearer of a correctly signed token. Call this within `naming_the_claim`."""
+        config = self._config
+        given = msgspec.json.decode(payload, type=dict[str, object])
+        user = given.get(config.user_claim)
+        if not isinstance(user, str):
+            raise ValueError(f"{config.user_claim} must be a string that names the user")  # noqa: TRY004
+        if config.user_claim == "email" or config.verified_email:
+            self._check_email(given)
+        if config.audience_claim not in given:
+            raise ValueError(
+                f"it lacks `{config.audience_claim}`; if another claim names the application, "
+                "start the gateways with --idp-audience-claim"
+            )
+        replaced = {
+            "sub": identifier(user, what=config.user_claim),
+            "aud": given[config.audience_claim],
+            "ns": config.namespace,
+            "scope": " ".join(self._scopes(given)),
+        }
+        claims = msgspec.convert(given | replaced, Claims)
+        claims.check(
+            "token",
+            audiences=self._audiences,
+            issuers=self.issuers,
+            audience_claim=config.audience_claim,
+        )
+        return claims.identity(closed=not config.open)
+
+    def _check_email(self, given: Mapping[str, object]) -> None:
+        proofs = [name for name in _EMAIL_PROOFS if given.get(name) is not None]
+        for name in proofs:
+            # Some providers send a boolean as text or as a number.
+            if str(given[name]).lower() not in ("true", "1"):
+                raise ValueError(f"{name} is false: the email address is not verified")
+        if self._config.verified_email and not proofs:
+            raise ValueError(f"{' or '.join(_EMAIL_PROOFS)} must be true")
+
+    def _scopes(self, given: Mapping[str, object]) -> list[str]:
+        config = self._config
+        claimed: list[object] = []
+        for value in map(given.get, config.scope_claims):
+            if isinstance(value, str):
+                claimed += value.split(" ")
+            elif isinstance(value, list):
+                claimed += value
+        return [
+            scope
+            for scope in config.scopes
+            if config.scope_prefix + scope.removeprefix("presence:") in claimed
+        ]
+
+
 def _not_valid(kind: str) -> TokenRefused:
     return TokenRefused(ErrorCode.UNAUTHORIZED, f"the {kind} is not valid for this gateway")
 
@@ -407,39 +433,3 @@ def _open_identity(token: str) -> Identity:
         raise TokenRefused(ErrorCode.UNAUTHORIZED, refused.message) from refused
     scopes = tuple(Scope) if prefix == OPEN_SERVER_PREFIX else ()
     return Identity(DEFAULT_NAMESPACE, UserId(user), scopes=scopes)
-
-
-# Verifies the permits of one connection, at a limited rate.
-
-#: Permits verified per second and connection. Beyond: `rate_limited`.
-PERMITS_PER_SECOND_MAX: Final = 500
-#: A long permit counts once more for each of these, since every name in it is checked.
-_CHARACTERS_PER_PERMIT: Final = 1024
-
-
-class PermitGate:
-    """Turns the text of a permit into a `Permit`. The machine checks that it is the user's own."""
-
-    __slots__ = ("_bucket", "_clock", "_verifier")
-
-    def __init__(self, verifier: TokenVerifier, clock: Clock) -> None:
-        self._verifier = verifier
-        self._clock = clock
-        self._bucket = TokenBucket(PERMITS_PER_SECOND_MAX)
-
-    def __call__(self, text: str) -> Permit:
-        """Return the verified permit.
-
-        Raises:
-            FrameRefused: The permit is refused, with a code that leaves the connection open.
-        """
-        cost = 1 + len(text) // _CHARACTERS_PER_PERMIT
-        if not self._bucket.take(cost, self._clock.now().instant):
-            reason = f"a client may show {PERMITS_PER_SECOND_MAX} permits a second; slow down"
-            raise FrameRefused(ErrorCode.RATE_LIMITED, reason, retry_after_ms=REQUESTS_COOLDOWN_MS)
-        try:
-            return self._verifier.verify_permit(text)
-        except TokenRefused as refused:
-            is_temporary = refused.code is ErrorCode.UNAVAILABLE
-            code = refused.code if is_temporary else ErrorCode.FORBIDDEN
-            raise FrameRefused(code, refused.message) from refused

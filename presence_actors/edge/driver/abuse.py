@@ -16,18 +16,16 @@ from presence_actors.runtime.logs.lines import Pseudonyms
 
 __all__ = ["AbuseGuard", "AddressQuotas", "is_limited"]
 
-# Limits the connections, requests and frames of each public address.
-#
-# An office or a carrier has many users behind one address, so these limits only stop floods.
-# Private addresses are exempt: they belong to app servers, or to a proxy that stands for all
-# clients.
-#
-# This module is pure: the caller passes the time.
+_log = logging.getLogger(__name__)
 
 _PRIVATE: Final = tuple(
     ipaddress.ip_network(text)
     for text in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
 )
+
+#: Lines per minute: for one limit of one user or address, and in total. Beyond: only counted.
+_LINES_EACH: Final = 1
+_LINES_TOTAL: Final = 60
 
 
 def is_limited(address: str) -> bool:
@@ -43,7 +41,14 @@ def is_limited(address: str) -> bool:
 
 
 class AddressQuotas:
-    """Decides whether an address is within its limits. Pass only addresses that are limited."""
+    """Decides whether an address is within its limits. Pass only addresses that are limited.
+
+    An office or a carrier has many users behind one address, so these limits only stop floods.
+    Private addresses are exempt: they belong to app servers, or to a proxy that stands for all
+    clients.
+
+    This class is pure: the caller passes the time.
+    """
 
     def __init__(self, limits: AbuseLimits) -> None:
         self._limits = limits
@@ -83,15 +88,6 @@ class AddressQuotas:
 
     def _over(self, name: str, wait_ms: int) -> OverLimit | None:
         return OverLimit.of(self._limits, name, wait_ms) if wait_ms else None
-
-
-# Applies the limits per address, and counts and logs the refusals of all limits of abuse.
-
-_log = logging.getLogger(__name__)
-
-#: Lines per minute: for one limit of one user or address, and in total. Beyond: only counted.
-_LINES_EACH: Final = 1
-_LINES_TOTAL: Final = 60
 
 
 class AbuseGuard:

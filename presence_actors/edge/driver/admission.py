@@ -1,4 +1,12 @@
-"""Admits clients as fast as the process keeps up, and spreads the retries of the rest."""
+"""Admits clients as fast as the process keeps up, and spreads the retries of the rest.
+
+A client's cost is unknown at its `hello`: its rooms and lists come a round trip later. So the pace
+follows the effect. The queue advances in short steps. A step that comes late shows that open
+connections had to wait, and cuts the pace. Every other step raises it.
+
+A client that cannot be admitted within its patience is refused, and gets its own retry slot.
+Otherwise the retries would form the next storm.
+"""
 
 from __future__ import annotations
 
@@ -8,69 +16,10 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol
 
-from presence_actors.core.effects import GatewayEffect
-from presence_actors.core.events import ClientTurnedAway, GatewayEvent
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.events import ClientTurnedAway
 from presence_actors.edge.driver.limits import EdgeLimits
 
-__all__ = [
-    "STEP_MS",
-    "AdmissionGate",
-    "AdmissionQueue",
-    "GatewayLike",
-    "GatewayState",
-    "Lane",
-    "Waiter",
-]
-
-# The part of the gateway machine's interface that the edge uses.
-
-
-class GatewayState(Protocol):
-    """The result of `inspect`: a Struct with at least this field."""
-
-    @property
-    def ready(self) -> bool:
-        """Whether the gateway is ready for clients."""
-        ...
-
-
-class GatewayLike(Protocol):
-    """The methods of the gateway machine that the driver calls."""
-
-    @property
-    def backlog(self) -> int:
-        """The number of users in lists that wait to be loaded."""
-        ...
-
-    @property
-    def patience_ms(self) -> int:
-        """How long a `hello` may wait for admission before its client might give up."""
-        ...
-
-    def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
-        """Handle one event and return its effects."""
-        ...
-
-    def deadline(self) -> Instant | None:
-        """Return when to wake the machine, or None."""
-        ...
-
-    def inspect(self) -> GatewayState:
-        """Return a summary of the machine's state, for operators."""
-        ...
-
-
-# Admits clients as fast as the process keeps up, and spreads the retries of the rest.
-#
-# A client's cost is unknown at its `hello`: its rooms and lists come a round trip later. So the
-# pace follows the effect. The queue advances in short steps. A step that comes late shows that open
-# connections had to wait, and cuts the pace. Every other step raises it.
-#
-# A client that cannot be admitted within its patience is refused, and gets its own retry slot.
-# Otherwise the retries would form the next storm.
-#
-# This module is pure: the caller passes the time.
+__all__ = ["STEP_MS", "AdmissionGate", "AdmissionQueue", "Lane", "Load", "Waiter"]
 
 _MS_PER_S: Final = 1_000
 #: The interval of steps, and the interval from which a step counts as late.
@@ -96,6 +45,9 @@ _RETRY_FACTOR: Final = 2
 #: sit idle while its clients wait for their slots.
 _RETRIES_PER_S_MIN: Final = 250
 
+#: One event stands for the refusals whose retries are due within this time.
+_REPORTED_MS: Final = 250
+
 
 class Lane(enum.Enum):
     """The kinds of clients. The first two take turns, and go before the third."""
@@ -117,7 +69,7 @@ class Waiter(NamedTuple):
 
 
 class AdmissionQueue:
-    """The waiting clients, and the credit from which they are admitted.
+    """The waiting clients, and the credit from which they are admitted. The caller passes the time.
 
     Args:
         per_s: The highest pace.
@@ -226,18 +178,29 @@ class AdmissionQueue:
         return max(1, round(self._last_slot - now_ms))
 
 
-# Runs the `AdmissionQueue` in the event loop, and tells the machine who was turned away.
+class Load(Protocol):
+    """What admission reads from the gateway machine."""
 
-#: One event stands for the refusals whose retries are due within this time.
-_REPORTED_MS: Final = 250
+    @property
+    def backlog(self) -> int:
+        """The number of users in lists that wait to be loaded."""
+        ...
+
+    @property
+    def patience_ms(self) -> int:
+        """How long a `hello` may wait for admission before its client might give up."""
+        ...
 
 
 class AdmissionGate:
-    """Decides when each client of any protocol may start its session."""
+    """Decides when each client of any protocol may start its session.
+
+    It runs an `AdmissionQueue` in the event loop, and tells the machine of refused clients.
+    """
 
     def __init__(
         self,
-        machine: GatewayLike,
+        machine: Load,
         post: Callable[[ClientTurnedAway], None],
         limits: EdgeLimits,
         counts: Counter[str],

@@ -1,4 +1,4 @@
-"""Keeps connections that are not authenticated yet from crowding out the open ones."""
+"""Keeps connections that come, go or have no token yet from crowding out the open ones."""
 
 from __future__ import annotations
 
@@ -14,18 +14,6 @@ from presence_actors.edge.driver.limits import EdgeLimits
 
 __all__ = ["FairQueue", "UnauthenticatedClients"]
 
-# Limits how many connects and disconnects one iteration of the event loop handles.
-#
-# A handshake, a hello or a disconnect costs a few tenths of a millisecond, and after a network
-# outage thousands arrive in one iteration. Each iteration runs only some, in order of arrival, so
-# that open connections are still served.
-#
-# The budget depends on time. Under light load iterations are short, and one callback in each is
-# enough. Under heavy load that would be far too few, so the queue gets a share of the time.
-#
-# Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had
-# given up before its turn, and the gateway would do nothing but greet them.
-
 #: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.5
 #: The largest budget. Otherwise the queue would prolong a stall.
@@ -35,9 +23,24 @@ _HANDSHAKE_S_MAX: Final = 3.0
 #: The time between two looks at handshakes that are held.
 _HELD_S: Final = 0.002
 
+#: Queued frames per connection. At this many, they are handled at once.
+_QUEUED_FRAMES_MAX: Final = 16
+#: Frames behind a `hello` that waits for admission. At this many, the client is refused.
+_HELD_FRAMES_MAX: Final = 32
+
 
 class FairQueue:
     """Runs a limited number of callbacks per iteration, immediately while none is queued.
+
+    A handshake, a hello or a disconnect costs a few tenths of a millisecond, and after a network
+    outage thousands arrive in one iteration. Each iteration runs only some, in order of arrival, so
+    that open connections are still served.
+
+    The budget depends on time. Under light load iterations are short, and one callback in each is
+    enough. Under heavy load that would be far too few, so the queue gets a share of the time.
+
+    Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had
+    given up before its turn, and the gateway would do nothing but greet them.
 
     Args:
         per_turn: Callbacks allowed in even the shortest iteration. More run if they fit in
@@ -113,16 +116,8 @@ class FairQueue:
         return (self._handshakes.pop() if is_long else self._handshakes.popleft())[1]
 
 
-# Limits the number and lifetime of unauthenticated connections, and queues their frames.
-
-#: Queued frames per connection. At this many, they are handled at once.
-_QUEUED_FRAMES_MAX: Final = 16
-#: Frames behind a `hello` that waits for admission. At this many, the client is refused.
-_HELD_FRAMES_MAX: Final = 32
-
-
 class UnauthenticatedClients:
-    """Tracks connections that are not yet registered with the machine.
+    """Limits the number and lifetime of unauthenticated connections, and queues their frames.
 
     Args:
         fair_queue: Schedules the handling of their frames.

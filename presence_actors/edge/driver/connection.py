@@ -11,9 +11,7 @@ from presence_actors.core.vocabulary import ClientMessage, Identity, ServerMessa
 from presence_actors.edge.auth.tokens import PermitGate
 from presence_actors.wire.stock.channels import Turn
 
-__all__ = ["Adapter", "Client", "Conn", "Dialog", "FlushOnlyConn"]
-
-# The interfaces of connections and client protocols, independent of the socket library.
+__all__ = ["Adapter", "Client", "Conn", "Dialog", "FlushOnlyConn", "TransportConn"]
 
 
 class Conn(Protocol):
@@ -82,6 +80,27 @@ class FlushOnlyConn:
         raise NotImplementedError(f"{len(data)} bytes left over, but take() returns no data")
 
 
+class TransportConn(FlushOnlyConn):
+    """Base class for connections that flush to a transport of aiohttp."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+
+    def abort(self) -> None:
+        """Drop the connection and discard unsent data."""
+        self._transport.abort()
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether any data is unsent."""
+        return self._transport.get_write_buffer_size() > 0
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the transport's write buffer."""
+        return self._transport.get_write_buffer_size()
+
+
 class Adapter(Protocol):
     """One client protocol: a pure translation to and from the vocabulary."""
 
@@ -129,9 +148,6 @@ class Dialog(Protocol):
     def closed(self) -> None:
         """Record that the connection has closed."""
         ...
-
-
-# The driver's state for one connection.
 
 
 class Client:

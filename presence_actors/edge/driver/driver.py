@@ -1,4 +1,11 @@
-"""Turns connections into events for the gateway machine, and carries out its effects."""
+"""Turns connections into events for the gateway machine, and carries out its effects.
+
+The machine makes the decisions. The driver tracks only what cannot wait for one: unauthenticated
+connections (with a deadline and caps), and each connection's count of invalid frames and backlog.
+
+A frame goes through `received`, `_handle_frame` and `_handle_message` to the machine; that of a
+stock client through its dialog and `_apply_turn`. Effects come back through `_carry_out`.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +14,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, assert_never
+from typing import Final, Protocol, assert_never
 
 import msgspec
 
@@ -36,12 +43,10 @@ from presence_actors.core.events import (
     GuestConnected,
     HeartbeatsReceived,
     PermitShown,
-    QueryDropped,
-    QueryReceived,
     TokenRenewed,
 )
 from presence_actors.core.grants import Permit
-from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
+from presence_actors.core.ids import ConnectionId, Namespace, NodeName
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.vocabulary import (
     Bye,
@@ -59,69 +64,42 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.edge.auth.tokens import PermitGate, TokenRefused, TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
-from presence_actors.edge.driver.admission import AdmissionGate, GatewayLike, GatewayState, Lane
+from presence_actors.edge.driver.admission import AdmissionGate, Lane, Load
 from presence_actors.edge.driver.arrivals import FairQueue, UnauthenticatedClients
 from presence_actors.edge.driver.connection import Adapter, Client, Conn, Dialog
-from presence_actors.edge.driver.delivery import Delivery, SlowReaderDetector, WriteQueue
+from presence_actors.edge.driver.delivery import Delivery
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.pending_requests import PendingRequests, QueryOptions
+from presence_actors.edge.driver.pending_requests import PendingRequests
+from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.runtime.clock import Clock, SystemClock
-from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.host import Machine, MachineHost
 from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native_messages import closing_code
 from presence_actors.wire.stock.channels import Introduction, Turn
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["GatewayDriver", "HeartbeatBatch"]
+__all__ = ["GatewayDriver"]
 
-# Batches the heartbeats of a moment into one event.
-#
-# Nearly all incoming frames are heartbeats, and they carry no data. A batch is recorded, timed and
-# handled once, by `core.gateway.clients.connection`. A lease ends up to `_GATHER_SECONDS` later for it.
 
 _GATHER_SECONDS: Final = 0.5
 
 
-class HeartbeatBatch:
-    """Collects heartbeats until the next tick, or for a moment.
+class GatewayState(Protocol):
+    """The result of `inspect`: a Struct with at least this field."""
 
-    Args:
-        post: Posts an event to the machine.
-        counts: The counters, for `frames_in`.
-    """
-
-    def __init__(self, post: Callable[[HeartbeatsReceived], None], counts: Counter[str]) -> None:
-        self._post = post
-        self._counts = counts
-        self._connections: list[ConnectionId] = []
-        self._is_armed = False
-
-    def add(self, connection: ConnectionId) -> None:
-        """Record a heartbeat that needs no reply."""
-        self._connections.append(connection)
-        if not self._is_armed:
-            self._is_armed = True
-            asyncio.get_running_loop().call_later(_GATHER_SECONDS, self._on_timer)
-
-    def _on_timer(self) -> None:
-        self._is_armed = False
-        self.flush()
-
-    def flush(self) -> None:
-        """Post the heartbeats so far. Call this before a tick, which may expire their leases."""
-        if self._connections:
-            connections, self._connections = self._connections, []
-            self._counts["frames_in"] += len(connections)
-            self._post(HeartbeatsReceived(connections))
+    @property
+    def ready(self) -> bool:
+        """Whether the gateway is ready for clients."""
+        ...
 
 
-# Turns connections into events for the gateway machine, and carries out its effects.
-#
-# The machine makes the decisions. The driver tracks only what cannot wait for one: unauthenticated
-# connections (with a deadline and caps), and each connection's count of invalid frames and backlog.
+class GatewayLike(Machine[GatewayEvent, GatewayEffect], Load, Protocol):
+    """The part of the gateway machine that the edge uses."""
 
-_DEFAULT_OPTIONS: Final = QueryOptions()
+    def inspect(self) -> GatewayState:
+        """Return a summary of the machine's state, for operators."""
+        ...
 
 
 class GatewayDriver:
@@ -156,7 +134,7 @@ class GatewayDriver:
     ) -> None:
         self._machine = machine
         self._ticker = ticker
-        self._verifier = verifier
+        self.verifier = verifier
         self._send_peer = send_peer
         self._clock: Clock = clock if clock is not None else SystemClock()
         self.limits = limits if limits is not None else EdgeLimits()
@@ -175,9 +153,9 @@ class GatewayDriver:
         #: Interleaves connects and disconnects with the traffic of open connections.
         self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
         self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_frame)
-        self._requests = PendingRequests()
+        #: Runs the queries and commands of HTTP requests.
+        self.requests = PendingRequests(self.host, lambda: self.limits)
         self._ids = itertools.count(1)
-        self._slow_readers = SlowReaderDetector(self.host.post)
         #: Whether new connections are refused. Set by `drain`, cleared by `end_drain`.
         self._drained = False
         #: Counters for /v1/stats and metrics.
@@ -185,26 +163,21 @@ class GatewayDriver:
         #: Paces admissions during a storm, and assigns retry slots.
         self.admission = AdmissionGate(machine, self.host.post, self.limits, self.counts)
         self.fair_queue.holds_handshakes = self.admission.is_saturated
-        self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
+        self._heartbeats = _HeartbeatBatch(self.host.post, self.counts)
         self.host.before_deadline = self._heartbeats.flush
-        self._write_queue = WriteQueue(self.counts, rings=rings)
+        self.refusals = Refusals()
         self._delivery = Delivery(
             self._clients,
             limits=lambda: self.limits,
             counts=self.counts,
-            write_queue=self._write_queue,
-            slow_readers=self._slow_readers,
+            refusals=self.refusals,
+            post=self.host.post,
             apply_turn=self._apply_turn,
             disconnect=self._disconnect,
+            rings=rings,
         )
-        self.refusals = self._delivery.refusals
 
     # --- called by the server -------------------------------------------------------------------
-
-    @property
-    def verifier(self) -> TokenVerifier:
-        """The verifier of client tokens."""
-        return self._verifier
 
     @property
     def connections(self) -> int:
@@ -220,13 +193,13 @@ class GatewayDriver:
         """Return how many items wait in each of the driver's queues."""
         return {
             "connects": len(self.fair_queue) + self.admission.waiting,
-            "http_requests": len(self._requests),
-            "socket_writes": len(self._write_queue),
+            "http_requests": len(self.requests),
+            "socket_writes": self._delivery.unflushed,
         }
 
     def new_permit_gate(self) -> PermitGate:
         """Return a verifier for the permits of one connection."""
-        return PermitGate(self._verifier, self._clock)
+        return PermitGate(self.verifier, self._clock)
 
     def inspect(self) -> GatewayState:
         """Return a summary of the machine's state."""
@@ -268,6 +241,54 @@ class GatewayDriver:
             self.admission.await_return(retry_ms)
         return retry_ms
 
+    async def command(
+        self,
+        namespace: Namespace,
+        command: Command,
+        *,
+        identity: Identity | None = None,
+        permits: tuple[Permit, ...] = (),
+    ) -> CommandResult:
+        """Run a command. The result confirms that a replica has it, or contains the refusal.
+
+        Raises:
+            Unavailable: Too many requests are pending, or the command timed out. After a timeout it
+                may still take effect.
+        """
+        self._catch_up()
+        return await self.requests.ask(
+            CommandResult,
+            lambda request: ActRequested(request, namespace, command, identity, permits),
+        )
+
+    def drain(
+        self, reason: str, *, spread_ms: int = 0, to: Sequence[str] = (), pause_ms: int = 0
+    ) -> None:
+        """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
+        self._catch_up()
+        self._drained = True
+        self.host.post(DrainRequested(reason, spread_ms, list(to), pause_ms))
+
+    def end_drain(self) -> None:
+        """Accept new clients again."""
+        self._drained = False
+        self.host.post(DrainCancelled())
+
+    def stop(self, reason: str) -> None:
+        """Send all clients elsewhere, close their connections with 1012, and stop the machine."""
+        # Drain first, because only the machine has redirect targets. Then close what is left.
+        self.drain(reason)
+        for client in list(self._clients.values()):
+            if client.registered:
+                self._delivery.write(client, Goaway(reason=reason))
+            if not client.closing:
+                self._close(client, CloseCode.DRAIN, reason)
+        self._delivery.stop()
+        self.host.close()
+        self.requests.stop(reason)
+
+    # --- called by the connections ---------------------------------------------------------------
+
     def opened(
         self, conn: Conn, *, adapter: Adapter, address: str, authorization: str | None = None
     ) -> ConnectionId:
@@ -306,8 +327,7 @@ class GatewayDriver:
     ) -> ConnectionId:
         """Add a receive-only stream, subscribed to `sub`."""
         client = Client(ConnectionId(next(self._ids)), conn, adapter=adapter, address=address)
-        client.pending = False
-        client.registered = True
+        client.pending, client.registered = False, True
         self._add(client)
         self.host.post(ClientConnected(client.id, identity, watches_only=True))
         for permit in permits:
@@ -343,29 +363,6 @@ class GatewayDriver:
             client.batched += 1
             self._ticker.submit(partial(self._handle_batched, client, frame))
 
-    def _handle_batched(self, client: Client, frame: str | bytes) -> None:
-        client.batched -= 1
-        self._handle_frame(client, frame)
-
-    def _catch_up(self) -> None:
-        """Handle the frames that wait for a tick, so that no later event overtakes them."""
-        if self._ticker is not None:
-            self._ticker.catch_up()
-
-    def _handle_frame(self, client: Client, frame: str | bytes) -> None:
-        if client.closing:
-            return
-        try:
-            if client.dialog is not None:
-                self._apply_turn(client, client.dialog.receive(frame), from_client=True)
-                return
-            message = client.shared.decode(frame)
-        except FrameRefused as refused:
-            self._refuse(client, refused)
-            return
-        if message is not None:
-            self._handle_message(client, message)
-
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
         """Refuse a frame that the connection could not read, such as an oversized one."""
         self._catch_up()
@@ -388,99 +385,30 @@ class GatewayDriver:
         if client.registered:
             self.fair_queue.add(partial(self._report_disconnect, client, orderly=orderly))
 
-    async def query(
-        self,
-        namespace: str,
-        topics: list[str],
-        users: list[UserId],
-        options: QueryOptions = _DEFAULT_OPTIONS,
-        *,
-        identity: Identity | None = None,
-        permits: tuple[Permit, ...] = (),
-    ) -> Answer:
-        """Return the entries of these rooms and the statuses of these users.
-
-        The answer is what `identity` may see with `permits`. Without an identity, it is everything.
-
-        Raises:
-            GatewayBusy: Too many requests are pending.
-            Unavailable: The query timed out, or the gateway is stopping.
-        """
-        return await self._requests.ask(
-            Answer,
-            lambda request: self.host.post(
-                QueryReceived(
-                    request,
-                    namespace,
-                    topics,
-                    users,
-                    cursor=options.cursor,
-                    wait_ms=options.wait_ms,
-                    limit=options.limit,
-                    after=options.after,
-                    max_staleness_ms=options.max_staleness_ms,
-                    identity=identity,
-                    permits=permits,
-                )
-            ),
-            drop=lambda request: self.host.post(QueryDropped(request)),
-            wait_ms=options.wait_ms,
-            stopped=self.host.stopped,
-            limits=self.limits,
-        )
-
-    async def command(
-        self,
-        namespace: Namespace,
-        command: Command,
-        *,
-        identity: Identity | None = None,
-        permits: tuple[Permit, ...] = (),
-    ) -> CommandResult:
-        """Run a command. The result confirms that a replica has it, or contains the refusal.
-
-        Raises:
-            Unavailable: Too many requests are pending, or the command timed out. After a timeout it
-                may still take effect.
-        """
-        self._catch_up()
-        return await self._requests.ask(
-            CommandResult,
-            lambda request: self.host.post(
-                ActRequested(request, namespace, command, identity, permits)
-            ),
-            stopped=self.host.stopped,
-            limits=self.limits,
-        )
-
-    def drain(
-        self, reason: str, *, spread_ms: int = 0, to: Sequence[str] = (), pause_ms: int = 0
-    ) -> None:
-        """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
-        self._catch_up()
-        self._drained = True
-        self.host.post(DrainRequested(reason, spread_ms, list(to), pause_ms))
-
-    def end_drain(self) -> None:
-        """Accept new clients again."""
-        self._drained = False
-        self.host.post(DrainCancelled())
-
-    def stop(self, reason: str) -> None:
-        """Send all clients elsewhere, close their connections with 1012, and stop the machine."""
-        # Drain first, because only the machine has redirect targets. Then close what is left.
-        self.drain(reason)
-        for client in list(self._clients.values()):
-            if client.registered:
-                self._delivery.write(client, Goaway(reason=reason))
-            if not client.closing:
-                self._close(client, CloseCode.DRAIN, reason)
-        self._slow_readers.stop()
-        self._write_queue.close()
-        self.host.close()
-        self._requests.stop(reason)
-
     # --- from connections to the machine --------------------------------------------------------
+
+    def _handle_batched(self, client: Client, frame: str | bytes) -> None:
+        client.batched -= 1
+        self._handle_frame(client, frame)
+
+    def _catch_up(self) -> None:
+        """Handle the frames that wait for a tick, so that no later event overtakes them."""
+        if self._ticker is not None:
+            self._ticker.catch_up()
+
+    def _handle_frame(self, client: Client, frame: str | bytes) -> None:
+        if client.closing:
+            return
+        try:
+            if client.dialog is not None:
+                self._apply_turn(client, client.dialog.receive(frame), from_client=True)
+                return
+            message = client.shared.decode(frame)
+        except FrameRefused as refused:
+            self._refuse(client, refused)
+            return
+        if message is not None:
+            self._handle_message(client, message)
 
     def _handle_message(self, client: Client, message: ClientMessage) -> None:
         if isinstance(message, Hello):
@@ -523,7 +451,7 @@ class GatewayDriver:
             self._refuse(client, FrameRefused(code, reason))
             return
         try:
-            identity = self._verifier.verify(token)
+            identity = self.verifier.verify(token)
         except TokenRefused as refused:
             refuse = self._delivery.write if client.registered else self._fail
             refuse(client, Err(code=refused.code, message=refused.message))
@@ -560,6 +488,8 @@ class GatewayDriver:
         self.host.post(ClientSent(client.id, msgspec.structs.replace(hello, token=None)))
         self._unauthenticated.handle_queued(client)
         return True
+
+    # --- the dialogs of stock clients ------------------------------------------------------------
 
     def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
         """Send the frames of a dialog's turn, and post its events."""
@@ -617,6 +547,8 @@ class GatewayDriver:
 
     def _idle_timed_out(self, client: Client) -> None:
         self._disconnect(client, CloseCode.IDLE, f"nothing received for {self.limits.idle_ms} ms")
+
+    # --- refusals and disconnects ----------------------------------------------------------------
 
     def _refuse(self, client: Client, refused: FrameRefused) -> None:
         self.counts["refused"] += 1
@@ -681,7 +613,7 @@ class GatewayDriver:
                 if client is not None:
                     self._close(client, effect.code, effect.reason)
             case Answer() | CommandResult():
-                self._requests.answered(effect)
+                self.requests.answered(effect)
             case LimitReached():
                 self.abuse.report_user(effect.limit, effect.user, effect.count)
             case _:
@@ -692,6 +624,43 @@ class GatewayDriver:
             self.refusals.log("too_slow")
         client.closing = True
         client.conn.close(code if client.dialog is None else client.dialog.close_code(code), reason)
+
+
+class _HeartbeatBatch:
+    """Collects heartbeats until the next tick, or for a moment.
+
+    Nearly all incoming frames are heartbeats, and they carry no data. A batch is recorded, timed
+    and handled once, by `core.gateway.clients.connection`. A lease ends up to `_GATHER_SECONDS`
+    later for it.
+
+    Args:
+        post: Posts an event to the machine.
+        counts: The counters, for `frames_in`.
+    """
+
+    def __init__(self, post: Callable[[HeartbeatsReceived], None], counts: Counter[str]) -> None:
+        self._post = post
+        self._counts = counts
+        self._connections: list[ConnectionId] = []
+        self._is_armed = False
+
+    def add(self, connection: ConnectionId) -> None:
+        """Record a heartbeat that needs no reply."""
+        self._connections.append(connection)
+        if not self._is_armed:
+            self._is_armed = True
+            asyncio.get_running_loop().call_later(_GATHER_SECONDS, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._is_armed = False
+        self.flush()
+
+    def flush(self) -> None:
+        """Post the heartbeats so far. Call this before a tick, which may expire their leases."""
+        if self._connections:
+            connections, self._connections = self._connections, []
+            self._counts["frames_in"] += len(connections)
+            self._post(HeartbeatsReceived(connections))
 
 
 def _may_be_ping(frame: str | bytes) -> bool:

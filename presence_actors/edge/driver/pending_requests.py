@@ -8,35 +8,33 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
-import msgspec
-
-from presence_actors.core.effects import Answer, CommandResult
+from presence_actors.core.effects import Answer, CommandResult, GatewayEffect
+from presence_actors.core.events import GatewayEvent, QueryDropped
 from presence_actors.core.ids import RequestId
-from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.errors import GatewayBusy, Unavailable
+from presence_actors.runtime.host import MachineHost
 
-__all__ = ["PendingRequests", "QueryOptions"]
+__all__ = ["PendingRequests"]
 
 _RETRY_MS = 1_000
 
 Kind = TypeVar("Kind", Answer, CommandResult)
 
 
-class QueryOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The options of a query."""
-
-    cursor: str | None = None
-    wait_ms: int = 0
-    max_staleness_ms: int | None = None
-    limit: int = QUERY_ENTRIES_MAX
-    after: str = ""
-
-
 class PendingRequests:
-    """Matches the machine's answers to the requests that wait for them."""
+    """Matches the machine's answers to the requests that wait for them.
 
-    def __init__(self) -> None:
+    Args:
+        host: Runs the machine.
+        limits: Returns the current limits on the number of requests and their duration.
+    """
+
+    def __init__(
+        self, host: MachineHost[GatewayEvent, GatewayEffect], limits: Callable[[], EdgeLimits]
+    ) -> None:
+        self._host = host
+        self._limits = limits
         self._waiting: dict[RequestId, asyncio.Future[Answer | CommandResult]] = {}
         self._ids = itertools.count(1)
         #: The number of pending requests, keyed by whether they are long polls.
@@ -46,31 +44,24 @@ class PendingRequests:
         return len(self._waiting)
 
     async def ask(
-        self,
-        kind: type[Kind],
-        post: Callable[[RequestId], None],
-        *,
-        drop: Callable[[RequestId], None] | None = None,
-        stopped: bool,
-        limits: EdgeLimits,
-        wait_ms: int = 0,
+        self, kind: type[Kind], event: Callable[[RequestId], GatewayEvent], *, wait_ms: int = 0
     ) -> Kind:
         """Post a request under a new id, and wait for its answer.
 
+        If the client disconnects first, a query is dropped, and a command keeps running.
+
         Args:
             kind: The expected type of the answer.
-            post: Posts the request with the given id.
-            drop: Called if the client disconnects first. Without it the request keeps running.
-            stopped: Whether the gateway is stopping.
-            limits: Bounds the number of pending requests and their duration.
+            event: Returns the request, given its id.
             wait_ms: How long to wait for changes. Such long polls are counted separately.
 
         Raises:
             GatewayBusy: Too many requests are pending.
             Unavailable: The request timed out, or the gateway is stopping.
         """
-        if stopped:
+        if self._host.stopped:
             raise _unavailable("the gateway is stopping")
+        limits = self._limits()
         limit = limits.long_polls_max if wait_ms else limits.queries_max
         if self._counts[wait_ms > 0] >= limit:
             raise GatewayBusy(
@@ -83,14 +74,14 @@ class PendingRequests:
         self._waiting[request] = answer
         self._counts[wait_ms > 0] += 1
         try:
-            post(request)
+            self._host.post(event(request))
             async with asyncio.timeout((wait_ms + limits.query_ms) / 1_000):
                 answered = await answer
         except TimeoutError as error:
             raise _unavailable(f"no answer within {wait_ms + limits.query_ms} ms") from error
         except asyncio.CancelledError:
-            if drop is not None:
-                drop(request)
+            if kind is Answer:
+                self._host.post(QueryDropped(request))
             raise
         finally:
             self._counts[wait_ms > 0] -= 1

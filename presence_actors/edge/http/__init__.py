@@ -1,5 +1,4 @@
-"""The HTTP API: queries, commands, event streams and pages.
+"""The handlers of the HTTP API: queries and event streams, commands, monitoring and pages.
 
-Start with `rest.py` for reads and `commands.py` for writes. Every route and response status must be
-listed in `operations.py`; see `tests/integration/edge/test_openapi.py`.
+Start with `edge/routes.py`, which declares every route. `calls.py` has what the handlers share.
 """

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Annotated, Final, Protocol
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 from aiohttp import web
@@ -13,98 +13,108 @@ from presence_actors.core.commands import CheckAccess, Explain
 from presence_actors.core.explanation import explain
 from presence_actors.core.grants import Scope
 from presence_actors.core.ids import NodeName, UserId, user_topic
-from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.headers import is_operator
-from presence_actors.edge.auth.tokens import TokenRefused
-from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import (
-    Authorizer,
-    CorsPolicy,
-    RequestRefused,
-    check_access,
-    require,
-    run_command,
-)
-from presence_actors.edge.http.parameters import only
+from presence_actors.edge.http.calls import REFUSALS, Api, Call
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.errors import GatewayBusy
 from presence_actors.wire.peer import decode_report, encode_question
-from presence_actors.wire.validation import FrameRefused, identifier
+from presence_actors.wire.validation import identifier
 
-__all__ = ["AskSeats", "ExplanationsApi", "MonitoringApi", "StatusApi"]
+__all__ = ["Health", "Probes", "Readiness", "Stats", "StatusApi", "explanation", "stats"]
 
-# Serves health checks and statistics to load balancers and operators.
+#: Explanations under way at one gateway. Each searches the ring of every seat. Beyond: 503.
+_PENDING_MAX: Final = 4
+_RETRY_MS: Final = 1_000
+
+# --- this gateway --------------------------------------------------------------------------------
 
 
-class MonitoringApi:
-    """Reports the condition of one gateway."""
+class Health(msgspec.Struct, frozen=True):
+    """The result of a successful liveness check."""
 
-    def __init__(
-        self,
-        driver: GatewayDriver,
-        authorizer: Authorizer,
-        origins: CorsPolicy,
-        *,
-        gateway_name: str,
-    ) -> None:
-        self._driver = driver
-        self._authorizer = authorizer
-        self._origins = origins
-        self._name = gateway_name
+    status: str
+    gateway: str
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes to serve."""
-        return [
-            web.get("/healthz", self._healthz),
-            web.get("/readyz", self._readyz),
-            web.get("/v1/stats", self._authorizer.for_reads(self._stats)),
-            web.options("/v1/stats", self._origins.preflight),
-        ]
 
-    async def _healthz(self, _request: web.Request) -> web.Response:
-        if self._driver.host.stopped:
+class Readiness(msgspec.Struct, frozen=True):
+    """Whether the gateway is ready for clients. Includes its state if the caller may read."""
+
+    ready: bool
+    gateway: str
+    #: Why the gateway is not ready.
+    reason: Literal["starting", "draining", "stopped"] | None
+    machine: dict[str, object] | None = None
+
+
+class Edge(msgspec.Struct, frozen=True):
+    """Connection counts and event counters."""
+
+    connections: int
+    unauthenticated: int
+    counts: dict[str, int]
+    #: Refusals by limit of abuse.
+    limits: dict[str, int]
+
+
+class Stats(msgspec.Struct, frozen=True):
+    """The statistics of the gateway's edge and machine."""
+
+    gateway: str
+    edge: Edge
+    machine: dict[str, object]
+
+
+class Probes:
+    """Answers the checks of load balancers, which have no token."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+
+    async def health(self, _request: web.Request) -> web.Response:
+        """Answer whether the gateway is running."""
+        if self._api.driver.host.stopped:
             return failure(503, ErrorCode.UNAVAILABLE, "the gateway has stopped")
-        return answer({"status": "ok", "gateway": self._name})
+        return answer(Health("ok", self._api.gateway_name))
 
-    async def _readyz(self, request: web.Request) -> web.Response:
-        reason = self._driver.unready
-        body: dict[str, object] = {"ready": reason is None, "gateway": self._name, "reason": reason}
-        with contextlib.suppress(TokenRefused, FrameRefused, RequestRefused):
-            await self._check_reader(self._authorizer.reader_of(request))
-            body["machine"] = self._driver.inspect()
+    async def readiness(self, request: web.Request) -> web.Response:
+        """Answer whether the gateway is ready for clients."""
+        name, reason = self._api.gateway_name, self._api.driver.unready
+        body: dict[str, object] = {"ready": reason is None, "gateway": name, "reason": reason}
+        with contextlib.suppress(*REFUSALS):
+            await _check_reader(self._api.authorize(request, Scope.READ))
+            body["machine"] = self._api.driver.inspect()
         if reason is None:
             return answer(body)
         return answer(body, status=503, headers={"Retry-After": "1"})
 
-    async def _stats(self, _request: web.Request, identity: Identity) -> web.Response:
-        await self._check_reader(identity)
-        driver = self._driver
-        return answer(
-            {
-                "gateway": self._name,
-                "edge": {
-                    "connections": driver.connections,
-                    "unauthenticated": driver.unauthenticated,
-                    "counts": dict(sorted(driver.counts.items())),
-                    "limits": dict(sorted(driver.abuse.refusals.items())),
-                },
-                "machine": driver.inspect(),
-            }
-        )
 
-    async def _check_reader(self, identity: Identity) -> None:
-        """Refuse a token that may not see the counters.
-
-        They count all users, so on a quiet gateway they show when a hidden user comes and goes.
-        """
-        if identity.grants is not None:
-            require(Scope.READ, identity)
-        # A gateway that is starting cannot check revocations, and an operator needs to see why.
-        if self._driver.unready != "starting":
-            await check_access(self._driver, identity, CheckAccess())
+async def stats(call: Call) -> web.Response:
+    """Answer with the counters of the edge and the machine."""
+    await _check_reader(call)
+    driver = call.driver
+    edge = Edge(
+        driver.connections,
+        driver.unauthenticated,
+        counts=dict(sorted(driver.counts.items())),
+        limits=dict(sorted(driver.abuse.refusals.items())),
+    )
+    return answer({"gateway": call.api.gateway_name, "edge": edge, "machine": driver.inspect()})
 
 
-# Serves the state of the whole zone to `presence status` and `presence doctor`.
+async def _check_reader(call: Call) -> None:
+    """Refuse a token that may not see the counters.
+
+    They count all users, so on a quiet gateway they show when a hidden user comes and goes.
+    """
+    if call.identity.grants is not None:
+        call.require(Scope.READ)
+    # A gateway that is starting cannot check revocations, and an operator needs to see why.
+    if call.driver.unready != "starting":
+        await call.check_access(CheckAccess())
+
+
+# --- the zone ------------------------------------------------------------------------------------
 
 
 class MakeSurvey(Protocol):
@@ -132,11 +142,8 @@ class StatusApi:
         self._keys = keys
         self._survey = survey
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes to serve."""
-        return [web.get("/v1/status", self._status)]
-
-    async def _status(self, request: web.Request) -> web.Response:
+    async def serve(self, request: web.Request) -> web.Response:
+        """Answer `presence status` or `presence doctor` with the state of the whole zone."""
         header = request.headers.get("Authorization")
         if self._survey is None or not is_operator(header, self._keys):
             message = "this path needs the operators' token; use presence status"
@@ -148,52 +155,31 @@ class StatusApi:
         return answer(await self._survey(digests=query.digests, timeout_s=query.timeout_ms / 1_000))
 
 
-# Serves the explanation of a user's status to operators.
-
-#: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
-AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
-
-#: Explanations under way at one gateway. Each searches the ring of every seat. Beyond: 503.
-_PENDING_MAX: Final = 4
-_RETRY_MS: Final = 1_000
+# --- one user ------------------------------------------------------------------------------------
 
 
-class ExplanationsApi:
-    """Serves ``GET /v1/explain``. Without `ask_seats`, an answer has no recorded history."""
+async def explanation(call: Call) -> web.Response:
+    """Explain a user's status. Without `ask_seats`, the answer has no recorded history."""
+    user = UserId(identifier(call.request.query.get("user", ""), what="user"))
+    named = call.request.query.get("watcher")
+    watcher = None if named is None else UserId(identifier(named, what="watcher"))
+    # The command goes first, because it refuses a revoked token.
+    result = await call.run(Explain(user, watcher))
+    if result.standing is None:
+        raise TypeError(result)
+    answers = await _ask_seats(call.api, encode_question(user_topic(call.identity.namespace, user)))
+    reports = {name: decode_report(one) for name, one in answers.items()}
+    return answer(explain(result.standing, reports))
 
-    def __init__(
-        self, driver: GatewayDriver, authorizer: Authorizer, ask_seats: AskSeats | None
-    ) -> None:
-        self._driver = driver
-        self._authorizer = authorizer
-        self._ask_seats = ask_seats
-        self._pending = 0
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes to serve."""
-        return [web.get("/v1/explain", self._authorizer.for_scope(Scope.EXPLAIN, self._explain))]
-
-    async def _explain(self, request: web.Request, identity: Identity) -> web.Response:
-        only(request.query, known=("user", "watcher"))
-        user = UserId(identifier(request.query.get("user", ""), what="user"))
-        named = request.query.get("watcher")
-        watcher = None if named is None else UserId(identifier(named, what="watcher"))
-        # The command goes first, because it refuses a revoked token.
-        result = await run_command(self._driver, identity, Explain(user, watcher))
-        if result.standing is None:
-            raise TypeError(result)
-        answers = await self._ask(encode_question(user_topic(identity.namespace, user)))
-        reports = {name: decode_report(one) for name, one in answers.items()}
-        return answer(explain(result.standing, reports))
-
-    async def _ask(self, question: bytes) -> Mapping[NodeName, bytes | None]:
-        if self._ask_seats is None:
-            return {}
-        if self._pending >= _PENDING_MAX:
-            what = f"{_PENDING_MAX} explanations are already under way"
-            raise GatewayBusy(what=what, where="the gateway", retry_after_ms=_RETRY_MS)
-        self._pending += 1
-        try:
-            return await self._ask_seats(question)
-        finally:
-            self._pending -= 1
+async def _ask_seats(api: Api, question: bytes) -> Mapping[NodeName, bytes | None]:
+    if api.ask_seats is None:
+        return {}
+    if api.explanations_pending >= _PENDING_MAX:
+        what = f"{_PENDING_MAX} explanations are already under way"
+        raise GatewayBusy(what=what, where="the gateway", retry_after_ms=_RETRY_MS)
+    api.explanations_pending += 1
+    try:
+        return await api.ask_seats(question)
+    finally:
+        api.explanations_pending -= 1

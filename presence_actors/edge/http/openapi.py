@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from importlib.metadata import version
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from presence_actors.edge.http.authorization import PERMIT_HEADER
-from presence_actors.edge.http.operations import (
-    ANY_USER,
-    JSON,
-    Body,
-    Failure,
-    Operation,
-    operations,
-)
+from presence_actors.edge.http.calls import PERMIT_HEADER
+from presence_actors.edge.http.responses import Failure
 
-__all__ = ["document"]
+__all__ = ["ANY_USER", "JSON", "Answers", "Operation", "Parameter", "describe"]
+
+#: A body: a type, a media type without a schema, or None for no body.
+Body = type | str | None
+#: {status: (description, body)}
+Answers = dict[int, tuple[str, Body]]
+
+JSON: Final = "application/json"
+#: In place of a scope: any valid token will do.
+ANY_USER: Final = "the token of a user"
 
 _REF: Final = "#/components/schemas/"
 _PERMITS: Final = {
@@ -29,18 +31,50 @@ _PERMITS: Final = {
     "schema": {"type": "string"},
 }
 #: Errors that the middleware can return for any route.
-_COMMON_ERRORS: Final[dict[int, tuple[str, Body]]] = {
+_COMMON_ERRORS: Final[Answers] = {
     400: ("The URL is not valid UTF-8.", Failure),
     403: ("A gateway without a key accepts loopback host names only.", Failure),
 }
 
 
-def document() -> dict[str, object]:
+class Parameter(NamedTuple):
+    """A query parameter."""
+
+    name: str
+    description: str
+    required: bool = False
+
+
+class Operation(msgspec.Struct, frozen=True):
+    """What the document says about a route."""
+
+    #: The method and the path, such as ``GET /v1/topics/{topic}``.
+    request: str
+    summary: str
+    answers: Answers
+    #: The scope that the token needs; empty if no token is required.
+    scope: str = ""
+    query: tuple[Parameter, ...] = ()
+    #: Whether permits add to the token's permissions.
+    permits: bool = False
+    body: Body = None
+
+    @property
+    def method(self) -> str:
+        """The method, in lower case."""
+        return self.request.split()[0].lower()
+
+    @property
+    def path(self) -> str:
+        """The path, with its parameters in braces."""
+        return self.request.split()[1]
+
+
+def describe(operations: Sequence[Operation]) -> dict[str, object]:
     """Return the OpenAPI 3.1 document."""
-    all_operations = operations()
     bodies = {
         body.__name__: body
-        for operation in all_operations
+        for operation in operations
         for body in (operation.body, *(body for _, body in operation.answers.values()))
         if isinstance(body, type)
     }
@@ -48,7 +82,7 @@ def document() -> dict[str, object]:
         bodies.values(), schema_hook=_any_json_schema, ref_template=_REF + "{name}"
     )
     paths: dict[str, dict[str, object]] = {}
-    for operation in all_operations:
+    for operation in operations:
         paths.setdefault(operation.path, {})[operation.method] = _operation_object(operation)
     return {
         "openapi": "3.1.0",
@@ -83,7 +117,7 @@ def _operation_object(operation: Operation) -> dict[str, object]:
             *([_PERMITS] if operation.permits else []),
         ],
         "responses": {
-            str(status): _response(description, body)
+            str(status): {"description": description, **_content(body)}
             for status, (description, body) in sorted(
                 {**_COMMON_ERRORS, **operation.answers}.items()
             )
@@ -92,13 +126,8 @@ def _operation_object(operation: Operation) -> dict[str, object]:
     if operation.scope:
         # Bearer schemes have no scopes in OpenAPI 3.1, but may list roles.
         spec["security"] = [{"bearer": [] if operation.scope == ANY_USER else [operation.scope]}]
-    if operation.takes:
-        spec["requestBody"] = {"required": True, "content": {operation.takes: {}}}
     if operation.body is not None:
-        spec["requestBody"] = {
-            "required": True,
-            "content": {JSON: {"schema": {"$ref": _REF + operation.body.__name__}}},
-        }
+        spec["requestBody"] = {"required": True, **_content(operation.body)}
     return spec
 
 
@@ -118,7 +147,7 @@ def _in_path(path: str) -> Iterable[dict[str, object]]:
             }
 
 
-def _in_query(query: Iterable[tuple[str, str, bool]]) -> Iterable[dict[str, object]]:
+def _in_query(query: Iterable[Parameter]) -> Iterable[dict[str, object]]:
     for name, description, required in query:
         yield {
             "name": name,
@@ -129,13 +158,12 @@ def _in_query(query: Iterable[tuple[str, str, bool]]) -> Iterable[dict[str, obje
         }
 
 
-def _response(description: str, body: Body) -> dict[str, object]:
+def _content(body: Body) -> dict[str, object]:
     if body is None:
-        return {"description": description}
+        return {}
     if isinstance(body, str):
-        return {"description": description, "content": {body: {}}}
-    schema = {"$ref": _REF + body.__name__}
-    return {"description": description, "content": {JSON: {"schema": schema}}}
+        return {"content": {body: {}}}
+    return {"content": {JSON: {"schema": {"$ref": _REF + body.__name__}}}}
 
 
 def _any_json_schema(kind: type) -> dict[str, object]:

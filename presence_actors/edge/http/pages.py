@@ -6,13 +6,13 @@ The client is the project's `js/presence.js`, symlinked into the package.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from importlib.resources import files
 from typing import Final
 
 from aiohttp import web
 
-__all__ = ["page_routes"]
+__all__ = ["Pages"]
 
 _TYPES: Final = {
     "index.html": "text/html",
@@ -40,43 +40,36 @@ _CLIENT_HEADERS: Final = {
 }
 
 
-def page_routes(gateway_origins: Callable[[], set[str]]) -> list[web.RouteDef]:
-    """Return the routes of the web page and the JavaScript client."""
-    folder = files("presence_actors.edge") / "page"
-    contents = {name: (folder / name).read_bytes() for name in _TYPES}
+class Pages:
+    """Serves the files of `page/` from memory.
 
-    def send(name: str) -> web.Response:
-        gateways = "".join(
-            f" {one} ws{one.removeprefix('http')}" for one in sorted(gateway_origins())
-        )
+    Args:
+        gateway_origins: Returns the origins to which the page may connect.
+    """
+
+    def __init__(self, gateway_origins: Callable[[], set[str]]) -> None:
+        self._gateway_origins = gateway_origins
+        folder = files("presence_actors.edge") / "page"
+        self._bodies = {name: (folder / name).read_bytes() for name in _TYPES | _CLIENT}
+        self._tags = {name: hashlib.sha256(self._bodies[name]).hexdigest()[:16] for name in _CLIENT}
+
+    async def page_file(self, request: web.Request) -> web.Response:
+        """Answer with the page, or with the file of it that the path names."""
+        name = request.match_info.get("name", "index.html")
+        if name not in _TYPES:
+            raise web.HTTPNotFound
+        origins = sorted(self._gateway_origins())
+        gateways = "".join(f" {one} ws{one.removeprefix('http')}" for one in origins)
         headers = {**_HEADERS, "Content-Security-Policy": _POLICY.format(gateways=gateways)}
         return web.Response(
-            body=contents[name], content_type=_TYPES[name], charset="utf-8", headers=headers
+            body=self._bodies[name], content_type=_TYPES[name], charset="utf-8", headers=headers
         )
 
-    async def index(_request: web.Request) -> web.Response:
-        return send("index.html")
-
-    async def static(request: web.Request) -> web.Response:
-        name = request.match_info["name"]
-        if name not in contents:
-            raise web.HTTPNotFound
-        return send(name)
-
-    return [
-        web.get("/", index),
-        web.get("/static/{name}", static),
-        *(web.get(f"/v1/{name}", _client_file(name)) for name in _CLIENT),
-    ]
-
-
-def _client_file(name: str) -> Callable[[web.Request], Awaitable[web.Response]]:
-    body = (files("presence_actors.edge") / "page" / name).read_bytes()
-    tag = hashlib.sha256(body).hexdigest()[:16]
-
-    async def send(request: web.Request) -> web.Response:
-        cached_tags = [one.value for one in request.if_none_match or ()]
-        if tag in cached_tags or "*" in cached_tags:
+    async def client_file(self, request: web.Request) -> web.Response:
+        """Answer with the JavaScript client or its types, or with 304 if the caller has them."""
+        name = request.path.rpartition("/")[2]
+        body, tag = self._bodies[name], self._tags[name]
+        if any(one.value in (tag, "*") for one in request.if_none_match or ()):
             response = web.Response(status=304, headers=_CLIENT_HEADERS)
         else:
             response = web.Response(
@@ -85,5 +78,3 @@ def _client_file(name: str) -> Callable[[web.Request], Awaitable[web.Response]]:
             response.enable_compression()
         response.etag = tag
         return response
-
-    return send

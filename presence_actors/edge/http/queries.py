@@ -1,35 +1,142 @@
-"""Serves queries of rooms and users as JSON over HTTP.
+"""Serves reads of rooms and users: as queries, which may wait for a change, and as event streams.
 
-Errors are ``{"code": ..., "message": ...}`` with the same codes as on the WebSocket.
+A stream is a connection on which the client only receives. Its server-sent events go straight to
+the transport, as on a WebSocket, so a slow reader delays no other client.
 """
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+from functools import partial
+from typing import Final
+from urllib.parse import unquote_plus
 
 import msgspec
-from aiohttp import web
+from aiohttp import HttpVersion11, web
+from multidict import MultiMapping
 
+from presence_actors.core.commands import CheckAccess
 from presence_actors.core.effects import Answer
+from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import UserId
-from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.core.limits import (
+    QUERY_ENTRIES_MAX,
+    QUERY_TOPICS_MAX,
+    SUBSCRIPTIONS_PER_CONNECTION_MAX,
+)
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, StatusFrame, Sub
+from presence_actors.edge.driver.connection import TransportConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.driver.pending_requests import QueryOptions
-from presence_actors.edge.http.authorization import (
-    EVENTS,
+from presence_actors.edge.http.calls import (
+    PERMIT,
     PERMIT_HEADER,
-    Authorizer,
-    CorsPolicy,
+    TOKEN,
+    Call,
+    RequestRefused,
+    only,
     raise_refusal,
 )
-from presence_actors.edge.http.event_streams import EventStreams
-from presence_actors.edge.http.openapi import document
-from presence_actors.edge.http.parameters import query_options_of, segment, users_of
 from presence_actors.edge.http.responses import HEADERS, ErrorResponse, answer, encode
 from presence_actors.errors import Unavailable
-from presence_actors.wire.validation import room_topic
+from presence_actors.wire.event_stream import (
+    BEAT,
+    EventAdapter,
+    close_event,
+    retry_event,
+    retry_later_stream,
+)
+from presence_actors.wire.http_bodies import duration_ms_of, is_ref
+from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
+from presence_actors.wire.validation import (
+    USER,
+    FrameRefused,
+    identifier,
+    room_topic,
+    split_watched,
+)
 
-__all__ = ["RestApi"]
+__all__ = ["Stale", "Users", "room", "statuses", "stream"]
+
+#: The longest wait of a long poll, shorter than the read timeout of proxies.
+_WAIT_MS_MAX: Final = 55_000
+#: The reconnect delay after a lost stream. Readers add no jitter of their own, so those of a
+#: gateway that stops reconnect together.
+_RETRY_MS: Final = 2_000
+#: The reconnect delay if the gateway is full or draining.
+_BUSY_RETRY_MS: Final = 5_000
+#: The longest heartbeat interval. A reader that allows 5 s of silence tolerates one late heartbeat.
+_BEAT_MS_MAX: Final = 2_000
+_MEDIA_TYPE: Final = "text/event-stream"
+_STREAM_HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Type": f"{_MEDIA_TYPE}; charset=utf-8",
+    "X-Accel-Buffering": "no",
+    "X-Content-Type-Options": "nosniff",
+}
+_ADAPTER: Final = EventAdapter()
+
+# --- queries -------------------------------------------------------------------------------------
+
+
+class Users(msgspec.Struct, frozen=True):
+    """The statuses of the requested users, in request order."""
+
+    users: list[StatusFrame]
+    cursor: str | None
+
+
+class Stale(msgspec.Struct, frozen=True):
+    """An error for data that is too stale or not loaded yet, with its quality and time."""
+
+    code: str
+    message: str
+    quality: str
+    as_of: int | None
+
+
+async def room(call: Call) -> web.Response:
+    """Answer with a page of a room's entries, or with the changes since a cursor."""
+    topic = room_topic(call.request.match_info["topic"])
+    options = _options_of(call.request.query, paged=True)
+    result = await _query(call, [topic], [], options)
+    if not result.topics:
+        raise Unavailable(what="no answer", where=topic, retry_after_ms=1_000)
+    (page,) = result.topics
+    if result.stale:
+        return _too_stale(topic, page.quality, page.as_of)
+    if options.cursor is not None:
+        return answer(page)
+    return _conditional_response(
+        call.request, page, _tag(msgspec.structs.replace(page, cursor=None))
+    )
+
+
+async def statuses(call: Call) -> web.Response:
+    """Answer with the statuses of users."""
+    options = _options_of(call.request.query, paged=False, beside=("ids",))
+    result = await _query(call, [], _users_of(call.request), options)
+    if result.stale:
+        oldest = min((user.as_of for user in result.users if user.as_of), default=None)
+        return _too_stale("the users", "partial" if oldest else "starting", oldest)
+    body = Users(result.users, result.cursor)
+    return _conditional_response(call.request, body, _tag(result.users))
+
+
+async def _query(call: Call, topics: list[str], users: list[UserId], options: _Options) -> Answer:
+    """Return what the caller may see of these rooms and users."""
+    event = partial(
+        QueryReceived,
+        namespace=call.identity.namespace,
+        topics=topics,
+        users=users,
+        identity=call.identity,
+        permits=call.permits(),
+        **msgspec.structs.asdict(options),
+    )
+    result = await call.driver.requests.ask(Answer, event, wait_ms=options.wait_ms)
+    raise_refusal(result.refusal)
+    return result
 
 
 def _tag(body: object) -> str:
@@ -40,10 +147,8 @@ def _tag(body: object) -> str:
     return f'W/"{hashlib.blake2b(encode(body), digest_size=12).hexdigest()}"'
 
 
-def _conditional_response(request: web.Request, body: object, tag: str | None) -> web.Response:
+def _conditional_response(request: web.Request, body: object, tag: str) -> web.Response:
     """Return the body, or 304 if If-None-Match matches the tag."""
-    if tag is None:
-        return answer(body)
     vary = f"Authorization, {PERMIT_HEADER}"
     headers = {"ETag": tag, "Cache-Control": "private, no-cache", "Vary": vary}
     cached_tags = ",".join(request.headers.getall("If-None-Match", []))
@@ -69,82 +174,251 @@ def _too_stale(what: str, quality: str, as_of: int | None) -> web.Response:
     )
 
 
-class RestApi:
-    """Serves the read-only routes.
+# --- event streams -------------------------------------------------------------------------------
+
+
+async def stream(call: Call) -> web.StreamResponse:
+    """Serve one stream until either side ends it.
+
+    Raises:
+        FrameRefused: The request names no topics or users, too many, or invalid ones.
+        RequestRefused: The token is revoked, or does not open all topics and users.
+        Unavailable: The gateway is refusing connections, and `Accept` lacks text/event-stream.
+    """
+    request, driver = call.request, call.driver
+    sub = _subscription_of(request)
+    permits = call.permits()
+    # This turns a refusal into an HTTP status. The machine checks the subscription again.
+    watched = [*sub.topics, *(USER + user for user in sub.users)]
+    await call.check_access(CheckAccess(topics=watched), permits)
+    address = request.remote or ""
+    full = driver.refusal(address)
+    if full is not None:
+        return _retry_later(driver, request, ErrorCode.UNAVAILABLE, full)
+    over = driver.abuse.connect(address)
+    if over is not None:
+        driver.abuse.report_address(over.name, address)
+        if _MEDIA_TYPE not in request.headers.get("Accept", ""):
+            raise RequestRefused(over.err)
+        return _retry_later(driver, request, over.err.code, over.err.message)
+    response = web.StreamResponse(headers=_STREAM_HEADERS)
+    await response.prepare(request)
+    transport = request.transport
+    if transport is None:
+        return response
+    conn = _EventConn(transport, chunked=request.version >= HttpVersion11)
+    conn.write(retry_event(_RETRY_MS))
+    conn.flush()
+    connection = driver.opened_watcher(
+        conn, adapter=_ADAPTER, identity=call.identity, address=address, sub=sub, permits=permits
+    )
+    try:
+        await _keep_alive(conn, min(call.api.beat_ms, _BEAT_MS_MAX))
+    finally:
+        driver.closed(connection)
+    await _finish(response, conn, driver.limits.close_ms)
+    return response
+
+
+def _retry_later(
+    driver: GatewayDriver, request: web.Request, code: ErrorCode, reason: str
+) -> web.Response:
+    """Return a response that makes the reader reconnect in its own retry slot."""
+    if _MEDIA_TYPE not in request.headers.get("Accept", ""):
+        raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
+    driver.refusals.note(code, cause=reason if code is ErrorCode.UNAVAILABLE else "")
+    retry_ms = _BUSY_RETRY_MS + driver.admission.assign_retry()
+    return web.Response(
+        body=retry_later_stream(retry_ms, CloseCode.BUSY, reason), headers=_STREAM_HEADERS
+    )
+
+
+async def _keep_alive(conn: _EventConn, beat_ms: int) -> None:
+    """Send heartbeats until the gateway ends the stream. A disconnect cancels this."""
+    while not conn.ended.is_set():
+        try:
+            async with asyncio.timeout(beat_ms / 1_000):
+                await conn.ended.wait()
+        except TimeoutError:
+            conn.write(BEAT)
+            conn.flush()
+
+
+async def _finish(response: web.StreamResponse, conn: _EventConn, close_ms: int) -> None:
+    try:
+        async with asyncio.timeout(close_ms / 1_000):
+            await response.write_eof()
+    except (TimeoutError, ConnectionError):
+        conn.abort()
+
+
+class _EventConn(TransportConn):
+    """One client's stream; see `Conn`."""
+
+    def __init__(self, transport: asyncio.Transport, *, chunked: bool) -> None:
+        super().__init__(transport)
+        self._chunked = chunked
+        self._buffered: list[bytes] = []
+        #: Set when the stream is to end.
+        self.ended = asyncio.Event()
+
+    def write(self, data: bytes, *, binary: bool = False) -> None:  # noqa: ARG002  # text only
+        """Buffer an event."""
+        self._buffered.append(data)
+
+    def flush(self) -> None:
+        """Write the buffered events to the transport as one chunk."""
+        buffered, self._buffered = self._buffered, []
+        if not buffered or self.ended.is_set() or self._transport.is_closing():
+            return
+        data = b"".join(buffered)
+        self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data)
+
+    def close(self, code: int, reason: str) -> None:
+        """Send the close code and reason, and end the stream."""
+        if code == CloseCode.DRAIN:
+            # Otherwise up to 6 s would pass between two heartbeats, and the reader would doubt.
+            self.write(BEAT)
+        self.write(close_event(code, reason))
+        self.flush()
+        self.ended.set()
+
+
+# --- parameters ----------------------------------------------------------------------------------
+
+
+class _Options(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of `QueryReceived` that the parameters set."""
+
+    cursor: str | None
+    wait_ms: int
+    max_staleness_ms: int | None
+    limit: int
+    after: str
+
+
+def _options_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()) -> _Options:
+    """Parse the options of a query.
 
     Args:
-        driver: Runs the queries.
-        authorizer: Checks tokens and scopes.
-        origins: The CORS policy.
-        beat_ms: The heartbeat interval of event streams.
+        query: The query parameters.
+        paged: Whether the response can be paginated.
+        beside: Further allowed parameters, which may be repeated and are not parsed here.
+
+    Raises:
+        FrameRefused: A parameter is unknown, repeated or invalid.
     """
-
-    def __init__(
-        self,
-        driver: GatewayDriver,
-        authorizer: Authorizer,
-        origins: CorsPolicy,
-        *,
-        beat_ms: int,
-    ) -> None:
-        self._driver = driver
-        self._authorizer = authorizer
-        self._origins = origins
-        self._streams = EventStreams(driver, authorizer, beat_ms=beat_ms)
-
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes to serve."""
-        readers = {
-            f"/v1/topics/{segment('topic')}": self._topic,
-            "/v1/users": self._users,
-            EVENTS: self._streams.serve,
-        }
-        return [
-            web.get("/v1/openapi.json", self._openapi),
-            *(
-                # No HEAD for streams: the response would have no body and never end.
-                web.get(path, self._authorizer.for_reads(reader), allow_head=path != EVENTS)
-                for path, reader in readers.items()
-            ),
-            *(web.options(path, self._origins.preflight) for path in readers),
-        ]
-
-    async def _openapi(self, _request: web.Request) -> web.Response:
-        return answer(document())
-
-    async def _query(
-        self,
-        request: web.Request,
-        identity: Identity,
-        topics: list[str],
-        users: list[UserId],
-        options: QueryOptions,
-    ) -> Answer:
-        permits = self._authorizer.permits_of(request, identity)
-        result = await self._driver.query(
-            identity.namespace, topics, users, options, identity=identity, permits=permits
+    known = ("cursor", "wait", "max_staleness", *(("limit", "page") if paged else ()))
+    only(query, known=(*beside, *known), repeated=beside)
+    values = {name: query[name] for name in known if name in query}
+    cursor = _cursor_of(values.get("cursor"))
+    if "wait" in values and cursor is None:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            "wait requires a cursor: give the last response's cursor, so that nothing is missed",
         )
-        raise_refusal(result.refusal)
-        return result
+    if "page" in values and cursor is not None:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give either page or cursor, not both")
+    after = values.get("page", "")
+    if after and not is_ref(after):
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, 'page is invalid; give the value of "next" from a response'
+        )
+    stale = values.get("max_staleness")
+    return _Options(
+        cursor=cursor,
+        wait_ms=0
+        if "wait" not in values
+        else _duration("wait", values["wait"], max_ms=_WAIT_MS_MAX),
+        max_staleness_ms=None if stale is None else _duration("max_staleness", stale),
+        limit=_limit(values.get("limit")),
+        after=after,
+    )
 
-    async def _topic(self, request: web.Request, identity: Identity) -> web.Response:
-        topic = room_topic(request.match_info["topic"])
-        options = query_options_of(request.query, paged=True)
-        result = await self._query(request, identity, [topic], [], options)
-        if not result.topics:
-            raise Unavailable(what="no answer", where=topic, retry_after_ms=1_000)
-        (room,) = result.topics
-        if result.stale:
-            return _too_stale(topic, room.quality, room.as_of)
-        tag = _tag(msgspec.structs.replace(room, cursor=None))
-        return _conditional_response(request, room, tag if options.cursor is None else None)
 
-    async def _users(self, request: web.Request, identity: Identity) -> web.Response:
-        options = query_options_of(request.query, paged=False, beside=("ids",))
-        users = users_of(request)
-        result = await self._query(request, identity, [], users, options)
-        if result.stale:
-            oldest = min((user.as_of for user in result.users if user.as_of), default=None)
-            return _too_stale("the users", "partial" if oldest else "starting", oldest)
-        body = {"users": result.users, "cursor": result.cursor}
-        return _conditional_response(request, body, _tag(result.users))
+def _users_of(request: web.BaseRequest) -> list[UserId]:
+    """Return the users in ``?ids=alice,bob&ids=carol``, without duplicates.
+
+    Raises:
+        FrameRefused: There are no users, too many, or an invalid name.
+    """
+    named = _named_in(request, "ids")
+    if not named:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "name at least one user: ?ids=alice,bob")
+    if len(named) > QUERY_TOPICS_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"{len(named)} users; at most {QUERY_TOPICS_MAX} are allowed"
+        )
+    users = [identifier(name, what=f"ids[{index}]") for index, name in enumerate(named)]
+    return [UserId(user) for user in dict.fromkeys(users)]
+
+
+def _subscription_of(request: web.Request) -> Sub:
+    query = request.query
+    repeated = ("topics", "users", PERMIT)
+    only(query, known=(*repeated, "cursor", TOKEN), repeated=repeated)
+    topics, users = split_watched(_named_in(request, "topics"), _named_in(request, "users"))
+    count = len(topics) + len(users)
+    if not count:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            "name at least one room or user: ?topics=lobby,design&users=alice",
+        )
+    if count > SUBSCRIPTIONS_PER_CONNECTION_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY,
+            f"{count} topics and users; at most {SUBSCRIPTIONS_PER_CONNECTION_MAX} are allowed",
+        )
+    last = request.headers.get("Last-Event-ID") or query.get("cursor") or None
+    return Sub(topics=topics, users=users, cursor=_cursor_of(last, what="Last-Event-ID"))
+
+
+def _named_in(request: web.BaseRequest, parameter: str) -> list[str]:
+    """Return the names in a comma-separated parameter that may be repeated.
+
+    A comma written as `%2C` is part of a name.
+    """
+    pairs = (pair.partition("=") for pair in request.rel_url.raw_query_string.split("&"))
+    return [
+        unquote_plus(name)
+        for key, _, names in pairs
+        if unquote_plus(key) == parameter
+        for name in names.split(",")
+    ]
+
+
+def _cursor_of(text: str | None, *, what: str = "cursor") -> str | None:
+    """Check the length of a cursor and return the cursor.
+
+    Raises:
+        FrameRefused: The cursor is too long.
+    """
+    if text is not None and len(text) > CURSOR_CHARACTERS_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_LONG,
+            f"{what} has {len(text)} characters; at most {CURSOR_CHARACTERS_MAX} are allowed",
+        )
+    return text
+
+
+def _duration(name: str, text: str, *, max_ms: int | None = None) -> int:
+    span_ms = duration_ms_of(name, text)
+    if max_ms is not None and span_ms > max_ms:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"{name} is {span_ms} ms; at most {max_ms} ms are allowed"
+        )
+    return span_ms
+
+
+def _limit(text: str | None) -> int:
+    if text is None:
+        return QUERY_ENTRIES_MAX
+    is_short = len(text) <= len(str(QUERY_ENTRIES_MAX))
+    if (
+        not (is_short and text.isascii() and text.isdigit())
+        or not 1 <= int(text) <= QUERY_ENTRIES_MAX
+    ):
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"limit = {text[:40]!r}: must be 1 to {QUERY_ENTRIES_MAX}"
+        )
+    return int(text)

@@ -1,4 +1,4 @@
-"""Builds JSON responses, including errors."""
+"""Builds JSON responses. Errors have the same codes as on the WebSocket."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from presence_actors.core.grants import Action
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["HEADERS", "ErrorResponse", "answer", "encode", "failure", "refusal"]
+__all__ = ["HEADERS", "ErrorResponse", "Failure", "answer", "encode", "failure", "refusal"]
 
 _ENCODER: Final = msgspec.json.Encoder()
 _UNAUTHORIZED: Final = 401
@@ -27,6 +28,16 @@ _STATUSES: Final = {
 _RETRIED: Final = (429, 503)
 #: The headers of every JSON response.
 HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """An error, with a machine-readable code and a human-readable message."""
+
+    code: str
+    message: str
+    #: For a missing permission: the topic, and the action that is not allowed there.
+    target: str | None = None
+    action: Action | None = None
 
 
 class ErrorResponse(web.Response):

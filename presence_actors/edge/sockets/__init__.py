@@ -1,5 +1,5 @@
 """Accepts TCP connections and upgrades them to WebSockets.
 
-Follow a connection through `acceptor.py`, `port_router.py` and `picows_connection.py`. The picows
-and aiohttp bindings must both follow RFC 6455; see `tests/integration/edge/test_conformance.py`.
+Follow a connection through `listener.py`, `upgrades.py` and `picows_connection.py`. The picows and
+aiohttp bindings must both follow RFC 6455; see `tests/integration/edge/test_conformance.py`.
 """

@@ -11,37 +11,33 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from aiohttp import WebSocketError, WSCloseCode, WSMsgType, web
 
-from presence_actors.edge.driver.connection import FlushOnlyConn
+from presence_actors.edge.driver.connection import TransportConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.sockets.frames import (
+from presence_actors.edge.sockets.websocket import (
     BINARY,
     CLOSE,
+    DISCARD_MS,
     TEXT,
     TOO_BIG,
+    Admitted,
     data_frame,
     truncate_reason,
 )
-from presence_actors.edge.sockets.upgrade import Admitted
 
 __all__ = ["AiohttpConn", "serve_socket"]
 
-#: How long input is read and discarded after an oversized frame. If the socket were closed at once,
-#: the client's kernel would discard the close frame too.
-_DISCARD_MS: Final = 500
 
-
-class AiohttpConn(FlushOnlyConn):
+class AiohttpConn(TransportConn):
     """One client's WebSocket; see `Conn`. aiohttp writes control frames to the same transport."""
 
     def __init__(
         self, socket: web.WebSocketResponse, transport: asyncio.Transport, *, close_ms: int
     ) -> None:
+        super().__init__(transport)
         self._socket = socket
-        self._transport = transport
         self._close_ms = close_ms
         self._buffered: list[bytes] = []
         self._closing: asyncio.Task[None] | None = None
@@ -64,20 +60,6 @@ class AiohttpConn(FlushOnlyConn):
             self.flush()
             self._closing = asyncio.get_running_loop().create_task(self._close(code, reason))
 
-    def abort(self) -> None:
-        """Drop the connection and discard unsent data."""
-        self._transport.abort()
-
-    @property
-    def is_backed_up(self) -> bool:
-        """Whether any data is unsent."""
-        return self._transport.get_write_buffer_size() > 0
-
-    @property
-    def unsent_bytes(self) -> int:
-        """The size of the transport's write buffer."""
-        return self._transport.get_write_buffer_size()
-
     async def closed(self) -> None:
         """Wait for `close` to complete, if it was called."""
         if self._closing is not None:
@@ -99,7 +81,7 @@ class AiohttpConn(FlushOnlyConn):
         """Close while an oversized frame is still arriving."""
         if not self._transport.is_closing():
             self._transport.write(data_frame(CLOSE, code.to_bytes(2, "big") + message))
-            await asyncio.sleep(_DISCARD_MS / 1_000)
+            await asyncio.sleep(DISCARD_MS / 1_000)
             self._transport.close()
 
 

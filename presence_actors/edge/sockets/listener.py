@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import functools
+import errno
 import ipaddress
 import logging
 import socket
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, cast
 
 from presence_actors.config import parse_network
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.edge.driver.admission import Lane
 from presence_actors.edge.driver.arrivals import FairQueue
-from presence_actors.edge.sockets.upgrade import (
+from presence_actors.edge.sockets.websocket import (
     Admitted,
     SocketRequest,
     UpgradeCheck,
@@ -26,10 +26,12 @@ from presence_actors.edge.sockets.upgrade import (
     may_be_upgrade,
     read_upgrade,
 )
+from presence_actors.errors import UsageError
+from presence_actors.runtime.tcp import limit_unacknowledged
 
-__all__ = ["FORWARDED_FOR", "Acceptor", "PortRouter", "Proxies"]
+__all__ = ["FORWARDED_FOR", "Acceptor", "PortRouter", "Proxies", "listen"]
 
-# Finds the address of a client behind trusted proxies.
+_log = logging.getLogger(__name__)
 
 #: The header in which a proxy reports the client's address.
 FORWARDED_FOR: Final = "X-Forwarded-For"
@@ -37,89 +39,81 @@ FORWARDED_FOR: Final = "X-Forwarded-For"
 #: The size of the cache of address lookups. Proxies are few, and their addresses recur.
 _CACHED_MAX: Final = 1_024
 
-
-class Proxies:
-    """The trusted proxies in front of a gateway. Loopback is always trusted.
-
-    Args:
-        networks: Further trusted networks, such as ``10.0.0.0/8``.
-
-    Raises:
-        ConfigError: A network is invalid.
-    """
-
-    def __init__(self, networks: Collection[str] = ()) -> None:
-        self._networks = [parse_network("proxies", text) for text in networks]
-        self._is_trusted = functools.lru_cache(maxsize=_CACHED_MAX)(self._look_up)
-
-    def client(self, peer: str | None, forwarded: Iterable[str]) -> str:
-        """Return the client's address, or an empty string if no trusted source reports it.
-
-        Each proxy appends the address of its peer. So the client is the last entry that is not a
-        trusted proxy, and earlier entries may be forged. An IPv6 client can use any address in its
-        /64, so that network is returned.
-
-        Args:
-            peer: The remote address of the connection.
-            forwarded: The values of all `FORWARDED_FOR` headers, in order.
-
-        >>> proxies = Proxies(["10.0.0.0/8"])
-        >>> proxies.client("192.0.2.7", ["198.51.100.1"]), proxies.client("10.0.0.5", [])
-        ('192.0.2.7', '')
-        >>> proxies.client("10.0.0.5", ["198.51.100.1, 192.0.2.7, 10.0.0.4"])
-        '192.0.2.7'
-        """
-        address = _bare(peer or "")
-        entries = ",".join(forwarded).split(",")
-        while address and self._is_trusted(address):
-            address = _bare(entries.pop()) if entries else ""
-        return _network_of(address) if ":" in address else address
-
-    def _look_up(self, address: str) -> bool:
-        found = ipaddress.ip_address(address)
-        if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped is not None:
-            found = found.ipv4_mapped
-        return found.is_loopback or any(found in network for network in self._networks)
-
-
-def _network_of(address: str) -> str:
-    """Return the /64 of an IPv6 address, or the IPv4 address that it stands for."""
-    found = ipaddress.IPv6Address(address)
-    return str(found.ipv4_mapped or ipaddress.IPv6Network((int(found), 64), strict=False))
-
-
-def _bare(entry: str) -> str:
-    """Return an entry's address without the port that some proxies add; empty if invalid."""
-    text = entry.strip()
-    for candidate in (text, text.rpartition(":")[0].removeprefix("[").removesuffix("]")):
-        try:
-            return str(ipaddress.ip_address(candidate))
-        except ValueError:
-            continue
-    return ""
-
-
-# Accepts a limited number of connections per iteration of the event loop.
-#
-# In a storm thousands of connections are pending. Accepting one is cheap, but its request,
-# handshake, hello and welcome cost a few tenths of a millisecond. Accepting all at once would stall
-# open connections for seconds. The built-in servers offer no setting for this: asyncio accepts all
-# at once, and uvloop one per iteration, however short the iteration is.
-#
-# Pending connections stay in the kernel's queue, where they cost this process nothing. But their
-# clients time out there without a retry delay, so the queue moves even if iterations are long.
-
-_log = logging.getLogger(__name__)
-
 #: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
 _PER_S: Final = 4_000
 _PER_TURN_MAX: Final = 160
 
+#: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
+#: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.
+_BACKLOG: Final = 4_096
+#: SO_SNDBUF. The kernel hides up to twice this much of a client's backlog, and by default 3 MB.
+_SEND_BUFFER_BYTES: Final = 64 * 1024
+#: Time for the head of the first request to arrive. Beyond: the connection is aborted.
+_HEAD_MS: Final = 10_000
+#: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
+#: It takes no retry slot, since few WebSocket clients can read the header.
+_BUSY: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n"
+    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
+)
+#: Called with the transport, the WebSocket key, the data after the request, and the admission.
+TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
+
+
+def listen(host: str, port: int, *, ack_timeout_ms: int) -> socket.socket:
+    """Return a listening socket.
+
+    Args:
+        host: The address to bind.
+        port: The port to bind.
+        ack_timeout_ms: How long the kernel waits for a client to acknowledge data. Leases decide
+            when a client is gone, so this equals the longest lease.
+
+    Raises:
+        UsageError: The address cannot be resolved or bound.
+    """
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    except OSError as error:
+        raise UsageError(
+            f"host {host!r} is not an address of this machine ({error.strerror})",
+            remedy="give an address such as 127.0.0.1",
+        ) from error
+    # IPv4 first: "localhost" is both, and clients try 127.0.0.1 before anything else.
+    family, kind, protocol, _, address = min(found, key=lambda entry: entry[0])
+    listener = socket.socket(family, kind, protocol)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
+        limit_unacknowledged(listener, ack_timeout_ms)
+        listener.bind(address)
+        listener.listen(_BACKLOG)
+    except OSError as error:
+        listener.close()
+        if error.errno == errno.EADDRINUSE:
+            raise UsageError(
+                f"port {port} is taken on {host}", remedy="choose another with --port"
+            ) from error
+        raise UsageError(
+            f"cannot listen on {host} port {port} ({error.strerror})",
+            remedy="choose another address or port with --host and --port",
+        ) from error
+    listener.settimeout(0)
+    return listener
+
 
 class Acceptor:
-    """Accepts connections on a listening socket.
+    """Accepts a limited number of connections per iteration of the event loop.
+
+    In a storm thousands of connections are pending. Accepting one is cheap, but its request,
+    handshake, hello and welcome cost a few tenths of a millisecond. Accepting all at once would
+    stall open connections for seconds. The built-in servers offer no setting for this: asyncio
+    accepts all at once, and uvloop one per iteration, however short the iteration is.
+
+    Pending connections stay in the kernel's queue, where they cost this process nothing. But their
+    clients time out there without a retry delay, so the queue moves even if iterations are long.
 
     Args:
         listener: A non-blocking socket that is already listening. Closed by `close`.
@@ -191,27 +185,12 @@ class Acceptor:
             accepted.close()
 
 
-# Shares one port between WebSockets and HTTP by routing each connection on its first request.
-#
-# An admitted WebSocket upgrade goes to picows. Everything else, including a refused upgrade, is
-# replayed unchanged to aiohttp, which implements all of HTTP. The router waits for a complete
-# request head, and aborts a connection that stalls within it.
-
-#: Time for the head of the first request to arrive. Beyond: the connection is aborted.
-_HEAD_MS: Final = 10_000
-#: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
-#: It takes no retry slot, since few WebSocket clients can read the header.
-_BUSY: Final = (
-    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n"
-    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
-)
-
-#: Called with the transport, the WebSocket key, the data after the request, and the admission.
-TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
-
-
 class PortRouter:
-    """The protocol factory for accepted connections.
+    """The protocol factory that routes each accepted connection on its first request.
+
+    An admitted WebSocket upgrade goes to picows. Everything else, including a refused upgrade, is
+    replayed unchanged to aiohttp, which implements all of HTTP. The router waits for a complete
+    request head, and aborts a connection that stalls within it.
 
     Args:
         checks: The upgrade check for each WebSocket path.
@@ -384,3 +363,64 @@ class _Unrouted(asyncio.BufferedProtocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+
+class Proxies:
+    """The trusted proxies in front of a gateway. Loopback is always trusted.
+
+    Args:
+        networks: Further trusted networks, such as ``10.0.0.0/8``.
+
+    Raises:
+        ConfigError: A network is invalid.
+    """
+
+    def __init__(self, networks: Collection[str] = ()) -> None:
+        self._networks = [parse_network("proxies", text) for text in networks]
+        self._is_trusted = lru_cache(maxsize=_CACHED_MAX)(self._look_up)
+
+    def client(self, peer: str | None, forwarded: Iterable[str]) -> str:
+        """Return the client's address, or an empty string if no trusted source reports it.
+
+        Each proxy appends the address of its peer. So the client is the last entry that is not a
+        trusted proxy, and earlier entries may be forged. An IPv6 client can use any address in its
+        /64, so that network is returned.
+
+        Args:
+            peer: The remote address of the connection.
+            forwarded: The values of all `FORWARDED_FOR` headers, in order.
+
+        >>> proxies = Proxies(["10.0.0.0/8"])
+        >>> proxies.client("192.0.2.7", ["198.51.100.1"]), proxies.client("10.0.0.5", [])
+        ('192.0.2.7', '')
+        >>> proxies.client("10.0.0.5", ["198.51.100.1, 192.0.2.7, 10.0.0.4"])
+        '192.0.2.7'
+        """
+        address = _bare(peer or "")
+        entries = ",".join(forwarded).split(",")
+        while address and self._is_trusted(address):
+            address = _bare(entries.pop()) if entries else ""
+        return _network_of(address) if ":" in address else address
+
+    def _look_up(self, address: str) -> bool:
+        found = ipaddress.ip_address(address)
+        if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped is not None:
+            found = found.ipv4_mapped
+        return found.is_loopback or any(found in network for network in self._networks)
+
+
+def _network_of(address: str) -> str:
+    """Return the /64 of an IPv6 address, or the IPv4 address that it stands for."""
+    found = ipaddress.IPv6Address(address)
+    return str(found.ipv4_mapped or ipaddress.IPv6Network((int(found), 64), strict=False))
+
+
+def _bare(entry: str) -> str:
+    """Return an entry's address without the port that some proxies add; empty if invalid."""
+    text = entry.strip()
+    for candidate in (text, text.rpartition(":")[0].removeprefix("[").removesuffix("]")):
+        try:
+            return str(ipaddress.ip_address(candidate))
+        except ValueError:
+            continue
+    return ""

@@ -1,4 +1,8 @@
-"""Serves WebSocket connections with picows, which does little more than parse frames."""
+"""Serves WebSocket connections with picows, which does little more than parse frames.
+
+This module adds fragmented messages, the check of reserved bits, the closing handshake, pings to
+silent clients, and a delayed close that lets the client read the close frame.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Final, Protocol
+from typing import Final
 
 from multidict import CIMultiDict
 from picows import (
@@ -24,24 +28,18 @@ from picows.picows import WSProtocol  # type: ignore[attr-defined]  # not in its
 from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.connection import Conn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.sockets.frames import (
+from presence_actors.edge.sockets.websocket import (
     BINARY,
     CLOSE,
+    DISCARD_MS,
     TEXT,
     TOO_BIG,
+    Admitted,
     data_frame,
     truncate_reason,
 )
-from presence_actors.edge.sockets.upgrade import Admitted
 
-__all__ = ["PicowsConn", "PicowsShim", "PicowsSockets", "protocol_of", "request_of"]
-
-# Sets up picows with a substitute transport, logger and upgrade request.
-#
-# picows closes a connection 10 ms after a protocol error. With unread input, the kernel would then
-# discard the close frame too. So picows gets a transport that ignores `close`, and a logger that
-# reports the error to the connection first. It also gets a synthetic request, because the client's
-# request has already been parsed and admitted.
+__all__ = ["PicowsConn", "PicowsSockets"]
 
 _log = logging.getLogger(__name__)
 
@@ -55,130 +53,9 @@ _SWITCHING: Final = (
     b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
 )
 
-
-class ProtocolErrorHandler(Protocol):
-    """Receives the protocol errors that picows detects."""
-
-    def on_protocol_error(self, code: int, reason: str) -> None:
-        """Handle an invalid frame, given the close code and reason."""
-        ...
-
-
-def request_of(key: str) -> bytes:
-    """Return a minimal upgrade request for picows to answer.
-
-    picows would refuse some valid requests, including Firefox's.
-    """
-    return _REQUEST % key.encode()
-
-
-class PicowsShim:
-    """Acts as transport, socket and logger for picows, and ignores `close`."""
-
-    __slots__ = ("_conn", "_wire", "get_write_buffer_size", "write")
-
-    def __init__(self, wire: asyncio.Transport, conn: ProtocolErrorHandler) -> None:
-        self._wire = wire
-        self._conn = conn
-        # Bound directly to the transport, because they are called for every frame.
-        self.write = wire.write
-        self.get_write_buffer_size = wire.get_write_buffer_size
-
-    def get_extra_info(self, name: str) -> object:
-        """Delegate to the transport, but return this object as the socket."""
-        return self if name == "socket" else self._wire.get_extra_info(name)
-
-    def fileno(self) -> int:
-        """Return the socket's file descriptor."""
-        number: int = self._wire.get_extra_info("socket").fileno()
-        return number
-
-    def setsockopt(self, *_option: int) -> None:
-        """Ignore the option: picows would have every packet acknowledged immediately.
-
-        That nearly doubles the packets where a reply could carry the acknowledgement. The other
-        option, TCP_NODELAY, is already set by the event loop.
-        """
-
-    def getsockopt(self, *_option: int) -> int:
-        """Return 0. picows uses the value only in a log message that is discarded."""
-        return 0
-
-    def close(self) -> None:
-        """Do nothing. `PicowsConn` closes later, so that the client can read the close frame."""
-
-    def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the name in `logging.Logger`
-        """Enable errors only."""
-        return level >= logging.ERROR
-
-    def error(self, message: str, *values: object) -> None:
-        """Pass the close code and reason of a protocol error to the connection; log the rest."""
-        match values:
-            case ((WSCloseCode() as code, reason), *_):
-                self._conn.on_protocol_error(int(code.value), str(reason))
-            case _:
-                _log.error(message, *values)
-
-    def exception(self, message: str, *values: object) -> None:
-        """Log an internal error."""
-        _log.exception(message, *values)
-
-    def info(self, _message: str, *_values: object) -> None:
-        """Discard the message."""
-
-    debug = warning = info
-
-
-class _Switching(WSUpgradeResponse):
-    """The 101 response to an upgrade. picows adds the accept key to its headers."""
-
-    __slots__ = ()
-
-    def __init__(self, subprotocol: str | None) -> None:
-        self.status = HTTPStatus.SWITCHING_PROTOCOLS
-        self.headers = CIMultiDict()
-        if subprotocol is not None:
-            self.headers["Sec-WebSocket-Protocol"] = subprotocol
-
-    def to_bytes(self) -> bytearray:
-        """Serialise the response."""
-        lines = [f"{name}: {value}\r\n" for name, value in self.headers.items()]
-        return bytearray(b"%b%b\r\n" % (_SWITCHING, "".join(lines).encode()))
-
-
-def protocol_of(conn: WSListener, shim: PicowsShim, admitted: Admitted) -> WSProtocol:
-    """Return the picows protocol for a connection. Feed it `request_of(key)` first."""
-    response = _Switching(admitted.protocol)
-    return WSProtocol(
-        None,  # host and port (client side only)
-        None,  # path (client side only)
-        False,  # noqa: FBT003  # is_client_side
-        lambda _request: WSUpgradeResponseWithListener(response, conn),
-        shim,  # logger
-        True,  # noqa: FBT003  # disconnect_on_exception
-        None,  # websocket_handshake_timeout: the request has already arrived
-        False,  # noqa: FBT003  # enable_auto_ping: would cost a task per connection
-        1,  # auto_ping_idle_timeout
-        1,  # auto_ping_reply_timeout
-        1,  # auto_ping_strategy
-        False,  # noqa: FBT003  # enable_auto_pong
-        admitted.frame_bytes_max,
-        None,  # extra_headers (client side only)
-        _READ_BUFFER_BYTES,
-    )
-
-
-# Serves WebSocket connections with picows, which does little more than parse frames.
-#
-# This module adds fragmented messages, the check of reserved bits, the closing handshake, pings to
-# silent clients, and a delayed close that lets the client read the close frame.
-
 #: For larger frames, picows passes the transport a view of its own buffer. If the socket is full,
 #: the next frame overwrites the unsent one.
 _COPIED_BYTES_MAX: Final = 8_192
-#: How long input is read and discarded after a protocol error. If the socket were closed at once,
-#: the client's kernel would discard the close frame too.
-_DISCARD_MS: Final = 500
 #: A client with a larger backlog gets no pongs, which would only add to it.
 _PONG_UNSENT_BYTES_MAX: Final = 16 * 1024
 #: Liveness checks per iteration of the event loop.
@@ -197,6 +74,13 @@ _RESERVED_CODES: Final = (0, 1_005, 1_006)
 _PROTOCOL_ERROR: Final = 1_002
 _INVALID_TEXT: Final = 1_007
 _TOO_BIG: Final = 1_009
+
+_CONTINUATION: Final = WSMsgType.CONTINUATION
+_TEXT: Final = WSMsgType.TEXT
+_BINARY: Final = WSMsgType.BINARY
+_CLOSE: Final = WSMsgType.CLOSE
+_PING: Final = WSMsgType.PING
+_PONG: Final = WSMsgType.PONG
 
 
 class PicowsConn(WSListener):
@@ -377,7 +261,7 @@ class PicowsConn(WSListener):
             else:
                 self._fail(code, reason)
         self._wire.set_protocol(_Discarding(self))
-        self._abort_later(_DISCARD_MS)
+        self._abort_later(DISCARD_MS)
 
     def check_liveness(self) -> None:
         """Ping a silent client, and drop one that stays silent. Called three times per lease."""
@@ -456,14 +340,6 @@ class PicowsConn(WSListener):
         self._closing = loop.call_later(after_ms / 1_000, self._wire.abort)
 
 
-_CONTINUATION: Final = WSMsgType.CONTINUATION
-_TEXT: Final = WSMsgType.TEXT
-_BINARY: Final = WSMsgType.BINARY
-_CLOSE: Final = WSMsgType.CLOSE
-_PING: Final = WSMsgType.PING
-_PONG: Final = WSMsgType.PONG
-
-
 class _Discarding(asyncio.BufferedProtocol):
     """Reads and discards a client's remaining input."""
 
@@ -515,13 +391,13 @@ class PicowsSockets:
         it is fed a minimal request instead.
         """
         conn = PicowsConn(self, wire, admitted)
-        shim = PicowsShim(wire, conn)
-        protocol = protocol_of(conn, shim, admitted)
+        shim = _Shim(wire, conn)
+        protocol = _protocol_of(conn, shim, admitted)
         self._conns[conn] = None
         self._schedule_check()
         wire.set_protocol(protocol)
         protocol.connection_made(shim)
-        data = request_of(key) + data
+        data = _REQUEST % key.encode() + data
         while data:
             buffer = protocol.get_buffer(-1)
             part = data[: len(buffer)]
@@ -575,3 +451,104 @@ class PicowsSockets:
             self._check_timer = asyncio.get_running_loop().call_soon(self._check_slice)
         elif self._conns:
             self._schedule_check()
+
+
+class _Shim:
+    """Acts as transport, socket and logger for picows, and ignores `close`.
+
+    picows closes a connection 10 ms after a protocol error. With unread input, the kernel would
+    then discard the close frame too. So picows gets a transport that ignores `close`, and a logger
+    that reports the error to the connection first.
+    """
+
+    __slots__ = ("_conn", "_wire", "get_write_buffer_size", "write")
+
+    def __init__(self, wire: asyncio.Transport, conn: PicowsConn) -> None:
+        self._wire = wire
+        self._conn = conn
+        # Bound directly to the transport, because they are called for every frame.
+        self.write = wire.write
+        self.get_write_buffer_size = wire.get_write_buffer_size
+
+    def get_extra_info(self, name: str) -> object:
+        """Delegate to the transport, but return this object as the socket."""
+        return self if name == "socket" else self._wire.get_extra_info(name)
+
+    def fileno(self) -> int:
+        """Return the socket's file descriptor."""
+        number: int = self._wire.get_extra_info("socket").fileno()
+        return number
+
+    def setsockopt(self, *_option: int) -> None:
+        """Ignore the option: picows would have every packet acknowledged immediately.
+
+        That nearly doubles the packets where a reply could carry the acknowledgement. The other
+        option, TCP_NODELAY, is already set by the event loop.
+        """
+
+    def getsockopt(self, *_option: int) -> int:
+        """Return 0. picows uses the value only in a log message that is discarded."""
+        return 0
+
+    def close(self) -> None:
+        """Do nothing. `PicowsConn` closes later, so that the client can read the close frame."""
+
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the name in `logging.Logger`
+        """Enable errors only."""
+        return level >= logging.ERROR
+
+    def error(self, message: str, *values: object) -> None:
+        """Pass the close code and reason of a protocol error to the connection; log the rest."""
+        match values:
+            case ((WSCloseCode() as code, reason), *_):
+                self._conn.on_protocol_error(int(code.value), str(reason))
+            case _:
+                _log.error(message, *values)
+
+    def exception(self, message: str, *values: object) -> None:
+        """Log an internal error."""
+        _log.exception(message, *values)
+
+    def info(self, _message: str, *_values: object) -> None:
+        """Discard the message."""
+
+    debug = warning = info
+
+
+class _Switching(WSUpgradeResponse):
+    """The 101 response to an upgrade. picows adds the accept key to its headers."""
+
+    __slots__ = ()
+
+    def __init__(self, subprotocol: str | None) -> None:
+        self.status = HTTPStatus.SWITCHING_PROTOCOLS
+        self.headers = CIMultiDict()
+        if subprotocol is not None:
+            self.headers["Sec-WebSocket-Protocol"] = subprotocol
+
+    def to_bytes(self) -> bytearray:
+        """Serialise the response."""
+        lines = [f"{name}: {value}\r\n" for name, value in self.headers.items()]
+        return bytearray(b"%b%b\r\n" % (_SWITCHING, "".join(lines).encode()))
+
+
+def _protocol_of(conn: WSListener, shim: _Shim, admitted: Admitted) -> WSProtocol:
+    """Return the picows protocol for a connection. Feed it `_REQUEST` first."""
+    response = _Switching(admitted.protocol)
+    return WSProtocol(
+        None,  # host and port (client side only)
+        None,  # path (client side only)
+        False,  # noqa: FBT003  # is_client_side
+        lambda _request: WSUpgradeResponseWithListener(response, conn),
+        shim,  # logger
+        True,  # noqa: FBT003  # disconnect_on_exception
+        None,  # websocket_handshake_timeout: the request has already arrived
+        False,  # noqa: FBT003  # enable_auto_ping: would cost a task per connection
+        1,  # auto_ping_idle_timeout
+        1,  # auto_ping_reply_timeout
+        1,  # auto_ping_strategy
+        False,  # noqa: FBT003  # enable_auto_pong
+        admitted.frame_bytes_max,
+        None,  # extra_headers (client side only)
+        _READ_BUFFER_BYTES,
+    )

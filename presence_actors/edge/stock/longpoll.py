@@ -26,6 +26,7 @@ import binascii
 import secrets
 from typing import Final
 
+import msgspec
 from aiohttp import web
 
 from presence_actors.core.events import ClientSent
@@ -33,15 +34,16 @@ from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity, Ping
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import CorsPolicy
-from presence_actors.edge.http.parameters import body_in_time
+from presence_actors.edge.http.calls import body_in_time
+from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.responses import answer
-from presence_actors.edge.sockets.upgrade import TOO_MANY, Refused
-from presence_actors.edge.stock.endpoint import PhoenixEndpoint
+from presence_actors.edge.sockets.upgrades import Upgrades
+from presence_actors.edge.sockets.websocket import TOO_MANY, Refused
+from presence_actors.edge.stock.endpoints import PhoenixEndpoint
 from presence_actors.wire.stock.claims import Claims
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["LongPoll"]
+__all__ = ["LongPoll", "Polled"]
 
 _PREFIX: Final = "poll-"
 #: Frames of one body to handle before yielding to the event loop.
@@ -58,6 +60,16 @@ _UNAVAILABLE: Final = 503
 #: The best available identification of a client: its namespace, user and family
 #: (core/gateway/sessions/guest_slots.py).
 _Client = tuple[Namespace, UserId, str]
+
+
+class Polled(msgspec.Struct, frozen=True):
+    """A Phoenix long-poll response. As in Phoenix, the status is in the body."""
+
+    status: int
+    #: The session token.
+    token: str | None = None
+    #: The frames for the client.
+    messages: list[str] = []
 
 
 class _Session(FlushOnlyConn):
@@ -146,32 +158,26 @@ class LongPoll:
     Args:
         driver: Receives the connections.
         endpoint: Authenticates clients.
-        origins: The CORS policy.
+        upgrades: Delays refusals.
+        cors: Checks origins.
     """
 
     def __init__(
-        self, driver: GatewayDriver, endpoint: PhoenixEndpoint, origins: CorsPolicy
+        self, driver: GatewayDriver, endpoint: PhoenixEndpoint, upgrades: Upgrades, cors: CorsPolicy
     ) -> None:
         self._driver = driver
         self._endpoint = endpoint
-        self._origins = origins
+        self._upgrades = upgrades
+        self._cors = cors
         self._sessions: dict[str, _Session] = {}
         #: The session tokens of each client.
         self._tokens: dict[_Client, list[str]] = {}
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes to serve."""
-        path = "/socket/longpoll"
-        return [
-            web.get(path, self._get),
-            web.post(path, self._post),
-            web.options(path, self._origins.preflight),
-        ]
-
-    async def _get(self, request: web.Request) -> web.StreamResponse:
-        refusal = self._origins.refusal(request)
+    async def get(self, request: web.Request) -> web.StreamResponse:
+        """Start a session, or wait for its frames."""
+        refusal = self._cors.refusal(request)
         if refusal is not None:
-            await self._endpoint.delay_refusal()
+            await self._upgrades.delay_refusal()
             return refusal
         token = _session_in(request)
         session = self._sessions.get(token)
@@ -201,8 +207,9 @@ class LongPoll:
         }
         return answer(body)
 
-    async def _post(self, request: web.Request) -> web.StreamResponse:
-        refusal = self._origins.refusal(request)
+    async def post(self, request: web.Request) -> web.StreamResponse:
+        """Pass the frames of a session to the driver."""
+        refusal = self._cors.refusal(request)
         if refusal is not None:
             return refusal
         session = self._sessions.get(_session_in(request))
@@ -258,7 +265,7 @@ class LongPoll:
         if over is not None:
             self._driver.abuse.report_address(over.name, address)
             refusals.note(over.err.code)
-            await self._endpoint.delay_refusal()
+            await self._upgrades.delay_refusal()
             return _SERVER_ERROR, None
         token = (
             request.headers.get("X-Phoenix-AuthToken")
@@ -271,12 +278,12 @@ class LongPoll:
         result = self._endpoint.negotiate(request.query, token, request.headers)
         if isinstance(result, Refused):
             refusals.note(result.code)
-            await self._endpoint.delay_refusal()
+            await self._upgrades.delay_refusal()
             return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
         if await self._driver.admission.admit_stock():
             refusals.note(TOO_MANY.code, cause=TOO_MANY.message)
-            await self._endpoint.delay_refusal()
+            await self._upgrades.delay_refusal()
             return _SERVER_ERROR, None
         client = _client_of(request, identity)
         session = _Session(client)

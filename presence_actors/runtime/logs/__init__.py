@@ -1,4 +1,4 @@
-"""The log of a zone: `lines` formats and parses it, `files` stores it, `handler` connects the two.
+"""The log of a zone: `lines` formats and parses it, and `files` stores it.
 
 Modules log through `logging`, with a format such as ``"LinkClosed peer=%s reason=%r"``: the name of
 the event, then its fields. `docs/monitoring.md` lists every event.

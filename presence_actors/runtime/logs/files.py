@@ -1,4 +1,10 @@
-"""Writes and reads the log files of a zone."""
+"""Writes and reads the log files of a zone: `ZONE.log`, then the older `ZONE.log.1` and so on.
+
+All processes of the zone on a machine append to the same file, and any of them rotates it. The size
+of the log therefore depends neither on the number of processes nor on their restarts. `LogFile` and
+`read_after` block on the disk. `LogHandler` writes from a thread, so that a slow or full disk never
+delays the event loop.
+"""
 
 import contextlib
 import errno
@@ -26,12 +32,6 @@ __all__ = [
     "write_to_stderr",
 ]
 
-# Appends to and reads the log files of a zone: `ZONE.log`, then the older `ZONE.log.1` and so on.
-#
-# All processes of the zone on a machine append to the same file, and any of them rotates it. The
-# size of the log therefore depends neither on the number of processes nor on their restarts.
-# Every function blocks on the disk.
-
 #: The number of files: the current one, and the rotated ones.
 FILES: Final = 5
 _FILE_MODE: Final = 0o640
@@ -42,6 +42,13 @@ _HEAD_BYTES: Final = 120
 #: {the first line of a file: the bytes that have been read}. Names change with each rotation, and
 #: a new file may get the inode of a deleted one.
 Cursor = dict[bytes, int]
+
+#: The bytes that may wait for the disk. Beyond that, the oldest lines are dropped and counted.
+WAITING_BYTES_MAX: Final = 1_000_000
+#: How long an exiting process waits for the disk.
+_FLUSH_SECONDS: Final = 2.0
+#: asyncio reports errors in callbacks and tasks to a logger of its own.
+_LOGGERS: Final = ("presence_actors", "asyncio")
 
 
 def log_path(folder: Path, zone: str) -> Path:
@@ -117,6 +124,9 @@ class LogFile:
 def read_after(path: Path, cursor: Cursor) -> tuple[str, Cursor]:
     """Return the whole lines that follow the cursor, oldest first, and the cursor after them.
 
+    `presence logs --address` calls this through Ray, possibly in another release. Keep its name and
+    its module.
+
     Raises:
         OSError: A file exists, and cannot be read.
     """
@@ -142,16 +152,6 @@ def _with_recent(before: Cursor, after: Cursor) -> Cursor:
 
 def _paths(path: Path) -> list[Path]:
     return [path, *(path.with_name(f"{path.name}.{age}") for age in range(1, FILES))]
-
-
-# Writes a process's log from a thread, so that a slow or full disk never delays its event loop.
-
-#: The bytes that may wait for the disk. Beyond that, the oldest lines are dropped and counted.
-WAITING_BYTES_MAX: Final = 1_000_000
-#: How long an exiting process waits for the disk.
-_FLUSH_SECONDS: Final = 2.0
-#: asyncio reports errors in callbacks and tasks to a logger of its own.
-_LOGGERS: Final = ("presence_actors", "asyncio")
 
 
 class LogHandler(logging.Handler):

@@ -16,12 +16,24 @@ from presence_actors.config import LogFormat
 
 __all__ = ["Entry", "Pseudonyms", "entry_of", "parse_entries", "redacted_trace", "time_text"]
 
-# Replaces personal data in the log with keyed hashes.
-
 _KEY_BYTES: Final = 32
 _DIGEST_BYTES: Final = 8
 #: A string or bytes literal, as `repr` writes it.
 _QUOTED: Final = re.compile(r"""(?<!\w)b?(?:'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)")""")
+
+#: The length at which a field's text is cut.
+_CHARACTERS_MAX: Final = 32_000
+_INDENT: Final = "    "
+_FORMAT: Final = re.compile(r"(%s|[A-Z]\w+)((?: \w+=\S+)*)")
+_PLACEHOLDER: Final = re.compile(r"%[-+ #0-9.]*[a-z]")
+_BARE: Final = re.compile(r"[!#-<>-\[\]-~]+")
+_HEAD: Final = re.compile(r"(\d{4}-\S+Z) ([A-Z]+) (\S+)\[(\d+)\] (\w+)(.*)")
+_PAIR: Final = re.compile(r' (\w+)=("(?:[^"\\]|\\.)*"|\S+)')
+_BLOCK: Final = re.compile(r"  (\w+):")
+#: A text entry goes on while its lines are indented.
+_ENTRY: Final = re.compile(r"^\S.*(?:\n  .*)*", re.MULTILINE)
+_LITERAL: Final = re.compile(r'".*"|true|false|null|-?(0|[1-9]\d{0,17})(\.\d+)?')
+Field = str | int | float | bool | None
 
 
 class Pseudonyms:
@@ -48,25 +60,6 @@ class Pseudonyms:
     def _replace(self, literal: re.Match[str]) -> str:
         content = literal[1] or literal[2]
         return f"#{self.of(content)}" if content else literal[0]
-
-
-# Turns log records into text or JSON, and reads both back.
-
-#: The length at which a field's text is cut.
-_CHARACTERS_MAX: Final = 32_000
-_INDENT: Final = "    "
-
-_FORMAT: Final = re.compile(r"(%s|[A-Z]\w+)((?: \w+=\S+)*)")
-_PLACEHOLDER: Final = re.compile(r"%[-+ #0-9.]*[a-z]")
-_BARE: Final = re.compile(r"[!#-<>-\[\]-~]+")
-_HEAD: Final = re.compile(r"(\d{4}-\S+Z) ([A-Z]+) (\S+)\[(\d+)\] (\w+)(.*)")
-_PAIR: Final = re.compile(r' (\w+)=("(?:[^"\\]|\\.)*"|\S+)')
-_BLOCK: Final = re.compile(r"  (\w+):")
-#: A text entry goes on while its lines are indented.
-_ENTRY: Final = re.compile(r"^\S.*(?:\n  .*)*", re.MULTILINE)
-_LITERAL: Final = re.compile(r'".*"|true|false|null|-?(0|[1-9]\d{0,17})(\.\d+)?')
-
-Field = str | int | float | bool | None
 
 
 class Entry(NamedTuple):

@@ -15,8 +15,8 @@ import pytest
 
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import mint, mint_permit
-from presence_actors.edge.http.authorization import PERMITS_MAX
-from presence_actors.edge.http.operations import operations
+from presence_actors.edge.http.calls import PERMITS_MAX
+from presence_actors.edge.routes import ROUTES
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway
 from tests.integration.edge.test_openapi import FINE
 from tests.integration.small_cluster import SmallCluster
@@ -226,7 +226,7 @@ def test_every_route_that_takes_a_token_refuses_a_revoked_one() -> None:
         async with cluster_api() as api:
             assert await api.done("POST /v1/revocations", revocation) == revocation
             await api.until_revoked(stolen)
-            for operation in operations():
+            for operation in ROUTES:
                 if operation.scope:
                     url, body = FINE[operation.method, operation.path]
                     request = f"{operation.method.upper()} {url}"

@@ -17,7 +17,7 @@ from presence_actors.core.limits import BAD_FRAMES_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Bye, Hello, Ping
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.http import parameters
+from presence_actors.edge.http import calls
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token, witness
 
 pytestmark = pytest.mark.sockets
@@ -451,7 +451,7 @@ def test_s_slow_an_incomplete_body_times_out(
     play: Play, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Neither the timeout nor a disconnect within the body is logged as a server error."""
-    monkeypatch.setattr(parameters, "_BODY_S", 0.1)
+    monkeypatch.setattr(calls, "_BODY_S", 0.1)
     head = (
         b"POST /v1/heartbeat HTTP/1.1\r\nHost: localhost\r\nContent-Length: 200\r\n"
         b"Authorization: Bearer dev:alice\r\n\r\n{"

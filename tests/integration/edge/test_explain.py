@@ -83,8 +83,7 @@ def test_a_fifth_explanation_at_once_is_refused():
             await may_answer.wait()
             return {"a/w0": b"not a report"}
 
-        async with Gateway(key=KEY) as gateway:
-            gateway.server._explanations._ask_seats = ask_seats
+        async with Gateway(key=KEY, ask_seats=ask_seats) as gateway:
             asks = [request(gateway.url, "/v1/explain?user=a", OPERATOR) for _ in range(5)]
             answers = asyncio.as_completed(asks)
             assert (await next(answers))[0] == 503

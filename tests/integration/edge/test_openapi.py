@@ -19,8 +19,8 @@ from presence_actors.edge.auth.headers import operator_token
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
-from presence_actors.edge.http.openapi import document
-from presence_actors.edge.http.operations import Operation, operations
+from presence_actors.edge.http.openapi import Operation
+from presence_actors.edge.routes import ROUTES, document
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster
@@ -176,24 +176,6 @@ def test_the_document_is_sound() -> None:
             assert declared == {part[1:-1] for part in path.split("/") if part.startswith("{")}
 
 
-def test_every_route_of_the_server_is_in_the_document_and_no_other(play: Play) -> None:
-    """HEAD is implied by GET."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            runner = gateway.server._runner
-            assert runner is not None
-            routes = {
-                (route.method.lower(), route.resource.canonical)
-                for route in runner.app.router.routes()
-                if route.resource is not None and route.method != "HEAD"
-            }
-            documented = {(one.method, one.path) for one in operations()}
-            assert routes == documented == set(FINE)
-
-    play(story)
-
-
 def test_the_document_needs_no_token(play: Play) -> None:
     """It contains no secret, and explains how to use a token."""
 
@@ -272,7 +254,7 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ("method", "path", "status"),
     [
         pytest.param(one.method, one.path, status, id=f"{one.method} {one.path} {status}")
-        for one in operations()
+        for one in ROUTES
         for status in one.answers
     ],
 )
@@ -330,7 +312,7 @@ def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
     play(story)
 
 
-@pytest.mark.parametrize("one", [pytest.param(one, id=str(one.path)) for one in operations()])
+@pytest.mark.parametrize("one", [pytest.param(one, id=str(one.path)) for one in ROUTES])
 def test_middleware_errors_are_documented_for_every_route(play: Play, one: Operation) -> None:
     """These are a foreign host name at an open gateway, and a URL that is not UTF-8."""
 

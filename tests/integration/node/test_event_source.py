@@ -10,7 +10,7 @@ from presence_actors.core.effects import CloseClient, Deliver, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Snap, Sub
 from presence_actors.edge.auth.tokens import mint
-from presence_actors.edge.http import event_streams
+from presence_actors.edge.http import queries
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, expired_token
 from tests.integration.node.stock_client import FOLDER
 from tests.project_files import ROOT, text_of
@@ -67,7 +67,7 @@ def test_an_event_source_retries_a_busy_gateway(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The standard forbids an `EventSource` to reconnect after any status other than 200."""
-    monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
+    monkeypatch.setattr(queries, "_BUSY_RETRY_MS", 50)
 
     async def scenario() -> None:
         async with Gateway() as gateway:
@@ -96,8 +96,8 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Covers a draining gateway, an expired token and an interrupted stream."""
-    monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
-    monkeypatch.setattr(event_streams, "_RETRY_MS", 50)
+    monkeypatch.setattr(queries, "_BUSY_RETRY_MS", 50)
+    monkeypatch.setattr(queries, "_RETRY_MS", 50)
 
     async def scenario() -> None:
         async with Gateway(key=KEY) as gateway:

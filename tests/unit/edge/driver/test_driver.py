@@ -337,7 +337,7 @@ def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
         driver.drain("now")
         assert ClientLagging(connection) in machine.events
         conn.unsent_bytes = 0
-        driver._slow_readers._check_caught_up(after_ms=1)
+        driver._delivery._slow_readers._check_caught_up(after_ms=1)
         assert machine.events[-1] == ClientCaughtUp(connection)
         await asyncio.sleep(0)
         assert log == ['a write {"type":"ok","id":1}', "a flush"]

@@ -8,8 +8,8 @@ import pytest
 from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.sockets.listener import PortRouter, Proxies
-from presence_actors.edge.sockets.upgrade import Admitted, Refused, UpgradeRequest
-from tests.unit.edge.sockets.test_upgrade import HEAD
+from presence_actors.edge.sockets.websocket import Admitted, Refused, UpgradeRequest
+from tests.unit.edge.sockets.test_websocket import HEAD
 
 
 class Wire(asyncio.Transport):

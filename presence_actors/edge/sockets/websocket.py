@@ -1,8 +1,9 @@
-"""The upgrade to a WebSocket: its request and its outcomes, for both socket libraries."""
+"""The parts of RFC 6455 that both socket libraries share: the upgrade, and the server's frames."""
 
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Callable, Collection
 from typing import Final, Protocol
 from urllib.parse import parse_qsl
@@ -15,9 +16,15 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.driver.admission import AdmissionGate
 from presence_actors.edge.driver.connection import Conn
+from presence_actors.wire.validation import FrameRefused
 
 __all__ = [
+    "BINARY",
+    "CLOSE",
+    "DISCARD_MS",
     "HEAD_BYTES_MAX",
+    "TEXT",
+    "TOO_BIG",
     "TOO_MANY",
     "Admitted",
     "Refused",
@@ -25,14 +32,42 @@ __all__ = [
     "UpgradeCheck",
     "UpgradeRequest",
     "after_head",
+    "data_frame",
     "is_whole",
     "may_be_request",
     "may_be_upgrade",
     "offered_protocols",
     "read_upgrade",
+    "truncate_reason",
 ]
 
-# The input and the results of an upgrade check, independent of the socket library.
+#: The maximum size of an upgrade's head. Beyond: it is not parsed here.
+HEAD_BYTES_MAX: Final = 16 * 1024
+#: The maximum size of any other request's head. Its URL may contain a thousand names.
+_ANY_HEAD_BYTES_MAX: Final = 64 * 1024
+_EOL: Final = b"\r\n"
+_END: Final = _EOL + _EOL
+_LINE: Final = re.compile(r"GET (/[!-~]*) HTTP/1\.1")
+#: Headers, each a name (RFC 9110, section 5.6.2) and a value on one line.
+_FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)\r\n")
+_FIELDS: Final = re.compile(f"(?:{_FIELD.pattern})*")
+_KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
+
+TEXT: Final = 0x1
+BINARY: Final = 0x2
+CLOSE: Final = 0x8
+_FINAL: Final = 0x80
+_SHORT_MAX: Final = 125
+_MEDIUM_MAX: Final = 0xFFFF
+#: Section 5.5: a control frame carries at most 125 bytes, two of them the code.
+_REASON_BYTES_MAX: Final = 123
+#: The error for an oversized frame.
+TOO_BIG: Final = FrameRefused(
+    ErrorCode.TOO_BIG, f"a frame may have at most {CLIENT_FRAME_BYTES_MAX} bytes"
+)
+#: How long input is read and discarded after a protocol error. If the socket were closed at once,
+#: the client's kernel would discard the close frame too.
+DISCARD_MS: Final = 500
 
 
 class UpgradeRequest(Protocol):
@@ -96,26 +131,6 @@ def offered_protocols(request: UpgradeRequest) -> list[str]:
     return [name.strip() for name in header.split(",")]
 
 
-# Parses a request head just far enough to route the connection.
-#
-# Parsing is strict. Anything unusual (another method, a folded line, a body, an old protocol
-# version) does not count as an upgrade here. The full HTTP server answers such a request, with the
-# proper error if it is invalid.
-
-#: The maximum size of an upgrade's head. Beyond: it is not parsed here.
-HEAD_BYTES_MAX: Final = 16 * 1024
-#: The maximum size of any other request's head. Its URL may contain a thousand names.
-_ANY_HEAD_BYTES_MAX: Final = 64 * 1024
-
-_EOL: Final = b"\r\n"
-_END: Final = _EOL + _EOL
-_LINE: Final = re.compile(r"GET (/[!-~]*) HTTP/1\.1")
-#: Headers, each a name (RFC 9110, section 5.6.2) and a value on one line.
-_FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)\r\n")
-_FIELDS: Final = re.compile(f"(?:{_FIELD.pattern})*")
-_KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
-
-
 class SocketRequest:
     """A well-formed WebSocket upgrade request; see `UpgradeRequest`."""
 
@@ -170,6 +185,10 @@ def after_head(data: bytes) -> bytes:
 def read_upgrade(data: bytes, *, paths: Collection[str]) -> SocketRequest | None:
     """Parse a WebSocket upgrade for one of these paths. Return None for any other request.
 
+    Parsing is strict. Anything unusual (another method, a folded line, a body, an old protocol
+    version) does not count as an upgrade here. The full HTTP server answers such a request, with
+    the proper error if it is invalid.
+
     Args:
         data: A complete head, and any data after it.
         paths: The WebSocket paths.
@@ -211,3 +230,26 @@ def _is_upgrade(headers: CIMultiDict[str]) -> bool:
         and headers.get("Content-Length", "0") == "0"
         and "Transfer-Encoding" not in headers
     )
+
+
+def data_frame(opcode: int, payload: bytes) -> bytes:
+    r"""Return a final, unmasked server frame (section 5.2).
+
+    >>> data_frame(TEXT, b"hi")
+    b'\x81\x02hi'
+    """
+    first, size = _FINAL | opcode, len(payload)
+    if size <= _SHORT_MAX:
+        return bytes((first, size)) + payload
+    if size <= _MEDIUM_MAX:
+        return struct.pack("!BBH", first, 126, size) + payload
+    return struct.pack("!BBQ", first, 127, size) + payload
+
+
+def truncate_reason(reason: str) -> bytes:
+    """Truncate a close reason to fit a close frame, at a character boundary.
+
+    >>> len(truncate_reason("é" * 100))
+    122
+    """
+    return reason.encode()[:_REASON_BYTES_MAX].decode(errors="ignore").encode()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from presence_actors.edge.sockets.upgrade import (
+from presence_actors.edge.sockets.websocket import (
     HEAD_BYTES_MAX,
     SocketRequest,
     is_whole,

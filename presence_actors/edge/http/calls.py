@@ -1,0 +1,322 @@
+"""A call of the HTTP API: its token, scope, permits and body, and its way to the machine.
+
+`Api.serve` checks the token and the scope, gives the handler a `Call`, and turns the handler's
+errors into JSON. Revocations and permissions are the machine's to check, so everything that a
+handler asks of the machine carries the caller's identity.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+import msgspec
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+from multidict import MultiMapping
+
+from presence_actors.core.commands import CheckAccess, Command
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.grants import Permit, Scope
+from presence_actors.core.ids import NodeName, UserId
+from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
+from presence_actors.core.shared.rate_limits import RateLimiter
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
+from presence_actors.edge.auth.headers import bearer
+from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenRefused
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.responses import refusal
+from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
+from presence_actors.wire.http_bodies import decode_body
+from presence_actors.wire.validation import FrameRefused, identifier
+
+__all__ = [
+    "EVENTS",
+    "PERMIT",
+    "PERMITS_MAX",
+    "PERMIT_HEADER",
+    "REFUSALS",
+    "TOKEN",
+    "Api",
+    "AskSeats",
+    "Call",
+    "RequestRefused",
+    "body_in_time",
+    "only",
+    "raise_refusal",
+    "refusal_of",
+]
+
+#: The user id for reads without a token, which only an open gateway allows.
+_ANONYMOUS: Final = UserId("")
+#: The route that accepts a token in the URL (`EventSource` cannot set headers), and its parameter.
+EVENTS: Final = "/v1/events"
+TOKEN: Final = "token"  # noqa: S105  # a parameter name
+#: The header for permits, and the parameter that replaces it on that route.
+PERMIT_HEADER: Final = "Presence-Permit"
+PERMIT: Final = "permit"
+#: Permits in one request. Each costs the check of a signature. Beyond: `too_many`.
+PERMITS_MAX: Final = 100
+#: The longest remaining lifetime of a token in a URL, and how far the issuer's clock may be ahead.
+_URL_TOKEN_S_MAX: Final = 3_600
+_DRIFT_S: Final = 60
+#: The timeout for a request body. A slower client only ties up a connection.
+_BODY_S: Final = 10
+
+_RETRY_MS: Final = 1_000
+
+#: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
+AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
+_Body = TypeVar("_Body", bound=msgspec.Struct)
+
+
+class RequestRefused(PresenceError):
+    """The machine refused a request, which had no effect."""
+
+    definite = True
+
+    def __init__(self, err: Err) -> None:
+        super().__init__()
+        self.err = err
+
+    def __str__(self) -> str:
+        return f"{self.err.code}: {self.err.message}"
+
+
+#: The errors with which a handler refuses a call.
+REFUSALS: Final = (TokenRefused, FrameRefused, RequestRefused, Unavailable)
+
+
+@dataclass(kw_only=True)
+class Api:
+    """What the handlers of one gateway share. `EdgeServer` describes the settings."""
+
+    driver: GatewayDriver
+    gateway_name: str
+    beat_ms: int
+    reads_need_scope: bool
+    ask_seats: AskSeats | None
+    #: Limits the requests of each user's HTTP sessions.
+    beat_rates: RateLimiter
+    explanations_pending: int = 0
+
+    async def serve(
+        self,
+        handler: Callable[[Call], Awaitable[web.StreamResponse]],
+        scope: Scope | None,
+        parameters: tuple[str, ...] | None,
+        request: web.Request,
+    ) -> web.StreamResponse:
+        """Run a handler for an authorized request that has only these parameters, if given."""
+        try:
+            call = self.authorize(request, scope)
+            if parameters is not None:
+                only(request.query, known=parameters)
+            return await handler(call)
+        except REFUSALS as error:
+            return refusal_of(error)
+
+    def authorize(self, request: web.Request, scope: Scope | None) -> Call:
+        """Return the call of a request whose token has this scope, or of any user without one.
+
+        `Scope.READ` is required only with `reads_need_scope`, and an open gateway requires no token
+        for it. All other calls need a token even there. That keeps out cross-origin pages, which
+        cannot send the header without a preflight.
+
+        Raises:
+            TokenRefused: The token is missing or invalid.
+            FrameRefused: The token lacks the scope.
+        """
+        is_read = scope is Scope.READ
+        call = Call(self, request, self._identity(request, allow_anonymous=is_read))
+        if scope is not None and (self.reads_need_scope or not is_read):
+            call.require(scope)
+        return call
+
+    def _identity(self, request: web.Request, *, allow_anonymous: bool) -> Identity:
+        token = bearer(request.headers.get("Authorization"))
+        if token is not None:
+            return self.driver.verifier.verify(token)
+        allows_url_token = request.path == EVENTS
+        if allows_url_token and request.query.get(TOKEN):
+            return self._verify_url_token(request.query[TOKEN])
+        if allow_anonymous and self.driver.verifier.is_open:
+            return Identity(DEFAULT_NAMESPACE, _ANONYMOUS)
+        message = "give a token: Authorization: Bearer TOKEN"
+        if allows_url_token:
+            message += f", or {TOKEN}=TOKEN in the URL"
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, message)
+
+    def _verify_url_token(self, token: str) -> Identity:
+        """Verify a token from a URL. It must expire soon, as proxies and browsers may log it."""
+        identity = self.driver.verifier.verify(token)
+        expires = identity.expires
+        if expires is not None and expires / 1_000 > time.time() + _URL_TOKEN_S_MAX + _DRIFT_S:
+            raise TokenRefused(
+                ErrorCode.UNAUTHORIZED,
+                "a token in a URL may end up in logs: give one that expires within an hour",
+            )
+        return identity
+
+
+class Call:
+    """A request with a verified token. The methods raise `REFUSALS`."""
+
+    def __init__(self, api: Api, request: web.Request, identity: Identity) -> None:
+        self.api = api
+        self.driver = api.driver
+        self.request = request
+        self.identity = identity
+
+    def user(self) -> UserId:
+        """Return the user that the path names."""
+        return UserId(identifier(self.request.match_info["user"], what="user"))
+
+    async def body(self, kind: type[_Body]) -> _Body:
+        """Decode the body. Stop reading as soon as it exceeds the size limit."""
+        data = bytearray()
+        async with body_in_time():
+            while len(data) <= CLIENT_FRAME_BYTES_MAX:
+                chunk = await self.request.content.readany()
+                if not chunk:
+                    break
+                data += chunk
+        return decode_body(bytes(data), kind)
+
+    def require(self, scope: Scope) -> None:
+        """Refuse a token without this scope."""
+        if scope not in self.identity.scopes:
+            raise FrameRefused(
+                ErrorCode.FORBIDDEN, f"this requires an app server's token with the scope {scope}"
+            )
+
+    def limit_rate(self, rates: RateLimiter, limit: str, message: str, *, count: int = 1) -> None:
+        """Count requests of the caller. Beyond the rate, report `limit` and refuse the call."""
+        name = f"{self.identity.namespace}/{self.identity.user}"
+        if rates.wait_s(name, asyncio.get_running_loop().time(), count=count):
+            self.driver.abuse.report_user(limit, name)
+            raise FrameRefused(ErrorCode.RATE_LIMITED, message)
+
+    def permits(self) -> tuple[Permit, ...]:
+        """Return the verified permits of the request.
+
+        Raises:
+            FrameRefused: There are too many permits, or one is invalid or belongs to another user.
+        """
+        # Browsers and proxies join repeated headers with commas.
+        texts = ",".join(self.request.headers.getall(PERMIT_HEADER, [])).split(",")
+        if self.request.path == EVENTS:
+            texts += self.request.query.getall(PERMIT, [])
+        distinct = dict.fromkeys(filter(None, map(str.strip, texts)))
+        if len(distinct) > PERMITS_MAX:
+            raise FrameRefused(
+                ErrorCode.TOO_MANY, f"{len(distinct)} permits; at most {PERMITS_MAX} are allowed"
+            )
+        return tuple(self._verify_permit(text) for text in distinct)
+
+    def _verify_permit(self, text: str) -> Permit:
+        """Verify a permit. A bad one is no 401, since a new login token would not help."""
+        try:
+            permit = self.driver.verifier.verify_permit(text)
+        except TokenRefused as refused:
+            if refused.code is ErrorCode.UNAVAILABLE:
+                raise
+            raise FrameRefused(ErrorCode.FORBIDDEN, refused.message) from refused
+        if (permit.namespace, permit.user) != (self.identity.namespace, self.identity.user):
+            raise FrameRefused(
+                ErrorCode.FORBIDDEN, "a permit must have the same sub and ns as the token"
+            )
+        return permit
+
+    async def run(self, command: Command, permits: tuple[Permit, ...] = ()) -> CommandResult:
+        """Run a command for the caller, and return once a replica has it.
+
+        Raises:
+            RequestRefused: The machine refused the command or the caller.
+            Unavailable: The gateway is busy, or the outcome is unknown.
+        """
+        result = await self.driver.command(
+            self.identity.namespace, command, identity=self.identity, permits=permits
+        )
+        raise_refusal(result.refusal)
+        return result
+
+    async def check_access(self, check: CheckAccess, permits: tuple[Permit, ...] = ()) -> None:
+        """Refuse the caller if the machine does. A machine that cannot answer refuses no caller.
+
+        So this alone must not protect presence data. An open gateway has nothing to check.
+
+        Raises:
+            RequestRefused: The token is revoked, or lacks a permission.
+        """
+        if not self.driver.verifier.is_open:
+            with contextlib.suppress(Unavailable):
+                await self.run(check, permits)
+
+
+def raise_refusal(err: Err | None) -> None:
+    """Raise the machine's refusal, if there is one.
+
+    Raises:
+        GatewayBusy: The same request may succeed later.
+        RequestRefused: Any other refusal.
+    """
+    if err is None:
+        return
+    if err.code is ErrorCode.UNAVAILABLE:
+        retry_after_ms = err.retry_after_ms or _RETRY_MS
+        raise GatewayBusy(what=err.message, where="", retry_after_ms=retry_after_ms)
+    raise RequestRefused(err)
+
+
+def refusal_of(error: TokenRefused | FrameRefused | RequestRefused | Unavailable) -> web.Response:
+    """Return the response for one of `REFUSALS`."""
+    if isinstance(error, RequestRefused):
+        return refusal(error.err)
+    if isinstance(error, Unavailable):
+        code, retry_ms = ErrorCode.UNAVAILABLE, error.retry_after_ms
+        return refusal(Err(code=code, message=str(error), retry_after_ms=retry_ms))
+    return refusal(Err(code=error.code, message=error.message))
+
+
+def only(
+    query: MultiMapping[str], *, known: tuple[str, ...], repeated: tuple[str, ...] = ()
+) -> None:
+    """Check that all parameters are in `known`, and that only those in `repeated` repeat.
+
+    Raises:
+        FrameRefused: A parameter is unknown or wrongly repeated.
+    """
+    for name in query:
+        if name not in known:
+            raise FrameRefused(
+                ErrorCode.BAD_FRAME,
+                f"unknown parameter {name[:40]!r}; allowed: {', '.join(known) or 'none'}",
+            )
+        if name not in repeated and len(query.getall(name)) > 1:
+            raise FrameRefused(ErrorCode.BAD_FRAME, f"the parameter {name} is given twice")
+
+
+@contextlib.asynccontextmanager
+async def body_in_time() -> AsyncIterator[None]:
+    """Limit the time for reading a request body, and turn read failures into HTTP errors.
+
+    Raises:
+        web.HTTPException: The body timed out or is malformed, or the client disconnected.
+    """
+    try:
+        async with asyncio.timeout(_BODY_S):
+            yield
+    except TimeoutError as error:
+        reason = f"the body did not arrive within {_BODY_S} s"
+        raise web.HTTPRequestTimeout(reason=reason) from error
+    except (web.RequestPayloadError, HttpProcessingError) as error:
+        reason = "the body does not match its Content-Encoding or Transfer-Encoding"
+        raise web.HTTPBadRequest(reason=reason) from error
+    except ConnectionError as error:
+        # Mobile clients often disconnect mid-request. This response is never delivered.
+        raise web.HTTPBadRequest(reason="the connection was lost") from error

@@ -1,0 +1,501 @@
+"""The table of a gateway's routes. It feeds the router, the check of scopes, and OpenAPI.
+
+To add a route, write a function of a `Call` in `http/commands.py` or `http/queries.py`, and give it
+an `ApiRoute` in `_TABLE`. Then add a valid request to `tests/integration/edge/test_openapi.py`,
+which provokes each of the route's answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from presence_actors.core.effects import TopicAnswer
+from presence_actors.core.explanation import Explanation
+from presence_actors.core.grants import Scope
+from presence_actors.core.limits import QUERY_ENTRIES_MAX
+from presence_actors.edge.http import commands, monitoring, queries
+from presence_actors.edge.http.calls import EVENTS, Api, Call
+from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.openapi import (
+    ANY_USER,
+    JSON,
+    Answers,
+    Operation,
+    Parameter,
+    describe,
+)
+from presence_actors.edge.http.pages import Pages
+from presence_actors.edge.http.responses import Failure, answer
+from presence_actors.edge.sockets.upgrades import Upgrades
+from presence_actors.edge.sockets.websocket import UpgradeCheck
+from presence_actors.edge.stock.broadcasts import Broadcasts
+from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoint
+from presence_actors.edge.stock.longpoll import LongPoll, Polled
+from presence_actors.wire import http_bodies
+
+__all__ = ["ROUTES", "Endpoints", "bind_routes", "document", "upgrade_checks"]
+
+
+class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
+    """The objects that serve the routes of one gateway."""
+
+    api: Api
+    cors: CorsPolicy
+    upgrades: Upgrades
+    phoenix: PhoenixEndpoint
+    supabase: SupabaseEndpoint
+    longpoll: LongPoll
+    broadcasts: Broadcasts
+    probes: monitoring.Probes
+    status: monitoring.StatusApi
+    pages: Pages
+
+
+class _Route(Operation, frozen=True, kw_only=True):
+    #: Whether the path also answers OPTIONS, so that pages of the allowed origins can call it.
+    preflight: bool = False
+
+
+class ApiRoute(_Route, frozen=True, kw_only=True):
+    """A route whose handler runs only for a token with `scope`: a `Scope`, or `ANY_USER`."""
+
+    handler: Callable[[Call], Awaitable[web.StreamResponse]]
+    #: Whether to refuse a parameter that is repeated or not in `query`. Else the handler decides.
+    strict: bool = True
+
+    def bind(self, on: Endpoints) -> Handler:
+        """Return the handler behind its checks."""
+        scope = None if self.scope == ANY_USER else Scope(self.scope)
+        parameters = tuple(one.name for one in self.query) if self.strict else None
+        return partial(on.api.serve, self.handler, scope, parameters)
+
+
+class RawRoute(_Route, frozen=True, kw_only=True):
+    """A route whose handler gets every request, and so must check any `scope` itself."""
+
+    handler: Callable[[Endpoints], Handler]
+
+    def bind(self, on: Endpoints) -> Handler:
+        """Return the handler."""
+        return self.handler(on)
+
+
+class SocketRoute(_Route, frozen=True, kw_only=True):
+    """A route that opens a WebSocket if its check admits the request."""
+
+    check: Callable[[Endpoints], UpgradeCheck]
+
+    def bind(self, on: Endpoints) -> Handler:
+        """Return the handler of the requests that picows has not taken."""
+        return partial(on.upgrades.serve, self.check(on))
+
+
+_ERRORS: Final[Answers] = {
+    400: ("A name, parameter or field is invalid.", Failure),
+    401: ("The token is missing, invalid or revoked.", Failure),
+    403: ("A scope or a permission is missing, or a permit is invalid.", Failure),
+    409: ("The session was kicked and cannot continue under this name.", Failure),
+    413: ("The body is too big.", Failure),
+    429: ("Too many requests; see Retry-After.", Failure),
+    503: ("Unavailable; a command may still take effect. Retry after Retry-After.", Failure),
+}
+
+
+def _errors(*statuses: int) -> Answers:
+    return {status: _ERRORS[status] for status in statuses}
+
+
+_USUAL: Final = _errors(400, 401, 403, 503)
+_FOREIGN: Final = ("The origin is not allowed.", Failure)
+_QUERIED: Final[Answers] = {
+    304: ("Nothing changed since the response with this ETag.", None),
+    **_errors(400, 401, 403),
+    503: ("The data is too stale, or the query timed out.", queries.Stale),
+}
+_SOCKET: Final[Answers] = {
+    101: ("Upgraded. See docs/protocol.md and related pages for the protocols.", None),
+    403: ("The token is missing or invalid, or the origin is not allowed.", Failure),
+    426: ("The request is not a WebSocket upgrade.", Failure),
+    503: ("The gateway is full or draining.", Failure),
+}
+_POLLED: Final[Answers] = {
+    403: _FOREIGN,
+    503: ("The gateway is full or draining, and does not hold the session.", Polled),
+}
+
+_NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
+_POLL: Final = (
+    Parameter("cursor", "The cursor of an earlier response, to get only later changes."),
+    Parameter("wait", "If nothing changed, how long to wait for a change, such as 30s."),
+    Parameter(
+        "max_staleness", "Return 503 if any part of the data is older than this; 4s or more."
+    ),
+)
+_REASON: Final = Parameter("reason", "The reason to show to the user.")
+_VSN: Final = Parameter("vsn", "1.0.0 or 2.0.0.")
+
+_TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
+    # Reads.
+    ApiRoute(
+        "GET /v1/topics/{topic}",
+        "Get a page of a room's entries, or the changes since a cursor.",
+        {200: ("The room.", TopicAnswer)} | _QUERIED,
+        scope=Scope.READ,
+        query=(
+            Parameter("limit", f"Entries per page, 1 to {QUERY_ENTRIES_MAX}."),
+            Parameter("page", "The value of `next` in the previous page."),
+            *_POLL,
+        ),
+        permits=True,
+        strict=False,
+        preflight=True,
+        handler=queries.room,
+    ),
+    ApiRoute(
+        "GET /v1/users",
+        "Get the statuses of users.",
+        {200: ("The users.", queries.Users)} | _QUERIED,
+        scope=Scope.READ,
+        query=(Parameter("ids", _NAMES.format("Users"), required=True), *_POLL),
+        permits=True,
+        strict=False,
+        preflight=True,
+        handler=queries.statuses,
+    ),
+    ApiRoute(
+        f"GET {EVENTS}",
+        "Stream server-sent events about rooms and users.",
+        {200: ("The stream.", "text/event-stream")} | _USUAL,
+        scope=Scope.READ,
+        query=(
+            Parameter("topics", _NAMES.format("Rooms")),
+            Parameter("users", _NAMES.format("Users")),
+            Parameter("cursor", "The id of the last event; or the header Last-Event-ID."),
+            Parameter("token", "For EventSource, which sets no headers. Must expire within 1 h."),
+            Parameter("permit", "A permit, for EventSource. May be repeated."),
+        ),
+        permits=True,
+        strict=False,
+        preflight=True,
+        handler=queries.stream,
+    ),
+    ApiRoute(
+        "GET /v1/stats",
+        "Get the statistics of this gateway.",
+        {200: ("The statistics.", monitoring.Stats)} | _errors(401, 403),
+        scope=Scope.READ,
+        strict=False,
+        preflight=True,
+        handler=monitoring.stats,
+    ),
+    # Kicks and intents.
+    ApiRoute(
+        "DELETE /v1/users/{user}/sessions",
+        "End all current sessions of a user.",
+        {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
+        scope=Scope.KICK,
+        query=(
+            _REASON,
+            Parameter("revoke", f"true also revokes the user's tokens; needs {Scope.REVOKE}."),
+        ),
+        strict=False,
+        handler=commands.kick,
+    ),
+    ApiRoute(
+        "DELETE /v1/users/{user}/sessions/{ref}",
+        "End the session that owns the entry with this ref.",
+        {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
+        scope=Scope.KICK,
+        query=(_REASON,),
+        strict=False,
+        handler=commands.kick,
+    ),
+    ApiRoute(
+        "PUT /v1/users/{user}/intent",
+        "Set a user's intent: the status shown on all devices.",
+        {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(413),
+        scope=Scope.INTENT,
+        body=http_bodies.IntentBody,
+        handler=commands.set_intent,
+    ),
+    ApiRoute(
+        "DELETE /v1/users/{user}/intent",
+        "Clear a user's intent.",
+        {200: ("The cleared intent.", commands.Chosen)} | _USUAL,
+        scope=Scope.INTENT,
+        handler=commands.clear_intent,
+    ),
+    # HTTP sessions.
+    ApiRoute(
+        "PUT /v1/users/{user}/presence/{session}",
+        "Start or renew an HTTP session for a user's device without a socket.",
+        {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413),
+        scope=Scope.PUBLISH,
+        body=http_bodies.PresenceBody,
+        permits=True,
+        handler=commands.publish,
+    ),
+    ApiRoute(
+        "DELETE /v1/users/{user}/presence/{session}",
+        "End a user's HTTP session immediately.",
+        {200: ("The session has ended.", commands.Ended)} | _USUAL,
+        scope=Scope.PUBLISH,
+        handler=commands.withdraw,
+    ),
+    ApiRoute(
+        "POST /v1/heartbeat",
+        "Start or renew the caller's HTTP session, for a device without a socket.",
+        {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413, 429),
+        scope=ANY_USER,
+        body=http_bodies.HeartbeatBody,
+        permits=True,
+        handler=commands.beat,
+    ),
+    ApiRoute(
+        "DELETE /v1/heartbeat",
+        "End the caller's HTTP session.",
+        {200: ("The session has ended.", commands.Ended)} | _errors(400, 401, 429, 503),
+        scope=ANY_USER,
+        query=(Parameter("session", "The session name that the device chose.", required=True),),
+        handler=commands.leave,
+    ),
+    # Blocks, last-seen privacy and revocations.
+    ApiRoute(
+        "PUT /v1/users/{user}/hidden-from/{watcher}",
+        "Hide a user from a watcher.",
+        {200: ("Done.", commands.Block)} | _USUAL,
+        scope=Scope.PRIVACY,
+        handler=commands.change_block,
+    ),
+    ApiRoute(
+        "DELETE /v1/users/{user}/hidden-from/{watcher}",
+        "Show a user to a watcher again.",
+        {200: ("Done.", commands.Block)} | _USUAL,
+        scope=Scope.PRIVACY,
+        handler=commands.change_block,
+    ),
+    ApiRoute(
+        "GET /v1/users/{user}/hidden-from",
+        "List the watchers from which a user is hidden.",
+        {200: ("Done.", commands.BlockList)} | _USUAL,
+        scope=Scope.PRIVACY,
+        handler=commands.list_blocks,
+    ),
+    ApiRoute(
+        "PATCH /v1/users/{user}/hidden-from",
+        "Set and lift several blocks of a user.",
+        {200: ("Done.", commands.BlocksChanged)} | _USUAL | _errors(413),
+        scope=Scope.PRIVACY,
+        body=http_bodies.BlocksBody,
+        handler=commands.change_blocks,
+    ),
+    ApiRoute(
+        "GET /v1/users/{user}/privacy",
+        "Get the audience of a user's last seen.",
+        {200: ("Done.", commands.PrivacySettings)} | _USUAL,
+        scope=Scope.PRIVACY,
+        handler=commands.get_privacy,
+    ),
+    ApiRoute(
+        "PUT /v1/users/{user}/privacy",
+        "Set the audience of a user's last seen.",
+        {200: ("Done.", commands.PrivacySettings)} | _USUAL | _errors(413),
+        scope=Scope.PRIVACY,
+        body=http_bodies.PrivacyBody,
+        handler=commands.set_privacy,
+    ),
+    ApiRoute(
+        "POST /v1/revocations",
+        "Revoke tokens and permits.",
+        {200: ("Done.", commands.Revoked)} | _USUAL | _errors(413),
+        scope=Scope.REVOKE,
+        body=http_bodies.RevocationBody,
+        handler=commands.revoke,
+    ),
+    # Forgetting and explaining a user.
+    ApiRoute(
+        "DELETE /v1/users/{user}",
+        "Forget a user: end the sessions, revoke the tokens and erase the records.",
+        {
+            200: ("The user is erased.", commands.Forgotten),
+            202: ("Nodes are still awaited.", commands.Forgotten),
+            **_USUAL,
+        },
+        scope=Scope.FORGET,
+        handler=commands.forget,
+    ),
+    ApiRoute(
+        "GET /v1/users/{user}/forgotten",
+        "Get whether a user was forgotten, and whether the erasure is done.",
+        {200: ("The state.", commands.Forgotten)} | _USUAL,
+        scope=Scope.FORGET,
+        handler=commands.get_forgotten,
+    ),
+    ApiRoute(
+        "GET /v1/explain",
+        "Explain a user's status: the rule, the sessions and the last transitions.",
+        {200: ("The explanation.", Explanation)} | _USUAL,
+        scope=Scope.EXPLAIN,
+        query=(
+            Parameter("user", "The user to explain.", required=True),
+            Parameter("watcher", "Explain what this user sees, with blocks."),
+        ),
+        handler=monitoring.explanation,
+    ),
+    # WebSockets.
+    SocketRoute(
+        "GET /ws",
+        "Open a WebSocket for native clients.",
+        _SOCKET | {400: ("No supported subprotocol was offered.", Failure), 403: _FOREIGN},
+        check=lambda on: on.upgrades.check_native,
+    ),
+    SocketRoute(
+        "GET /socket/websocket",
+        "Open a WebSocket for Phoenix clients.",
+        _SOCKET,
+        query=(_VSN, Parameter("token", "The token of the user.")),
+        check=lambda on: on.phoenix.check_upgrade,
+    ),
+    SocketRoute(
+        "GET /realtime/v1/websocket",
+        "Open a WebSocket for Supabase clients.",
+        _SOCKET,
+        query=(_VSN, Parameter("apikey", "The token of the user.")),
+        check=lambda on: on.supabase.check_upgrade,
+    ),
+    # Stock clients without a socket.
+    RawRoute(
+        "GET /socket/longpoll",
+        "Start a Phoenix long-poll session, or poll for frames.",
+        {200: ("The status and any frames.", Polled)} | _POLLED,
+        query=(_VSN, Parameter("token", "Session or user token.")),
+        preflight=True,
+        handler=lambda on: on.longpoll.get,
+    ),
+    RawRoute(
+        "POST /socket/longpoll",
+        "Send frames in a Phoenix long-poll session, one per line.",
+        {200: ("Whether the frames were accepted.", Polled)} | _POLLED | _errors(413),
+        query=(Parameter("token", "The session token."),),
+        body="application/x-ndjson",
+        preflight=True,
+        handler=lambda on: on.longpoll.post,
+    ),
+    RawRoute(
+        "POST /realtime/v1/api/broadcast",
+        "Send several broadcasts to rooms, as Supabase clients do.",
+        {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
+        scope=ANY_USER,
+        body="*/*",
+        preflight=True,
+        handler=lambda on: on.broadcasts.post_many,
+    ),
+    RawRoute(
+        "POST /realtime/v1/api/broadcast/{topic}/events/{event}",
+        "Send one broadcast to a room.",
+        {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
+        scope=ANY_USER,
+        body="*/*",
+        preflight=True,
+        handler=lambda on: on.broadcasts.post_one,
+    ),
+    # Load balancers and operators.
+    RawRoute(
+        "GET /healthz",
+        "Check whether the gateway is running.",
+        {200: ("Running.", monitoring.Health), 503: ("Stopped.", Failure)},
+        handler=lambda on: on.probes.health,
+    ),
+    RawRoute(
+        "GET /v1/status",
+        "Get the state of all processes of the zone, for `presence status`.",
+        {200: ("The state. Its form may change.", JSON)} | _errors(400, 401),
+        scope="the token of operators",
+        query=(
+            Parameter("timeout_ms", "How long to wait for each process; 300 by default."),
+            Parameter("digests", "true adds the digests of small replicas."),
+        ),
+        handler=lambda on: on.status.serve,
+    ),
+    RawRoute(
+        "GET /readyz",
+        "Check whether the gateway is ready for clients.",
+        {200: ("Ready.", monitoring.Readiness), 503: ("Not ready.", monitoring.Readiness)},
+        handler=lambda on: on.probes.readiness,
+    ),
+    # Public files.
+    RawRoute(
+        "GET /v1/openapi.json",
+        "Get this document.",
+        {200: ("The document.", JSON)},
+        handler=lambda _: _serve_document,
+    ),
+    RawRoute(
+        "GET /v1/presence.js",
+        "Get the JavaScript client, an ES module, for pages of any origin.",
+        {200: ("The module.", "text/javascript"), 304: ("Unchanged.", None)},
+        handler=lambda on: on.pages.client_file,
+    ),
+    RawRoute(
+        "GET /v1/presence.d.ts",
+        "Get the TypeScript declarations of the JavaScript client.",
+        {200: ("The types.", "text/plain"), 304: ("Unchanged.", None)},
+        handler=lambda on: on.pages.client_file,
+    ),
+    RawRoute(
+        "GET /",
+        "Get the web page that shows live presence.",
+        {200: ("The page.", "text/html")},
+        handler=lambda on: on.pages.page_file,
+    ),
+    RawRoute(
+        "GET /static/{name}",
+        "Get a static file of the web page.",
+        {200: ("The file.", "text/css"), 404: ("There is no such file.", Failure)},
+        handler=lambda on: on.pages.page_file,
+    ),
+)
+
+#: The table, and the preflights that it asks for.
+ROUTES: Final = _TABLE + tuple(
+    RawRoute(
+        f"OPTIONS {path}",
+        "Check whether a cross-origin request is allowed (CORS preflight).",
+        {204: ("The origin is allowed.", None), 403: _FOREIGN},
+        handler=lambda on: on.cors.preflight,
+    )
+    for path in dict.fromkeys(route.path for route in _TABLE if route.preflight)
+)
+
+
+def bind_routes(on: Endpoints) -> list[web.RouteDef]:
+    """Return the routes for aiohttp."""
+    bound = []
+    for route in ROUTES:
+        # A plain `{user}` matches no id with braces. The names of static files have none.
+        is_file = route.path.startswith("/static/")
+        pattern = route.path if is_file else route.path.replace("}", ":[^/]+}")
+        # No HEAD for streams: the response would have no body and never end.
+        options = {"allow_head": False} if route.path == EVENTS and route.method == "get" else {}
+        bound.append(web.route(route.method.upper(), pattern, route.bind(on), **options))
+    return bound
+
+
+def upgrade_checks(on: Endpoints) -> dict[str, UpgradeCheck]:
+    """Return the check of each WebSocket path, for `PortRouter`."""
+    return {route.path: route.check(on) for route in ROUTES if isinstance(route, SocketRoute)}
+
+
+def document() -> dict[str, object]:
+    """Return the OpenAPI document."""
+    return describe(ROUTES)
+
+
+async def _serve_document(_request: web.Request) -> web.Response:
+    return answer(document())
