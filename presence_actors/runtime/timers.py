@@ -131,7 +131,7 @@ TimerFactory = Callable[[Callable[[], None]], TickTimer]
 
 
 class Ticker:
-    """Wakes the machines of a process together, as often as their `TickSchedule` allows."""
+    """Wakes the machines of a process together, as often as `core.shared.ticks` allows."""
 
     def __init__(self, knobs: Knobs, clock: Clock | None = None) -> None:
         self._clock: Clock = clock if clock is not None else SystemClock()

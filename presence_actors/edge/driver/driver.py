@@ -81,7 +81,7 @@ from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["GatewayDriver"]
 
-
+#: How long heartbeats are collected, unless a tick comes first.
 _GATHER_SECONDS: Final = 0.5
 
 

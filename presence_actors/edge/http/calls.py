@@ -111,7 +111,7 @@ class Api:
         parameters: tuple[str, ...] | None,
         request: web.Request,
     ) -> web.StreamResponse:
-        """Run a handler for an authorized request that has only these parameters, if given."""
+        """Authorize a request, allow only `parameters` unless that is None, and run the handler."""
         try:
             call = self.authorize(request, scope)
             if parameters is not None:
@@ -121,7 +121,7 @@ class Api:
             return refusal_of(error)
 
     def authorize(self, request: web.Request, scope: Scope | None) -> Call:
-        """Return the call of a request whose token has this scope, or of any user without one.
+        """Verify the token of a request, and that it has `scope` unless that is None.
 
         `Scope.READ` is required only with `reads_need_scope`, and an open gateway requires no token
         for it. All other calls need a token even there. That keeps out cross-origin pages, which

@@ -42,14 +42,15 @@ _CACHED_MAX: Final = 1_024
 #: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
-_PER_S: Final = 4_000
-_PER_TURN_MAX: Final = 160
+_ACCEPTS_PER_S: Final = 4_000
+_ACCEPTS_PER_TURN_MAX: Final = 160
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
 #: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.
 _BACKLOG: Final = 4_096
 #: SO_SNDBUF. The kernel hides up to twice this much of a client's backlog, and by default 3 MB.
 _SEND_BUFFER_BYTES: Final = 64 * 1024
+
 #: Time for the head of the first request to arrive. Beyond: the connection is aborted.
 _HEAD_MS: Final = 10_000
 #: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
@@ -158,7 +159,9 @@ class Acceptor:
 
     def _accept(self) -> None:
         now, since, self._pending_since = self._clock(), self._pending_since, None
-        due = 0 if since is None else min(_PER_TURN_MAX, int((now - since) * _PER_S))
+        due = (
+            0 if since is None else min(_ACCEPTS_PER_TURN_MAX, int((now - since) * _ACCEPTS_PER_S))
+        )
         for _ in range(max(self._per_turn, due)):
             try:
                 accepted, _address = self._listener.accept()

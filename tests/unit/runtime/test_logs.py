@@ -189,16 +189,16 @@ def test_the_lines_that_a_full_disk_refuses_are_counted_and_go_to_standard_error
 
 CRASH = """
 import asyncio, logging, sys, time
-from presence_actors.actors.process import end_process
+from presence_actors.actors.seats.process import end_process
 from presence_actors.config import ClusterConfig
 from presence_actors.runtime.host import MachineHost
-from presence_actors.runtime.logs import files, handler
+from presence_actors.runtime.logs import files
 
 append = files.LogFile.append
 files.LogFile.append = lambda *arguments: (time.sleep(0.1), append(*arguments))
-handler._FLUSH_SECONDS = 60
+files._FLUSH_SECONDS = 60
 config = ClusterConfig(log_level="error")
-handler.start_logging(config, actor="node-0", default_folder=sys.argv[1])
+files.start_logging(config, actor="node-0", default_folder=sys.argv[1])
 logging.getLogger("presence_actors").warning("BelowTheLevel")
 
 class Broken:
