@@ -60,7 +60,9 @@ def blocks(text: str, language: str) -> Iterator[str]:
 
 def test_no_two_decisions_have_one_number() -> None:
     """Other files refer to decisions by number."""
-    numbers = Counter(path.name[:4] for path in (ROOT / "docs/decisions").glob("*.md"))
+    page = text_of(ROOT / "docs/internals/decisions.md")
+    numbers = Counter(re.findall(r"^### (\d+)\. ", page, re.MULTILINE))
+    assert numbers
     assert {number for number, count in numbers.items() if count > 1} == set()
 
 

@@ -1,7 +1,7 @@
 """Replays counterexamples from the model of the horizon (`tests/model`) with real replicas.
 
 Each scenario is the history in `tests/model/histories.py` for one rule of
-docs/decisions/0013-full-resync-rules.md.
+decision 13 in docs/internals/decisions.md.
 """
 
 from __future__ import annotations
