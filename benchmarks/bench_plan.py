@@ -24,6 +24,7 @@ from rich.markdown import Markdown
 from benchmarks.plan_trials import CALIBRATION, CHECKS, Run, Sample, measure
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -137,17 +138,17 @@ def measure_scan_us(*, nodes: int = 200, shards: int = 512) -> float:
     """
     knobs, now = Knobs(), Now(Instant(0), WallMs(0))
     names = [NodeName(f"a/w{index}") for index in range(nodes)]
-    upstreams = Upstreams(
-        NodeId("a/g0/1"), host="", shards=shards, replicas=2, knobs=knobs, now=now
-    )
-    upstreams.note_cluster(ClusterChanged([Worker(name, name) for name in names]), now)
+    context = Context(NodeId("a/g0/1"), knobs, now)
+    upstreams = Upstreams(context, host="", shards=shards, replicas=2)
+    upstreams.note_cluster(ClusterChanged([Worker(name, name) for name in names]))
     for name in names:
-        upstreams.note_beat_ack(BeatAck(NodeId(f"{name}/1"), []), now)
+        upstreams.note_beat_ack(BeatAck(NodeId(f"{name}/1"), []))
     times = []
     for beat in range(1, 10):
         at = 10 * beat * knobs.unreachable_after_ms
+        context.now = Now(Instant(at), WallMs(at))
         began = time.process_time()
-        beats = upstreams.take_beats(Now(Instant(at), WallMs(at)), may_leave=False)
+        beats = upstreams.take_beats(may_leave=False)
         times.append(time.process_time() - began)
         assert len(beats) == nodes
     return float(np.median(times)) * 1e6 / (nodes * (2 * shards + nodes))

@@ -205,7 +205,7 @@ MUTANTS: Final = (
     Mutant(
         "date an intent by the gateway's own clock",
         "presence_actors/core/gateway/sessions/intents.py",
-        "self._upstreams.clock.wall(now)",
+        "self._upstreams.clock.wall()",
         "now.wall",
         "tests/simulation/test_intent_order.py",
         "wrong_clock",
@@ -478,7 +478,7 @@ MUTANTS: Final = (
     Mutant(
         "ignore rules at a replica that the attached one cannot reach",
         "presence_actors/core/gateway/upstream/shard.py",
-        "self.forward(DURABLE, records)",
+        "self.queue.forward(DURABLE, records)",
         "pass",
         _PERMISSIONS,
         "s_authz",
@@ -526,7 +526,7 @@ MUTANTS: Final = (
     Mutant(
         "keep a forgotten user in a gateway's transitions",
         "presence_actors/core/gateway/clients/permissions.py",
-        "self._registry.history.ring.note_marker()",
+        "self._gateway.registry.history.ring.note_marker()",
         "pass",
         "tests/simulation/test_explanations.py",
         "forgetting",

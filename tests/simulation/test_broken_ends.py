@@ -99,7 +99,9 @@ def test_i7_reports_a_departed_user_that_stays_unreachable(
     watchers = [device for device in swarm.history.devices if device.persona.watches]
     # A gateway never marks its own sessions as unreachable.
     far = [one for one in watchers if swarm.scene.gateway_of(one) != swarm.scene.gateway_of(device)]
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant + 3_600_000))
+    monkeypatch.setattr(
+        SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant + 3_600_000)
+    )
     monkeypatch.setattr(Orphans, "reach", doubtful)
     device.client.vanish()
     device.go(Gone.VANISHED, swarm.world.elapsed_ms)

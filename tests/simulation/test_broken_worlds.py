@@ -177,7 +177,9 @@ def test_i8_reports_a_user_visible_long_after_vanishing(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The gateway keeps sessions for an hour, so the final check also finds a stale entry."""
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant + 3_600_000))
+    monkeypatch.setattr(
+        SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant + 3_600_000)
+    )
     device = room_member(swarm)
     device.client.vanish()
     device.go(Gone.VANISHED, swarm.world.elapsed_ms)
@@ -245,9 +247,7 @@ def test_i7_reports_leaves_of_present_users(swarm: Swarm, monkeypatch: pytest.Mo
     assert pass_time(swarm, 10_000) == []
     monkeypatch.setattr(GatewayLiveness, "sweep", hasty)
     # Otherwise the gateway's refutation would arrive before a leave is published.
-    monkeypatch.setattr(
-        PublishSchedule, "add", lambda own, view, now, **_: own.hurry(view.topic, now)
-    )
+    monkeypatch.setattr(PublishSchedule, "add", lambda own, view, **_: own.hurry(view.topic))
     messages = pass_time(swarm, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 
@@ -258,7 +258,7 @@ def test_i7_reports_a_session_that_ends_before_its_grace(
     """The device reconnects within the grace period, but gets a new session."""
     device = room_member(swarm)
     assert pass_time(swarm, 10_000) == []
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant))
+    monkeypatch.setattr(SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant))
     swarm.world.drop(device.client)
     messages = pass_time(swarm, 3_000)
     assert reported(messages, "I7", f"that {device.name} left ")

@@ -247,7 +247,7 @@ def test_the_origins_of_removed_workers_are_forgotten_after_the_horizon() -> Non
     office.world.run(KNOBS.horizon_ms + 2_000)
     office.choose(ABSENT, "second")
     office.world.run(100)
-    upstreams = office.world.gateway(0)._upstreams
+    upstreams = office.world.gateway(0)._gateway.upstreams
     vectors = [one.maps()[PRESENCE].vector for one in office.replicas()]
     vectors += [one.progress.vectors[PRESENCE] for one in upstreams]
     assert {name_of(origin) for vector in vectors for origin in vector.origins()} == {W[0]}

@@ -128,7 +128,7 @@ def test_i7_reports_a_device_that_leaves_although_it_posts(
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
-        lambda self, session, lease_ms, now: original(self, session, lease_ms // 10, now),
+        lambda self, session, lease_ms: original(self, session, lease_ms // 10),
     )
     assert reported(pass_time(swarm, 10 * LEASE_MS), "I7", "that beat-meter0-")
 
@@ -145,7 +145,7 @@ def test_i8_reports_an_http_device_that_outlives_its_lease(
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
-        lambda self, session, lease_ms, now: original(self, session, lease_ms * 100, now),
+        lambda self, session, lease_ms: original(self, session, lease_ms * 100),
     )
     assert reported(pass_time(swarm, 20 * LEASE_MS), "I8", "sees beat-meter0-")
 

@@ -307,7 +307,8 @@ def test_posting_to_a_different_gateway_each_time_causes_no_event() -> None:
     world.run(KNOBS.grace_connection_ms + 200)
     assert joins(watcher) == ["alice"]
     assert leaves(watcher) == []
-    assert sum(len(world.gateway(index)._registry) for index in range(3)) == 2  # With the watcher.
+    held = sum(len(world.gateway(index)._gateway.sessions) for index in range(3))
+    assert held == 2  # With the watcher.
     world.run(LEASE_MS)
     assert leaves(watcher) == [("alice", "timeout")]
 

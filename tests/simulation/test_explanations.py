@@ -77,7 +77,7 @@ class Scene:
     def has_in_a_ring(self, text: str) -> bool:
         machines = [process.machine for process in self.world.processes.values()]
         rings = [
-            one._history._ring if hasattr(one, "_history") else one._registry.history.ring
+            one._history._ring if hasattr(one, "_history") else one._gateway.registry.history.ring
             for one in machines
         ]
         return any(text.encode() in page.data for ring in rings for page in ring._pages)

@@ -115,8 +115,11 @@ def in_memory(world: World) -> list[Row]:
             for replica in filter(None, map(machine.replica, range(world.config.shards))):
                 rows += replica.maps()[DURABLE].all_rows()
         else:
-            rows += [*machine._subscriptions._invisible.intents, *machine._revocations.rows]
-            for view in machine._subscriptions.views():
+            rows += [
+                *machine._gateway.subscriptions._invisible.intents,
+                *machine._gateway.revocations.rows,
+            ]
+            for view in machine._gateway.subscriptions.views():
                 rows += view.rows[DURABLE].values()
     return rows
 

@@ -48,7 +48,7 @@ def test_a_broken_invariant_is_found_by_sampled_and_explicit_checks() -> None:
     world = small_world()
     arrive(world, "alice", [0])
     world.check_every = 20
-    (session,) = world.gateway(0)._registry
+    (session,) = world.gateway(0)._gateway.sessions
     session.connection = ConnectionId(99)
     world.run(1)
     with pytest.raises(InvariantBroken):

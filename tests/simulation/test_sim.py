@@ -37,7 +37,6 @@ from presence_actors.lab.sim.verdict import Outcome
 
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions.session import Session
-    from presence_actors.core.instants import Now
 
 pytestmark = pytest.mark.simulation
 
@@ -81,8 +80,8 @@ def test_every_checker_has_cases_to_evaluate() -> None:
 def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
     """Seed a bug: a session ends as soon as its connection is lost."""
 
-    def linger(self: SessionRegistry, session: Session, now: Now, *_: object) -> None:
-        self.end(session, LeaveReason.TIMEOUT, now)
+    def linger(self: SessionRegistry, session: Session, *_: object) -> None:
+        self.end(session, LeaveReason.TIMEOUT)
 
     monkeypatch.setattr(SessionRegistry, "start_grace", linger)
 

@@ -103,7 +103,9 @@ def test_a_session_that_outlives_its_device_in_a_room(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The check is per session, so another device of the user cannot mask the error."""
-    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(swarm.world.instant + 3_600_000))
+    monkeypatch.setattr(
+        SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant + 3_600_000)
+    )
     device = room_member(swarm)
     device.client.vanish()
     device.go(Gone.VANISHED, swarm.world.elapsed_ms)

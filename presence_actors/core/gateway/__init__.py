@@ -1,22 +1,27 @@
 """The gateway: holds the sessions of clients and publishes changes to subscribers.
 
-Start with `machine`, which dispatches each event to these parts:
+Each of these imports only those below it:
 
-* Connections: `admission`, `connections`, `connection_state`, `heartbeats`, `drain`.
-* Requests from clients: `client_requests`, `subscription_requests`, `broadcasts`.
-* Requests over HTTP: `queries`, `commands`.
-* Sessions: `sessions` (the data of one), `session_states` (its states), `session_table` (storage
-  and deadlines), `session_registry` (operations), `derived_sessions` (ids for guests).
-* Intents: `intents`, `intent_expiry`, `invisible_users`, `cluster_clock`.
-* Topics: `topic_table`, `topic_view`, `sweeps`.
-* Watching users: `friend_lists`, `audiences`, `doubts`.
-* Publishing: `subscriptions`, `room_view`, `topic_subscribers`, `publish_schedule`,
-  `subscriber_frames`, `snapshots`, `slow_reader_policy`.
-* Resuming from a cursor: `resumed_subscribers`, `resumed_topics`, `stream_cursors`.
-* Replicas: `upstreams`, `upstream`, `shard_progress`, `pending_acks`, `restart_grace`.
-* The time and the effects of the current event: `event_context`.
+* `machine` passes each event to its handler, and runs the ticks.
+* `http` handles queries and commands, and `clients` connections and their frames.
+* `state` is what every handler gets: the context, and the tables of the next four groups.
+* `sessions` holds the sessions, and writes their entries.
+* `access` decides what a client may do, and how often.
+* `topics` keeps copies of rooms and users, and publishes their changes.
+* `upstream` attaches each shard to a replica.
+* `context` has the settings, the time and the effects of the current event.
 
-A change must keep the rules listed in `machine`, and must not do I/O or read a clock.
+A change goes out to a replica, and comes back like a change of any other gateway:
+
+1. A `set` reaches `_on_set` in `clients.requests`, and a login `on_hello` in `clients.admission`.
+2. `set_entry` in `sessions.registry` makes a row in the room, or in the user's own topic. The rows
+   of a new session wait for the user's intent, until `_announce`.
+3. `ShardQueue` in `upstream.shard` keeps the row, and the machine's `_tick` sends it.
+4. The row returns to `_on_changed` in `machine`, and `merge` in `topics.subscriptions` stores it.
+5. On a tick, `publish` there sends a room's diff (`take_diff` in `topics.rooms`), or a user's
+   status to the friends (`Audiences` in `topics.statuses`).
+
+A change of the code must keep the rules listed in `machine`, and must not do I/O or read a clock.
 `tests/unit/core/gateway` tests the parts, and `tests/simulation` tests the rules under faults.
 """
 

@@ -1,22 +1,28 @@
-"""The time and the effects of the event that a gateway is handling."""
+"""The context that all parts of a gateway share: its settings, the time, and the effects.
+
+A part reads the time from here, and adds its effects here. Only plain data structures, and reads
+from outside an event, take the time as an argument.
+"""
 
 from __future__ import annotations
 
+from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
-from presence_actors.core.ids import ConnectionId
+from presence_actors.core.ids import ConnectionId, NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.lease import Agenda
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
-__all__ = ["EventContext"]
+__all__ = ["Context"]
 
 
-class EventContext:
+class Context:
     """Collects the effects of all parts of a gateway in one order."""
 
-    __slots__ = ("agenda", "effects", "now")
-
-    def __init__(self, now: Now) -> None:
+    def __init__(self, node: NodeId, knobs: Knobs, now: Now) -> None:
+        self.node = node
+        self.knobs = knobs
+        #: The time of the event that is being handled, or else of the last one.
         self.now = now
         #: When the next tick has to run the timers of all parts.
         self.agenda = Agenda()
@@ -26,12 +32,16 @@ class EventContext:
         """Return the instant `span_ms` from now."""
         return Instant(self.now.instant + span_ms)
 
+    def instant_of(self, wall: int) -> Instant:
+        """Return when the wall clock will show this time, or the present if that is past."""
+        return self.after(max(0, wall - self.now.wall))
+
     def send(self, connection: ConnectionId, message: ServerMessage) -> None:
         """Send a frame to one client."""
         self.effects.append(Deliver([connection], message))
 
     def accept(
-        self, connection: ConnectionId, request: int | str | None, since: WallMs | None
+        self, connection: ConnectionId, request: int | str | None, since: WallMs | None = None
     ) -> None:
         """Answer a request with `ok`, if it has an id."""
         if request is not None:

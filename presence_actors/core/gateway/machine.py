@@ -14,8 +14,8 @@ Rules:
   resume number means that the session has moved, and the gateway drops it silently.
 * If a replica is silent for `peer_silence_ms`, the gateway fails over. It sends the next replica
   all its entries and a cursor, so that only the difference comes back.
-* A client sees what its token and permits allow (`permissions`), without the users that are hidden
-  from it (`watchers`, `masks`).
+* A client sees what its token and permits allow (`Permissions`), without the users that are hidden
+  from it (`clients.watchers`, `MaskedTick`).
 * Nothing blocks on a shard. A topic that does not load is reported as `starting`.
 * No tick is long: work that grows with users or topics goes in slices of `WORK_PER_TICK`.
 * Most ticks only pass changes on. The timers of all parts run when the agenda is due, so a part
@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from itertools import starmap
 
+from crdt import Row
 from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.contract import Rng
 from presence_actors.core.effects import GatewayEffect, Send
@@ -53,35 +54,17 @@ from presence_actors.core.events import (
     TokenRenewed,
 )
 from presence_actors.core.explanation import SeatReport
-from presence_actors.core.gateway.access.credentials import Revocations
-from presence_actors.core.gateway.access.quotas import UserQuotas
-from presence_actors.core.gateway.clients.admission import Admission, GuestArrivals
-from presence_actors.core.gateway.clients.broadcasts import Broadcaster
-from presence_actors.core.gateway.clients.connection import Heartbeats
-from presence_actors.core.gateway.clients.friend_lists import Doubts, FriendLists
+from presence_actors.core.gateway.clients.admission import Admission
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.permissions import ForgottenUsers, Permissions
 from presence_actors.core.gateway.clients.requests import ClientRequests
-from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
-from presence_actors.core.gateway.clients.watchers import Watchers
-from presence_actors.core.gateway.context import EventContext
 from presence_actors.core.gateway.http.commands import Commands
-from presence_actors.core.gateway.http.explanations import Explanations
-from presence_actors.core.gateway.http.privacy import ForgetCommands
 from presence_actors.core.gateway.http.queries import Queries
 from presence_actors.core.gateway.measures import GatewayMeasures
-from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
-from presence_actors.core.gateway.topics.subscriptions import (
-    StreamCursors,
-    Subscriptions,
-    cursor_of,
-    mark_for,
-)
 from presence_actors.core.gateway.topics.views import UserView
-from presence_actors.core.gateway.upstream.failover import Upstreams
-from presence_actors.core.gateway.upstream.queue import PendingAcks
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -94,10 +77,10 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
-from presence_actors.core.shared.lease import StallGuard, earliest_deadline
+from presence_actors.core.shared.lease import earliest_deadline
 from presence_actors.core.values import FOR_ALL
 from presence_actors.core.views import GatewayView, HttpSessionsView, ZoneView
-from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ok, Ping, Set, Sub, Talk
+from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ping, Set, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]
@@ -126,154 +109,39 @@ class GatewayMachine:
         own_worker: NodeName | None = None,
         limits: AbuseLimits | None = None,
     ) -> None:
-        self._node = node
-        self._knobs = knobs
-        self._due = now.instant
-        self._context = context = EventContext(now)
-        self._stall_guard = StallGuard(
-            now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
-        )
-        self._upstreams = upstreams = Upstreams(
+        self._gateway = gateway = GatewayState(
             node,
-            host=host,
+            knobs,
+            now,
             shards=shards,
             replicas=replicas,
-            knobs=knobs,
-            now=now,
+            rng=rng,
+            host=host,
             ended=ended,
             own_worker=own_worker,
+            limits=limits or AbuseLimits(),
         )
-        self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs, context.agenda)
-        self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
-        self._revocations = revocations = Revocations(upstreams, subscriptions.markers)
-        self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
-        self._quotas = quotas = UserQuotas(limits or AbuseLimits(), ephemeral_ms=knobs.horizon_ms)
-        self._queries = Queries(subscriptions, upstreams, revocations, watchers, quotas, knobs)
-        self._pending_acks = PendingAcks()
-        self._slow_readers = SlowReaderPolicy()
-        self._stream_cursors = StreamCursors()
-        self._broadcaster = Broadcaster(
-            upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
-        )
-        self._lists = FriendLists(context, subscriptions, knobs.snapshot_wait_ms)
-        self._doubts = Doubts(context, upstreams, subscriptions, self._lists, self._queries, knobs)
+        self._connections = connections = Connections(gateway)
+        self._subscription_requests = subscribing = SubscriptionRequests(gateway, connections)
+        self._permissions = Permissions(gateway, connections, subscribing)
+        self._forgotten = ForgottenUsers(gateway, connections)
+        self._admission = Admission(gateway, connections, self._permissions)
+        self._requests = ClientRequests(gateway, connections, self._admission, subscribing)
+        self._queries = Queries(gateway, connections.watchers)
+        self._commands = Commands(gateway, connections, self._permissions)
+        self._due = now.instant
         #: Whether the last tick had no room to attach all shards.
         self._is_attaching = False
         #: Whether requests wait for topics, and so have to be looked at on every tick.
         self._has_waiters = False
-        self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
-        self._build_connections()
-        self._build_requests(rng)
-
-    def _build_connections(self) -> None:
-        self._connections = Connections(
-            self._context,
-            heartbeats=self._heartbeats,
-            registry=self._registry,
-            subscriptions=self._subscriptions,
-            broadcaster=self._broadcaster,
-            pending_acks=self._pending_acks,
-            slow_readers=self._slow_readers,
-            stream_cursors=self._stream_cursors,
-            watchers=self._watchers,
-            quotas=self._quotas,
-            doubts=self._doubts,
-            lists=self._lists,
-        )
-        self._subscription_requests = SubscriptionRequests(
-            self._context,
-            connections=self._connections,
-            subscriptions=self._subscriptions,
-            slow_readers=self._slow_readers,
-            upstreams=self._upstreams,
-            watchers=self._watchers,
-            wait_ms=self._knobs.snapshot_wait_ms,
-        )
-        self._permissions = Permissions(
-            self._context,
-            revocations=self._revocations,
-            watchers=self._watchers,
-            connections=self._connections,
-            registry=self._registry,
-            subscription_requests=self._subscription_requests,
-            broadcaster=self._broadcaster,
-        )
-        self._guests = GuestArrivals(
-            self._context,
-            connections=self._connections,
-            registry=self._registry,
-            subscriptions=self._subscriptions,
-            permissions=self._permissions,
-            # A join is answered within the first half, and then a Supabase client tracks.
-            wait_ms=2 * self._knobs.snapshot_wait_ms,
-        )
-        self._forgotten = ForgottenUsers(
-            self._context,
-            subscriptions=self._subscriptions,
-            registry=self._registry,
-            connections=self._connections,
-            watchers=self._watchers,
-            revocations=self._revocations,
-        )
-
-    def _build_requests(self, rng: Rng) -> None:
-        self._explanations = Explanations(
-            self._node,
-            upstreams=self._upstreams,
-            subscriptions=self._subscriptions,
-            registry=self._registry,
-            connections=self._connections,
-            watchers=self._watchers,
-            revocations=self._revocations,
-        )
-        self._forgetting = ForgetCommands(
-            self._upstreams, self._subscriptions, rng, kept_ms=self._knobs.forgotten_ms
-        )
-        self._commands = Commands(
-            upstreams=self._upstreams,
-            subscriptions=self._subscriptions,
-            registry=self._registry,
-            pending_acks=self._pending_acks,
-            revocations=self._revocations,
-            check_soon=self._permissions.check_soon,
-            forgetting=self._forgetting,
-            explanations=self._explanations,
-            knobs=self._knobs,
-        )
-        self._admission = Admission(
-            self._context,
-            node=self._node,
-            connections=self._connections,
-            heartbeats=self._heartbeats,
-            registry=self._registry,
-            permissions=self._permissions,
-            guests=self._guests,
-            restart_grace=self._upstreams.restart_grace,
-            knobs=self._knobs,
-            rng=rng,
-        )
-        self._requests = ClientRequests(
-            self._context,
-            node=self._node,
-            connections=self._connections,
-            heartbeats=self._heartbeats,
-            admission=self._admission,
-            revocations=self._revocations,
-            registry=self._registry,
-            subscriptions=self._subscriptions,
-            subscription_requests=self._subscription_requests,
-            broadcaster=self._broadcaster,
-            pending_acks=self._pending_acks,
-            stall_guard=self._stall_guard,
-            knobs=self._knobs,
-        )
 
     # The machine contract.
 
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
         """Handle one event and return its effects."""
-        self._context.now = now
-        self._stall_guard.note(due=self._due, now=now.instant)
+        gateway = self._gateway
+        gateway.now = now
+        gateway.stall_guard.note(due=self._due, now=now.instant)
         if isinstance(event, DeadlineReached):
             self._tick()
             self._due = self._next_due()
@@ -281,20 +149,109 @@ class GatewayMachine:
             # Heartbeats are by far the most frequent events. They only extend leases, so they need
             # no tick.
             if not isinstance(event, _ROUTINE):
-                self._context.agenda.wake()
+                gateway.agenda.wake()
             self._dispatch(event)
             self._due = min(self._due, now.instant)
-        return self._context.take_effects()
+        return gateway.take_effects()
+
+    def deadline(self) -> Instant | None:
+        """Return when the next tick is due: at once after input, or for the next periodic work."""
+        return self._due
+
+    def check(self) -> None:
+        """Raise `InvariantBroken` if the parts contradict each other."""
+        gateway = self._gateway
+        for connection_id, connection in self._connections.by_id.items():
+            if connection.session is None:
+                continue
+            session = gateway.sessions.get(connection.session)
+            if session is None or session.connection != connection_id:
+                raise InvariantBroken(f"{gateway.node}: connection {connection_id} without session")
+        now, agenda = gateway.now, gateway.agenda
+        is_resting = gateway.upstreams.is_settled() and not self._has_waiters
+        if is_resting and max(now.instant, self._next_timer()) < agenda.at:
+            raise InvariantBroken(f"{gateway.node}: a part has a deadline that the agenda lacks")
+        gateway.sessions.check()
+        leases = self._connections.heartbeats.leases
+        for session in gateway.sessions:
+            if session.connection is not None and session.connection not in leases:
+                raise InvariantBroken(f"{gateway.node}: a connection is open without a lease")
+
+    def inspect(self) -> GatewayView:
+        """Return a summary of the state for operators and metrics."""
+        gateway, connections = self._gateway, self._connections
+        return GatewayView(
+            node=gateway.node,
+            ready=self.ready,
+            connections=len(connections.by_id),
+            sessions=len(gateway.sessions),
+            lingering=gateway.sessions.in_grace,
+            subscriptions=connections.subscriptions,
+            topics=len(gateway.subscriptions),
+            attachments=gateway.upstreams.inspect(),
+            zones=self.zones(),
+            heartbeats=connections.heartbeats.count,
+            changes_in=gateway.registry.changes,
+            frames_out=gateway.subscriptions.frames,
+            deliveries_out=gateway.subscriptions.deliveries,
+            draining=connections.drain.reason,
+            lags=dict(sorted(connections.slow_readers.taken.items())),
+            broadcasts=dict(sorted(connections.broadcaster.counts.items())),
+            awaits_clients_until=gateway.upstreams.awaits_clients_until(),
+        )
+
+    def measure(self) -> GatewayMeasures:
+        """Return the figures for metrics that `inspect` lacks."""
+        gateway = self._gateway
+        return GatewayMeasures(
+            users=len(gateway.sessions.users),
+            changes=gateway.registry.changes + gateway.registry.ends,
+            slow_readers=self._connections.slow_readers.degraded,
+            unacknowledged=sum(one.queue.unacknowledged_rows for one in gateway.upstreams.by_shard),
+            delays=gateway.subscriptions.delays.by_zone,
+        )
+
+    def zones(self) -> list[ZoneView]:
+        """Return the state of the other zones."""
+        return self._gateway.upstreams.zones()
+
+    def awaited_sessions(self, now: Now) -> HttpSessionsView | None:
+        """Return the HTTP sessions that a drain waits for, because it cannot send them away."""
+        is_draining = self._connections.drain.reason is not None
+        return self._gateway.sessions.http_sessions(now) if is_draining else None
+
+    def report_on(self, topic: Topic, now: Now) -> SeatReport:
+        """Return what this gateway holds and has recorded of the user with this topic."""
+        return self._commands.explanations.report(topic, now)
+
+    @property
+    def backlog(self) -> int:
+        """The number of users in the friend lists that wait for their turn."""
+        return self._connections.lists.backlog
+
+    @property
+    def ready(self) -> bool:
+        """Whether the gateway can take clients: all shards are synced, and it is not draining."""
+        return self._gateway.upstreams.is_ready and self._connections.drain.reason is None
+
+    @property
+    def patience_ms(self) -> int:
+        """How long a `hello` may wait: half of the time that a client gives each gateway."""
+        gateways = max(1, len(self._gateway.urls))
+        return max(HELLO_WAIT_MS_MIN, self._gateway.knobs.grace_connection_ms // (4 * gateways))
+
+    # Events.
 
     def _take_heartbeats(self, event: GatewayEvent) -> bool:
         """Handle the event if it contains only heartbeats, and return whether it did."""
+        connections = self._connections
         if isinstance(event, HeartbeatsReceived):
-            self._heartbeats.on_batch(event.connections)
+            connections.heartbeats.on_batch(event.connections)
             return True
         if isinstance(event, ClientSent) and isinstance(event.message, Ping):
-            connection = self._connections.by_id.get(event.connection)
+            connection = connections.by_id.get(event.connection)
             if connection is not None:
-                self._heartbeats.on_ping(event.connection, connection, event.message)
+                connections.heartbeats.on_ping(connection, event.message)
             return True
         return False
 
@@ -316,335 +273,258 @@ class GatewayMachine:
             case ClientRefused():
                 self._connections.on_bad_frame(event.connection)
             case ClientTurnedAway():
-                self._upstreams.note_turned_away(event.retry_after_ms, self._context.now)
+                self._gateway.upstreams.note_turned_away(event.retry_after_ms)
             case ClientLagging():
                 self._subscription_requests.on_lagging(event.connection)
             case ClientCaughtUp():
                 self._subscription_requests.on_caught_up(event.connection)
-            case QueryReceived() | QueryDropped() | ActRequested() | BroadcastPosted():
-                self._on_http(event)
+            case QueryReceived():
+                # A read of loaded topics is answered at once, so a tick does not limit their rate.
+                self._queries.on_query(event)
+                self._note_reach()
+                self._queries.run_due()
+            case QueryDropped():
+                self._queries.on_dropped(event.request)
+            case ActRequested():
+                self._commands.on_command(event)
+                self._commands.run_due()
+            case BroadcastPosted():
+                self._connections.broadcaster.on_posted(event)
             case ClusterChanged():
-                self._admission.gateways = dict(sorted(event.gateways.items()))
-                self._upstreams.note_cluster(event, self._context.now)
-            case DrainRequested(reason=reason, spread_ms=spread_ms, to=to, pause_ms=pause_ms):
-                self._admission.drain.begin(
-                    list(self._connections.by_id),
-                    reason,
-                    spread_ms=spread_ms,
-                    now=self._context.now.instant,
-                    to=to,
-                    pause_ms=pause_ms,
-                )
-                self._admission.send_away_due()
+                self._gateway.urls = dict(sorted(event.gateways.items()))
+                self._gateway.upstreams.note_cluster(event)
+            case DrainRequested():
+                self._connections.on_drain(event)
             case DrainCancelled():
-                self._admission.drain.end()
+                self._connections.drain.end()
             case DeadlineReached() | HeartbeatsReceived():
                 pass
 
     def _on_frame(self, connection: ConnectionId, message: ClientMessage | Talk) -> None:
         if isinstance(message, Sub):
-            if self._doubts.is_outdated or not self._upstreams.is_settled(self._context.now):
+            if self._connections.doubts.is_outdated or not self._gateway.upstreams.is_settled():
                 self._note_reach()  # Statuses may go out before the next tick.
-                self._context.agenda.wake()
+                self._gateway.agenda.wake()
         elif isinstance(message, Talk):
-            self._context.agenda.wake()
+            self._gateway.agenda.wake()
         self._requests.on_frame(connection, message)
-        if connection in self._guests.parked and isinstance(message, Set):
-            self._guests.review(connection)
-
-    def deadline(self) -> Instant | None:
-        """Return when the next tick is due: at once after input, or for the next periodic work."""
-        return self._due
-
-    def _next_due(self) -> Instant:
-        now, published = self._context.now.instant, self._subscriptions.schedule.at
-        if self._lists.backlog or (self._watchers.held and self._watchers.may_release_more):
-            return now
-        due = min(self._context.agenda.at, self._upstreams.deadline())
-        return max(now, due if published is None else min(due, published))
-
-    def _next_timer(self) -> Instant:
-        """Return the earliest deadline of all parts, or the next beat."""
-        now = self._context.now.instant
-        earliest = now if self._is_attaching else self._upstreams.next_beat
-        earliest = min(earliest, self._subscriptions.deadline(now) or earliest)
-        parts = (
-            self._lists,
-            self._queries,
-            self._commands,
-            self._admission,
-            self._slow_readers,
-            self._broadcaster,
-            self._permissions,
-            self._forgotten,
-            self._forgetting,
-            self._registry.history.ring,
-            self._subscription_requests,
-            self._doubts,
-            self._guests.parked,
-        )
-        for part in parts:
-            instant = part.deadline()
-            if instant is not None and instant < earliest:
-                earliest = instant
-        for leases in (self._heartbeats.leases, self._connections.tokens, self._registry):
-            lease = leases.deadline()
-            if lease is not None and lease < earliest:
-                # Nothing expires while the stall guard is active.
-                earliest = min(earliest, max(lease, self._stall_guard.until))
-        return earliest
-
-    def check(self) -> None:
-        """Raise `InvariantBroken` if the parts contradict each other."""
-        for connection_id, connection in self._connections.by_id.items():
-            if connection.session is None:
-                continue
-            session = self._registry.get(connection.session)
-            if session is None or session.connection != connection_id:
-                raise InvariantBroken(f"{self._node}: connection {connection_id} without session")
-        now, agenda = self._context.now, self._context.agenda
-        is_resting = self._upstreams.is_settled(now) and not self._has_waiters
-        if is_resting and max(now.instant, self._next_timer()) < agenda.at:
-            raise InvariantBroken(f"{self._node}: a part has a deadline that the agenda lacks")
-        self._registry.check()
-        for session in self._registry:
-            if session.connection is not None and session.connection not in self._heartbeats.leases:
-                raise InvariantBroken(f"{self._node}: a connection is open without a lease")
-
-    def zones(self) -> list[ZoneView]:
-        """Return the state of the other zones."""
-        return self._upstreams.zones(self._context.now)
-
-    def inspect(self) -> GatewayView:
-        """Return a summary of the state for operators and metrics."""
-        return GatewayView(
-            node=self._node,
-            ready=self.ready,
-            connections=len(self._connections.by_id),
-            sessions=len(self._registry),
-            lingering=self._registry.in_grace,
-            subscriptions=self._connections.subscriptions,
-            topics=len(self._subscriptions),
-            attachments=self._upstreams.inspect(),
-            zones=self.zones(),
-            heartbeats=self._heartbeats.count,
-            changes_in=self._registry.changes,
-            frames_out=self._subscriptions.frames,
-            deliveries_out=self._subscriptions.deliveries,
-            draining=self._admission.drain.reason,
-            lags=dict(sorted(self._slow_readers.taken.items())),
-            broadcasts=dict(sorted(self._broadcaster.counts.items())),
-            awaits_clients_until=self._upstreams.awaits_clients_until(self._context.now),
-        )
-
-    def measure(self) -> GatewayMeasures:
-        """Return the figures for metrics that `inspect` lacks."""
-        return GatewayMeasures(
-            users=len(self._registry.users),
-            changes=self._registry.changes + self._registry.ends,
-            slow_readers=self._slow_readers.degraded,
-            unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
-            delays=self._subscriptions.delays.by_zone,
-        )
-
-    def awaited_sessions(self, now: Now) -> HttpSessionsView | None:
-        """Return the HTTP sessions that a drain waits for, because it cannot send them away."""
-        return None if self._admission.drain.reason is None else self._registry.http_sessions(now)
-
-    def report_on(self, topic: Topic, now: Now) -> SeatReport:
-        """Return what this gateway holds and has recorded of the user with this topic."""
-        return self._explanations.report(topic, now)
-
-    @property
-    def backlog(self) -> int:
-        """The number of users in the friend lists that wait for their turn."""
-        return self._lists.backlog
-
-    @property
-    def ready(self) -> bool:
-        """Whether the gateway can take clients: all shards are synced, and it is not draining."""
-        return self._upstreams.is_ready and self._admission.drain.reason is None
-
-    @property
-    def patience_ms(self) -> int:
-        """How long a `hello` may wait: half of the time that a client gives each gateway."""
-        gateways = max(1, len(self._admission.gateways))
-        return max(HELLO_WAIT_MS_MIN, self._knobs.grace_connection_ms // (4 * gateways))
+        if connection in self._admission.guests.parked and isinstance(message, Set):
+            self._admission.guests.review(connection)
 
     # Messages from replicas.
 
     def _on_message(self, sender: NodeId, message: PeerMessage) -> None:
-        now = self._context.now
         match message:
             case BeatAck():
-                self._upstreams.note_beat_ack(message, now)
+                self._gateway.upstreams.note_beat_ack(message)
             case Segment():
-                changes, done = self._upstreams.receive(sender, message, now)
+                changes, done = self._gateway.upstreams.receive(sender, message)
                 self._on_acknowledged(done)
                 for upstream, changed in changes:
                     self._on_changed(upstream, changed)
             case Broadcasts():
-                self._context.effects.extend(self._broadcaster.receive(sender, message))
+                self._connections.broadcaster.on_broadcasts(sender, message)
             case _:
                 pass  # Meant for a worker.
 
     def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
+        """Take the changes of one shard. Subscribers get them from `_publish`."""
         upstream.progress.take(changed)
-        if changed.reach or changed.erasures or (changed.durable and _concern_all(changed)):
-            self._context.agenda.wake()
-        changed = self._doubts.screen(self._forgotten.screen(changed))
-        self._forgetting.note_reports(upstream.shard, changed.erasures, self._context.now)
-        if changed.reach is not None:
-            upstream.reach_received_at = upstream.reach_received_at or self._context.now.instant
-            self._doubts.is_outdated = True
+        self._note_reports(upstream, changed)
+        changed = self._connections.doubts.screen(self._forgotten.screen(changed))
         if not upstream.attached:
-            upstream.attached = True
-            for which, vector in enumerate(changed.vectors):
-                revocations = self._revocations.rows
-                rows = [
-                    *self._subscriptions.rows_beyond(upstream.shard, which, vector, revocations)
-                ]
-                upstream.forward(which, rows)
-                if which == PRESENCE:
-                    upstream.progress.note_uncovered(rows, vector)
-        self._permissions.note_records(changed.durable)
-        for view in self._subscriptions.merge(upstream, changed, self._context.now):
-            self._apply_records(view)
-        self._lists.note_loaded(changed.loaded)
-        self._guests.note_loaded(changed.loaded)
+            self._complete_attachment(upstream, changed)
+        self._merge(upstream, changed)
         for row in changed.superseding:
-            upstream.note_superseded(row)
-            session = self._registry.note_superseded(row, self._context.now)
-            if session is None or session.connection is None:
-                continue
-            if session.family is not None:
-                self._connections.by_id[session.connection].session = session.key
-            else:
-                reason = "the session was resumed elsewhere"
-                self._connections.close(session.connection, CloseCode.REPLACED, reason)
+            self._on_superseded(upstream, row)
+
+    def _note_reports(self, upstream: Upstream, changed: Changed) -> None:
+        """Take the rare news that needs the timers: reach, erasures, and records for all."""
+        if not (changed.reach or changed.erasures or (changed.durable and _concern_all(changed))):
+            return
+        self._gateway.agenda.wake()
+        self._commands.forgetting.note_reports(upstream.shard, changed.erasures)
+        if changed.reach is not None:
+            upstream.reach_received_at = upstream.reach_received_at or self._gateway.now.instant
+            self._connections.doubts.is_outdated = True
+
+    def _complete_attachment(self, upstream: Upstream, first: Changed) -> None:
+        """Forward to a new replica the stored rows that its first vectors do not cover."""
+        upstream.attached = True
+        subscriptions, revocations = self._gateway.subscriptions, self._gateway.revocations.rows
+        for which, vector in enumerate(first.vectors):
+            rows = [*subscriptions.rows_beyond(upstream.shard, which, vector, revocations)]
+            upstream.queue.forward(which, rows)
+            if which == PRESENCE:
+                upstream.progress.note_uncovered(rows, vector)
+
+    def _merge(self, upstream: Upstream, changed: Changed) -> None:
+        """Store the rows, and tell the parts that depend on them or wait for their topics."""
+        self._permissions.note_records(changed.durable)
+        for view in self._gateway.subscriptions.merge(upstream, changed):
+            self._apply_records(view)
+        if changed.loaded:
+            self._connections.lists.note_loaded(changed.loaded)
+            self._admission.guests.note_loaded(changed.loaded)
+
+    def _on_superseded(self, upstream: Upstream, row: Row) -> None:
+        """Resolve the conflict over an entry. If its session has moved, the connection follows."""
+        upstream.note_superseded(row)
+        session = self._gateway.registry.note_superseded(row)
+        if session is None or session.connection is None:
+            return
+        if session.family is not None:
+            self._connections.by_id[session.connection].session = session.key
+        else:
+            reason = "the session was resumed elsewhere"
+            self._connections.close(session.connection, CloseCode.REPLACED, reason)
 
     def _apply_records(self, view: UserView) -> None:
-        self._watchers.note_records(view, self._context.now)
+        self._connections.watchers.note_records(view)
         if view.pins:
-            self._guests.note_user(view.topic)
-            self._registry.note_intent(view, self._context.now)
+            self._admission.guests.note_user(view.topic)
+            self._gateway.registry.note_intent(view)
             self._connections.close_kicked(view.topic)
 
     def _on_acknowledged(self, done: list[RequestId]) -> None:
         """Answer the requests that a replica has acknowledged."""
         for request in done:
-            waiter = self._pending_acks.take(request)
+            waiter = self._gateway.pending_acks.take(request)
             if isinstance(waiter, tuple):
-                self._context.send(waiter[0], Ok(id=waiter[1]))
+                self._gateway.accept(*waiter)
             elif waiter is not None:
                 self._commands.note_acknowledged(waiter)
-                self._context.agenda.wake()
-
-    # HTTP.
-
-    def _on_http(
-        self, event: QueryReceived | QueryDropped | ActRequested | BroadcastPosted
-    ) -> None:
-        match event:
-            case QueryReceived():
-                # A read of loaded topics is answered at once, so a tick does not limit their rate.
-                self._queries.note_query(event, self._context.now)
-                self._note_reach()
-                self._context.effects.extend(self._queries.run_due(self._context.now))
-            case QueryDropped():
-                self._queries.drop_query(event.request, self._context.now)
-            case ActRequested():
-                self._commands.note_command(event, self._context.now)
-                self._context.effects.extend(self._commands.run_due(self._context.now))
-            case BroadcastPosted():
-                self._context.effects.extend(self._broadcaster.post(event, self._context.now))
+                self._gateway.agenda.wake()
 
     # Ticks.
 
     def _tick(self) -> None:
-        context, now = self._context, self._context.now
+        """Publish and send what is due. Only a full tick also runs the timers of all parts."""
+        gateway, connections = self._gateway, self._connections
         is_due = (
-            now.instant >= context.agenda.at or self._has_waiters or bool(self._quotas.refusals)
+            gateway.now.instant >= gateway.agenda.at
+            or self._has_waiters
+            or bool(gateway.quotas.refusals)
         )
-        is_full = is_due or not self._upstreams.is_settled(now)
-        outgoing = self._run_timers(now) if is_full else {}
-        if self._watchers.held:
+        is_full = is_due or not gateway.upstreams.is_settled()
+        outgoing = self._run_timers() if is_full else {}
+        if connections.watchers.held:
             self._permissions.release_held()
-        if is_full or self._subscriptions.schedule.at is not None:
-            self._publish(now)
-        self._lists.run_due()
+        if is_full or gateway.subscriptions.schedule.at is not None:
+            self._publish()
+        connections.lists.run_due()
         if is_full:
-            self._answer_waiters(now)
-        for worker, segments in self._upstreams.take_segments(now):
+            self._answer_waiters()
+        for worker, segments in gateway.upstreams.take_segments():
             outgoing.setdefault(worker, []).extend(segments)
         if is_full:
-            for worker, broadcasts in self._broadcaster.take():
+            for worker, broadcasts in connections.broadcaster.take():
                 outgoing.setdefault(worker, []).append(broadcasts)
-            context.agenda.at = self._next_timer()
-        context.effects.extend(starmap(Send, outgoing.items()))
+            gateway.agenda.at = self._next_timer()
+        gateway.effects.extend(starmap(Send, outgoing.items()))
 
-    def _run_timers(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
+    def _run_timers(self) -> dict[NodeName, list[PeerMessage]]:
         """Run what is due in each part, and return the beats."""
-        may_expire = not self._stall_guard.is_active(now.instant)
+        gateway, connections = self._gateway, self._connections
+        now = gateway.now
+        may_expire = not gateway.stall_guard.is_active(now.instant)
         if may_expire:
-            self._connections.close_expired()
-            self._registry.run_due(now)
+            connections.close_expired()
+            gateway.registry.run_due()
         self._forgotten.run_due()
-        self._guests.run_due()
-        self._registry.history.ring.run_due(now)
-        outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
+        self._admission.guests.run_due()
+        gateway.registry.history.ring.run_due(now)
+        outgoing = gateway.upstreams.take_beats(may_leave=may_expire)
         # Otherwise each connection would cause a tick once in its lease.
-        self._heartbeats.leases.prune(self._upstreams.next_beat)
+        connections.heartbeats.leases.prune(gateway.upstreams.next_beat)
         self._attach()
         self._note_reach()
         self._permissions.run_due()
         self._subscription_requests.run_due()
-        self._admission.send_away_due()
-        self._subscriptions.run_due(now)
-        for view in self._subscriptions.sweep(now):
+        connections.send_away_due()
+        gateway.subscriptions.run_due()
+        for view in gateway.subscriptions.sweep():
             self._apply_records(view)
         return outgoing
 
-    def _publish(self, now: Now) -> None:
-        frames = self._subscriptions.publish(now)
-        self._doubts.deliver(frames)
-        for stream in self._stream_cursors.take_due(frames, now):
-            topics = self._connections.by_id[stream].rooms
-            cursor = cursor_of(
-                topics, stream, now, subscriptions=self._subscriptions, upstreams=self._upstreams
-            )
-            mark = mark_for(stream, cursor)
-            if mark is not None:
-                self._context.effects.append(mark)
+    def _publish(self) -> None:
+        """Send the frames of the topics that are due, and then the marks of event streams."""
+        frames, connections = self._gateway.subscriptions.publish(), self._connections
+        connections.doubts.deliver(frames)
+        for stream in connections.stream_cursors.take_due(frames):
+            connections.stream_cursors.send_mark(stream, connections.by_id[stream].rooms)
 
-    def _answer_waiters(self, now: Now) -> None:
-        self._context.effects.extend(self._queries.run_due(now))
-        self._context.effects.extend(self._commands.run_due(now))
-        self._context.effects.extend(self._forgetting.take_results(now))
-        self._context.effects.extend(self._broadcaster.take_answers(now))
-        self._context.effects.extend(self._quotas.take_reports())
-        waiters = (self._queries, self._commands, self._broadcaster)
+    def _answer_waiters(self) -> None:
+        self._queries.run_due()
+        self._commands.run_due()
+        self._commands.forgetting.run_due()
+        self._connections.broadcaster.run_due()
+        self._gateway.quotas.report_refusals()
+        waiters = (self._queries, self._commands, self._connections.broadcaster)
         self._has_waiters = earliest_deadline(*waiters) is not None
 
     def _note_reach(self) -> None:
-        now = self._context.now
-        for upstream in self._upstreams.take_reach_changes(now):
-            self._subscriptions.review_shard(upstream.shard, absent_too=True)
-            self._doubts.is_outdated = True
-        self._doubts.update()
-        self._subscriptions.review(self._upstreams.take_outdated(), now)
+        gateway = self._gateway
+        for upstream in gateway.upstreams.take_reach_changes():
+            gateway.subscriptions.review_shard(upstream.shard, absent_too=True)
+            self._connections.doubts.is_outdated = True
+        if self._connections.doubts.update():
+            self._queries.review_statuses()
+        gateway.subscriptions.review(gateway.upstreams.take_outdated())
 
     def _attach(self) -> None:
         """Announce this gateway's entries and topics to the new replicas of the next shards."""
+        gateway = self._gateway
         left = WORK_PER_TICK
-        for upstream in self._upstreams.take_lost(self._context.now):
-            loaded, unloaded = self._subscriptions.topics_of(upstream.shard)
-            attach = upstream.attach(self._node, self._registry.rows_of(upstream), loaded, unloaded)
-            self._upstreams.announce(upstream, attach)
+        for upstream in gateway.upstreams.take_lost():
+            loaded, unloaded = gateway.subscriptions.topics_of(upstream.shard)
+            entries = gateway.registry.rows_of(upstream)
+            attach = upstream.attach(gateway.node, entries, loaded, unloaded)
+            gateway.upstreams.announce(upstream, attach)
             left -= len(loaded) + len(unloaded) + TOPIC_WORK * len(attach.rows)
             if left <= 0:
                 break
         self._is_attaching = left <= 0
+
+    def _next_due(self) -> Instant:
+        gateway, watchers = self._gateway, self._connections.watchers
+        now, published = gateway.now.instant, gateway.subscriptions.schedule.at
+        if self._connections.lists.backlog or (watchers.held and watchers.may_release_more):
+            return now
+        due = min(gateway.agenda.at, gateway.upstreams.deadline())
+        return max(now, due if published is None else min(due, published))
+
+    def _next_timer(self) -> Instant:
+        """Return the earliest deadline of all parts, or the next beat."""
+        gateway, connections = self._gateway, self._connections
+        now = gateway.now.instant
+        earliest = now if self._is_attaching else gateway.upstreams.next_beat
+        earliest = min(earliest, gateway.subscriptions.deadline() or earliest)
+        parts = (
+            connections.lists,
+            self._queries,
+            self._commands,
+            connections,
+            connections.slow_readers,
+            connections.broadcaster,
+            self._permissions,
+            self._forgotten,
+            self._commands.forgetting,
+            gateway.registry.history.ring,
+            self._subscription_requests,
+            connections.doubts,
+            self._admission.guests.parked,
+        )
+        for part in parts:
+            instant = part.deadline()
+            if instant is not None and instant < earliest:
+                earliest = instant
+        for leases in (connections.heartbeats.leases, connections.tokens, gateway.sessions):
+            lease = leases.deadline()
+            if lease is not None and lease < earliest:
+                # Nothing expires while the stall guard is active.
+                earliest = min(earliest, max(lease, gateway.stall_guard.until))
+        return earliest
 
 
 def _concern_all(changed: Changed) -> bool:

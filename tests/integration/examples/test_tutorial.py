@@ -204,7 +204,7 @@ async def _log_in(page: Chromium, tutorial: Tutorial) -> None:
 
 
 def _sessions(cluster: SmallCluster, user: str) -> set[str]:
-    held = (session for gateway in cluster.machines for session in gateway._registry)
+    held = (session for gateway in cluster.machines for session in gateway._gateway.sessions)
     return {session.session for session in held if session.user == user}
 
 

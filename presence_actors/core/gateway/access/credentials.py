@@ -7,10 +7,11 @@ from types import MappingProxyType
 from typing import Final
 
 from crdt import Key, Row
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import Topic, user_topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import PERMITS_PER_TOPIC_MAX, PERMITTED_TOPICS_MAX
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.rules import (
@@ -27,7 +28,6 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
 __all__ = ["TOKEN_REVOKED", "Credentials", "Revocations"]
 
-# The token and the permits that a client has shown.
 
 _NO_PERMITS: Final[Mapping[str, Sequence[Permit]]] = MappingProxyType({})
 
@@ -110,11 +110,6 @@ class Credentials:
         return {id(permits): permits for permits in self._permits.values()}.values()
 
 
-# Keeps all revocations, and decides what a client's token and permits allow.
-#
-# Replicas send every revocation to every attached gateway. A revoked token is therefore refused at
-# once, without a round trip.
-
 TOKEN_REVOKED: Final = Err(
     code=ErrorCode.UNAUTHORIZED, message="the token has been revoked; get a new one"
 )
@@ -122,9 +117,14 @@ _VERBS: Final = {Action.JOIN: "joining", Action.WATCH: "watching", Action.SAY: "
 
 
 class Revocations:
-    """The revocations of all namespaces, until they end."""
+    """The revocations of all namespaces, until they end.
 
-    def __init__(self, upstreams: Upstreams, markers: Markers) -> None:
+    Replicas send every revocation to every attached gateway. A revoked token is therefore refused
+    at once, without a round trip.
+    """
+
+    def __init__(self, context: Context, upstreams: Upstreams, markers: Markers) -> None:
+        self._context = context
         self._markers = markers
         self._upstreams = upstreams
         self._rows: dict[Key, Row] = {}
@@ -137,7 +137,7 @@ class Revocations:
         """The newest version of each revocation."""
         return self._rows.values()
 
-    def merge(self, records: Iterable[Row], now: Now) -> list[Row]:
+    def merge(self, records: Iterable[Row]) -> list[Row]:
         """Store the revocations among durable records, and return those that are new."""
         new: list[Row] = []
         for row in filter(is_revocation, records):
@@ -146,15 +146,15 @@ class Revocations:
                 self._rows[row.key] = row
                 if row.key[2].startswith(REVOKED_ROOM) and row.key[2].endswith("*"):
                     self._patterns.setdefault(row.key[0], {})[row.key] = None
-                self._schedule_end(row, now)
+                self._schedule_end(row)
                 new.append(row)
         return new
 
-    def drop_ended(self, now: Now) -> None:
+    def drop_ended(self) -> None:
         """Drop the revocations that outlived all tokens that they apply to."""
-        for key in self._ends.take_expired(now.instant):
+        for key in self._ends.take_expired(self._context.now.instant):
             if key in self._rows:
-                self._schedule_end(self._rows[key], now)
+                self._schedule_end(self._rows[key])
 
     def drop_erased(self) -> None:
         """Drop the revocations that name forgotten users. Markers refuse these users' tokens."""
@@ -169,19 +169,19 @@ class Revocations:
             if not self._patterns[key[0]]:
                 del self._patterns[key[0]]
 
-    def _schedule_end(self, row: Row, now: Now) -> None:
+    def _schedule_end(self, row: Row) -> None:
         end = ends_at(row)
-        if end is not None and end <= now.wall:
+        if end is not None and end <= self._context.now.wall:
             self._drop(row.key)
         elif end is not None:
-            self._ends.renew(row.key, Instant(now.instant + end - now.wall))
+            self._ends.renew(row.key, self._context.instant_of(end))
 
     def are_loaded(self, identity: Identity) -> bool:
         """Return whether the shards with this token's revocations have ever been synced here."""
         if identity.issued is None:
             return True  # The token counts as new, so no earlier revocation applies.
         topics = (user_topic(identity.namespace, user) for user in (identity.user, ALL))
-        return all(self._upstreams.of(topic).was_synced for topic in topics)
+        return all(self._upstreams.of(topic).health.was_synced for topic in topics)
 
     def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
         """Return whether a token or a permit is revoked as a whole."""
@@ -203,7 +203,7 @@ class Revocations:
         """Return whether `allows` needs no look at the topic."""
         return credentials.identity.grants is None and not self._rows
 
-    def allows(self, credentials: Credentials, action: Action, topic: str, wall: WallMs) -> bool:
+    def allows(self, credentials: Credentials, action: Action, topic: str) -> bool:
         """Return whether an unrevoked token, or one of its permits, opens a topic."""
         identity = credentials.identity
         if self.opens_all(credentials):
@@ -211,7 +211,7 @@ class Revocations:
         rule = self._latest_for(identity, topic)
         is_granted = identity.grants is None or identity.grants.allows(action, topic)
         return (is_granted and not self._covers(rule, credentials.issued)) or any(
-            permit.expires > wall
+            permit.expires > self._context.now.wall
             and permit.grants.allows(action, topic)
             and not (self._covers(rule, permit.issued) or self.is_revoked(permit, permit.issued))
             for permit in credentials.permits_for(topic)
@@ -222,14 +222,13 @@ class Revocations:
         credentials: Credentials,
         action: Action,
         topics: Iterable[str],
-        wall: WallMs,
         request: int | str | None = None,
     ) -> Err | None:
         """Return the error for a revoked token or for the first forbidden topic, if any."""
         if self.is_revoked(credentials.identity, credentials.issued):
             return Err(code=TOKEN_REVOKED.code, message=TOKEN_REVOKED.message, id=request)
         for topic in () if self.opens_all(credentials) else topics:
-            if not self.allows(credentials, action, topic, wall):
+            if not self.allows(credentials, action, topic):
                 return Err(
                     code=ErrorCode.FORBIDDEN,
                     message=f"neither the token nor a valid permit allows {_VERBS[action]} {topic}",

@@ -1,4 +1,8 @@
-"""Limits what one user does at this gateway."""
+"""Limits what one user does at this gateway, over all connections and HTTP requests together.
+
+The limits count per *account*, which is `NAMESPACE/USER`. App servers have no account. A token
+that all visitors of an app share has one account for each address.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +18,14 @@ import msgspec
 
 from presence_actors.config import AbuseLimits
 from presence_actors.core.effects import LimitReached
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, WATCH_HISTORY_BYTES_MAX
 from presence_actors.core.shared.rate_limits import FULL_RETRY_MS, MinuteQuota, OverLimit
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
-__all__ = ["DAY_MS", "UserQuotas", "WatchedUsers", "account_of"]
+__all__ = ["UserQuotas", "account_of"]
 
-# Counts the different users that each user watches in a day, to stop the scraping of statuses.
 
 DAY_MS: Final = 24 * 3_600_000
 _HASH_BYTES: Final = 4
@@ -38,7 +42,9 @@ class _Day(NamedTuple):
 
 
 class WatchedUsers:
-    """Limits each watcher to a number of different users. A watcher's day starts with its first.
+    """Limits the different users that each watcher sees in a day, to stop scraping.
+
+    A watcher's day starts with its first user.
 
     >>> watched = WatchedUsers(2)
     >>> [watched.wait_ms("eve", names, Instant(0)) for names in (["a", "b"], ["c"], ["b"])]
@@ -100,11 +106,6 @@ def _contains(hashes: array[int], one: int) -> bool:
     return index < len(hashes) and hashes[index] == one
 
 
-# Limits what one user does at this gateway, over all connections and HTTP requests together.
-#
-# The limits count per *account*, which is `NAMESPACE/USER`. App servers have no account. A token
-# that all visitors of an app share has one account for each address.
-
 #: A broadcast counts once more for each of these, so that its quota bounds the bytes too.
 _BROADCAST_BYTES: Final = 10_000
 #: Separates a user from an address. No user id contains a control character.
@@ -132,10 +133,11 @@ class UserQuotas:
     """Decides whether an account is within its limits, and collects the refusals for the log.
 
     Each check counts the use and returns None, or returns the error for the client. The users
-    that an ephemeral user has watched count for `ephemeral_ms` at most, in place of a day.
+    that an ephemeral user has watched count for `horizon_ms` at most, in place of a day.
     """
 
-    def __init__(self, limits: AbuseLimits, *, ephemeral_ms: int) -> None:
+    def __init__(self, context: Context, limits: AbuseLimits) -> None:
+        self._context = context
         self._limits = limits
         #: The open connections and waiting queries of all and only the accounts that have any.
         self._open: Counter[str] = Counter()
@@ -147,7 +149,7 @@ class UserQuotas:
         self._broadcasts = MinuteQuota(limits.user_broadcasts)
         self._watched = WatchedUsers(limits.user_watched or 0)
         self._watched_by_ephemeral = WatchedUsers(
-            limits.user_watched or 0, day_ms=min(ephemeral_ms, DAY_MS)
+            limits.user_watched or 0, day_ms=min(context.knobs.horizon_ms, DAY_MS)
         )
         #: The refusals since the last tick, by limit and user.
         self.refusals: Counter[tuple[str, str]] = Counter()
@@ -155,18 +157,20 @@ class UserQuotas:
     def __len__(self) -> int:
         return len(self._open)
 
-    def connect(self, account: str | None, now: Instant) -> Err | None:
+    def connect(self, account: str | None) -> Err | None:
         """Check a new connection."""
         if account is None:
             return None
+        now = self._context.now.instant
         return self._check_open(account) or self._refusal(
             "user_connects", account, self._connects.wait_ms(account, now)
         )
 
-    def read(self, account: str | None, now: Instant) -> Err | None:
+    def read(self, account: str | None) -> Err | None:
         """Check a query. It counts as a connection while it waits."""
         if account is None:
             return None
+        now = self._context.now.instant
         return self._check_open(account) or self._refusal(
             "user_reads", account, self._reads.wait_ms(account, now)
         )
@@ -184,13 +188,14 @@ class UserQuotas:
                 del self._open[account]
                 self._rests_until.pop(account, None)
 
-    def request(self, account: str | None, now: Instant) -> Err | None:
+    def request(self, account: str | None) -> Err | None:
         """Check a request on a socket.
 
         After a refusal, all requests are refused for a while, so that their retries keep the order.
         """
         if account is None:
             return None
+        now = self._context.now.instant
         wait_ms = self._rests_until.get(account, now) - now
         if wait_ms <= 0:
             wait_ms = self._requests.wait_ms(account, now)
@@ -200,37 +205,40 @@ class UserQuotas:
             self._rests_until[account] = Instant(now + wait_ms)
         return self._refusal("user_requests", account, wait_ms)
 
-    def broadcast(self, account: str | None, size: int, now: Instant) -> Err | None:
+    def broadcast(self, account: str | None, size: int) -> Err | None:
         """Check a broadcast of `size` bytes."""
         if account is None:
             return None
+        now = self._context.now.instant
         wait_ms = self._broadcasts.wait_ms(account, now, count=1 + size // _BROADCAST_BYTES)
         return self._refusal("user_broadcasts", account, wait_ms)
 
-    def watch(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
+    def watch(self, account: str | None, users: Sequence[str]) -> Err | None:
         """Check a query of these users."""
         if account is None or not users or self._limits.user_watched is None:
             return None
         watched = self._watched_by_ephemeral if account.endswith(_EPHEMERAL) else self._watched
+        now = self._context.now.instant
         return self._refusal("user_watched", account, watched.wait_ms(account, users, now))
 
-    def subscribe(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
+    def subscribe(self, account: str | None, users: Sequence[str]) -> Err | None:
         """Check a subscription to these users.
 
         The code is `too_many`. After `rate_limited`, a client would hold back all its requests.
         """
-        err = self.watch(account, users, now)
+        err = self.watch(account, users)
         return None if err is None else msgspec.structs.replace(err, code=ErrorCode.TOO_MANY)
 
     def note_refusal(self, limit: str, identity: Identity) -> None:
         """Report that a connection has exceeded one of its own limits."""
         self.refusals[limit, f"{identity.namespace}/{identity.user}"] += 1
 
-    def take_reports(self) -> list[LimitReached]:
-        """Return the refusals since the last call."""
-        reports = [LimitReached(*key, count) for key, count in self.refusals.items()]
+    def report_refusals(self) -> None:
+        """Report the refusals since the last call."""
+        self._context.effects.extend(
+            LimitReached(*key, count) for key, count in self.refusals.items()
+        )
         self.refusals.clear()
-        return reports
 
     def _check_open(self, account: str) -> Err | None:
         connections_max = self._limits.user_connections

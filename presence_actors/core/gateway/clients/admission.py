@@ -1,27 +1,17 @@
-"""Admits clients and guests into sessions."""
+"""Admits clients into sessions: connect, `hello`, `welcome`, or `goaway` during a drain."""
 
 from __future__ import annotations
 
-from collections import deque
 from itertools import islice
 from typing import NamedTuple
 
-from presence_actors.config import Knobs
-from presence_actors.core.contract import Rng
-from presence_actors.core.effects import CloseClient, Deliver
 from presence_actors.core.events import ClientConnected, GuestConnected
 from presence_actors.core.explanation import Cause
 from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.access.quotas import account_of
-from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
-from presence_actors.core.gateway.clients.lifecycle import (
-    RECONNECT_STEP_MS,
-    Connections,
-    Drain,
-    reconnect_groups,
-)
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
-from presence_actors.core.gateway.context import EventContext
 from presence_actors.core.gateway.sessions.guest_slots import (
     SLOTS_SEARCHED,
     adoptable,
@@ -30,7 +20,6 @@ from presence_actors.core.gateway.sessions.guest_slots import (
     row_in,
     slots,
 )
-from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import (
     Announcement,
     Session,
@@ -38,26 +27,10 @@ from presence_actors.core.gateway.sessions.session import (
     is_foreign,
     mint_session,
     session_start,
-    welcome_of,
 )
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import RestartGrace
-from presence_actors.core.ids import (
-    ConnectionId,
-    NodeId,
-    NodeName,
-    SessionId,
-    Topic,
-    name_of,
-    user_topic,
-)
-from presence_actors.core.instants import Instant
-from presence_actors.core.limits import (
-    DUE_AT_ONCE,
-    GUEST_LEASE_MS_MIN,
-    RECONNECTS_PER_SECOND,
-    RESUME_MAX,
-)
+from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.ids import ConnectionId, SessionId, Topic, name_of, user_topic
+from presence_actors.core.limits import DUE_AT_ONCE, GUEST_LEASE_MS_MIN, RESUME_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import Device, EntryStatus, decode_entry
@@ -67,19 +40,153 @@ from presence_actors.core.vocabulary import (
     STATUSES_CAP,
     CloseCode,
     ErrorCode,
-    Goaway,
     Hello,
     Identity,
+    Welcome,
 )
 
-__all__ = ["Admission", "GuestArrivals"]
+__all__ = ["Admission"]
 
-# Finds the slot of an arriving guest, and parks the guest while several slots could be its own.
-#
-# Tabs of one family differ only in their rooms and metas. A Supabase client sends its meta after
-# its join, and a gateway may have to load the user and the room. A wrong guess would displace
-# another tab. So a *parked* session takes requests under a temporary id and publishes nothing.
-# Meanwhile the family's entries keep its user present.
+
+class Admission:
+    """Binds connections to sessions, and renews their tokens."""
+
+    def __init__(
+        self, gateway: GatewayState, connections: Connections, permissions: Permissions
+    ) -> None:
+        self._gateway = gateway
+        self._connections = connections
+        self._permissions = permissions
+        self.guests = GuestArrivals(gateway, connections, permissions)
+
+    def on_connected(self, event: ClientConnected | GuestConnected) -> None:
+        """Open a connection. A guest gets its session at once, since it sends no `hello`."""
+        gateway = self._gateway
+        lease_ms = gateway.knobs.client_lease_ms
+        credentials = Credentials(event.identity, gateway.now.wall)
+        shared_at = event.shared_at if isinstance(event, GuestConnected) else None
+        account = account_of(event.identity, shared_at)
+        if self._connections.drain.reason is not None:
+            self._connections.send_away([event.connection])
+        elif not self._permissions.admits(event.connection, event.identity):
+            gateway.registry.history.note_refusal(event.identity, Cause.TOKEN_REFUSED)
+            self._connections.close(event.connection, CloseCode.UNAUTHORIZED, "token revoked")
+        elif err := gateway.quotas.connect(account):
+            gateway.registry.history.note_refusal(event.identity, Cause.REFUSED, err.message)
+            gateway.send(event.connection, err)
+            self._connections.close(event.connection, CloseCode.TOO_MANY, err.message)
+        elif isinstance(event, ClientConnected):
+            connection = Connection(
+                event.connection,
+                credentials,
+                lease_ms=None if event.watches_only else lease_ms,
+                account=account,
+            )
+            self._connections.open(connection)
+        else:
+            lease_ms = max(lease_ms, GUEST_LEASE_MS_MIN)
+            connection = Connection(
+                event.connection,
+                credentials,
+                lease_ms=lease_ms,
+                supports_counts=False,
+                account=account,
+            )
+            self._connections.open(connection)
+            self.guests.admit(event)
+
+    def on_hello(self, connection: Connection, hello: Hello) -> None:
+        """Start or resume a session, and send the `welcome`."""
+        gateway = self._gateway
+        status = EntryStatus.of(hello.status)
+        if connection.session is not None:
+            gateway.refuse(connection.id, None, ErrorCode.BAD_FRAME, "hello was already sent")
+            return
+        if status is None or not 0 <= hello.resume <= RESUME_MAX:
+            error = f"status must be online, away or dnd, and resume from 0 to {RESUME_MAX}"
+            gateway.refuse(connection.id, None, ErrorCode.BAD_FRAME, error)
+            self._connections.close(connection.id, CloseCode.BAD, "bad hello")
+            return
+        identity = connection.identity
+        if hello.session and is_foreign(hello.session, identity):
+            # Send no `err` first: released clients would retry after it.
+            gateway.registry.history.note_refusal(identity, Cause.REFUSED, OTHER_USER)
+            self._connections.close(connection.id, CloseCode.KICKED, OTHER_USER)
+            return
+        session = self._start_or_resume(identity, hello, status)
+        if session is None:
+            reason = "this session has been resumed since"
+            self._connections.close(connection.id, CloseCode.REPLACED, reason)
+            return
+        gateway.registry.connect(session, connection.id)
+        self._permissions.resume(connection, session)
+        connection.session, connection.hello_at = session.key, gateway.now
+        self._welcome(connection.id, session)
+        connection.takes_lists = STATUSES_CAP in hello.caps
+        if DOUBT_CAP in hello.caps:
+            self._connections.doubts.note_capable(connection.id)
+        self._connections.close_kicked(session.topic)
+
+    def _start_or_resume(
+        self, identity: Identity, hello: Hello, status: EntryStatus
+    ) -> Session | None:
+        """Return the session for a `hello`, or None if a later `hello` has resumed it."""
+        gateway = self._gateway
+        session_id = hello.session or mint_session(identity, gateway.now.wall, gateway.rng)
+        session = gateway.sessions.get((identity.namespace, identity.user, session_id))
+        if session is None:
+            gateway.upstreams.restart_grace.note_start(session_start(hello.session or ""))
+            return gateway.registry.admit(identity, hello, session_id, status)
+        if hello.resume < session.resume:
+            return None
+        if session.connection is not None:
+            reason = "replaced by a newer connection"
+            self._connections.close(session.connection, CloseCode.REPLACED, reason)
+        gateway.registry.resume(session, hello, status)
+        return session
+
+    def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
+        """Accept a newer token on an open connection. Its permissions replace the old ones."""
+        connection = self._connections.by_id.get(connection_id)
+        if connection is None:
+            return
+        # Guests may change their user, and their protocols have no `welcome`.
+        current, is_guest = connection.identity, connection.hello_at is None
+        if identity.namespace != current.namespace or not (
+            is_guest or identity.user == current.user
+        ):
+            error = f"this token is not {current.user}'s: open another connection"
+            self._gateway.refuse(connection_id, None, ErrorCode.FORBIDDEN, error)
+            return
+        if not self._permissions.may_renew(connection, identity):
+            return
+        self._connections.note_token(connection_id, identity)
+        self._permissions.renew(connection, identity)
+        if is_guest:
+            return
+        self._connections.heartbeats.renew(connection)
+        session = self._connections.session_of(connection)
+        if session is not None:
+            self._welcome(connection_id, session)
+
+    def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
+        gateway, knobs = self._gateway, self._gateway.knobs
+        ends_at = self._connections.tokens.expiry_of(connection_id)
+        welcome = Welcome(
+            session=session.session,
+            user=session.user,
+            resume=session.resume,
+            since=session.since,
+            heartbeat_ms=knobs.heartbeat_ms,
+            lease_ms=knobs.client_lease_ms,
+            grace_ms=knobs.grace_connection_ms,
+            grace_gateway_ms=knobs.grace_gateway_ms,
+            server_ms=gateway.now.wall,
+            gateway=name_of(gateway.node),
+            gateways=list(gateway.urls.values()),
+            token_ms=None if ends_at is None else ends_at - gateway.now.instant,
+        )
+        gateway.send(connection_id, welcome)
 
 
 class _Fit(NamedTuple):
@@ -92,26 +199,22 @@ class _Fit(NamedTuple):
 
 
 class GuestArrivals:
-    """Binds the connections of guests to sessions. A guest is parked for at most `wait_ms`."""
+    """Finds the slot of an arriving guest, and parks it while several slots could be its own.
+
+    Tabs of one family differ only in their rooms and metas. A Supabase client sends its meta after
+    its join, and a gateway may have to load the user and the room. A wrong guess would displace
+    another tab. So a *parked* session takes requests under a temporary id and publishes nothing.
+    Meanwhile the family's entries keep its user present.
+    """
 
     def __init__(
-        self,
-        context: EventContext,
-        *,
-        connections: Connections,
-        registry: SessionRegistry,
-        subscriptions: Subscriptions,
-        permissions: Permissions,
-        wait_ms: int,
+        self, gateway: GatewayState, connections: Connections, permissions: Permissions
     ) -> None:
-        self._context = context
+        self._gateway = gateway
         self._connections = connections
-        self._registry = registry
-        self._subscriptions = subscriptions
         self._permissions = permissions
-        self._wait_ms = wait_ms
         #: When each parked guest takes the slot that fits best.
-        self.parked: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        self.parked: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
         #: The parked guests that wait for a room to load, each with that room.
         self._loading: dict[ConnectionId, Topic] = {}
 
@@ -121,7 +224,7 @@ class GuestArrivals:
         own = user_topic(identity.namespace, identity.user)
         room = Topic(f"{identity.namespace}/{guest.topic}")
         candidates = self._candidates(identity, family)
-        here = self._registry.of_user(own)
+        here = self._gateway.sessions.of_user(own)
         if len(candidates) > 1:
             name = None
         elif old := adoptable(
@@ -132,7 +235,7 @@ class GuestArrivals:
             name = candidates[0]
         else:
             name = free_slot(
-                self._subscriptions.get(room),
+                self._gateway.subscriptions.get(room),
                 user=identity.user,
                 family=family,
                 meta=guest.meta,
@@ -144,7 +247,7 @@ class GuestArrivals:
     def note_user(self, topic: Topic) -> None:
         """Park the guests that came before their user had loaded, if the family has other slots."""
         parked: list[ConnectionId] = []
-        for session in self._registry.of_user(topic):
+        for session in self._gateway.sessions.of_user(topic):
             connection_id, family = session.connection, session.family
             if session.announcement is not Announcement.PENDING:
                 continue
@@ -159,14 +262,14 @@ class GuestArrivals:
 
     def note_loaded(self, topics: list[Topic]) -> None:
         """Review the guests that wait for these topics."""
-        if topics and self._loading:
+        if self._loading:
             loaded = dict.fromkeys(topics)
             for connection_id in [one for one, room in self._loading.items() if room in loaded]:
                 self.review(connection_id)
 
     def run_due(self) -> None:
         """End the wait of up to `DUE_AT_ONCE` guests."""
-        due = self.parked.take_expired(self._context.now.instant, at_most=DUE_AT_ONCE)
+        due = self.parked.take_expired(self._gateway.now.instant, at_most=DUE_AT_ONCE)
         for connection_id in due:
             self.review(connection_id, is_due=True)
 
@@ -179,7 +282,7 @@ class GuestArrivals:
             return
         identity, family, rooms = connection.identity, session.family or "", list(session.rooms())
         for room in () if is_due else rooms:
-            view = self._subscriptions.get(room)
+            view = self._gateway.subscriptions.get(room)
             if view is None or not view.loaded:
                 self._loading[connection_id] = room
                 return
@@ -198,26 +301,28 @@ class GuestArrivals:
         self, connection_id: ConnectionId, slot: SessionId | None, family: str, device: Device
     ) -> None:
         """Put a guest in a slot, or park it. It keeps the entries of its unannounced session."""
-        connection, now = self._connections.by_id[connection_id], self._context.now
-        registry, identity = self._registry, connection.identity
+        connection = self._connections.by_id[connection_id]
+        registry, identity = self._gateway.registry, connection.identity
         previous = self._connections.session_of(connection)
         if previous is not None and registry.is_forgotten(previous):
             return  # It is about to end, and a new session would escape that.
         if slot is None:
             name = SessionId(f"parked-{family}-{connection_id}")
-            session = registry.park_guest(identity, name, family, device, now)
-            self.parked.renew(connection_id, self._context.after(self._wait_ms))
+            session = registry.park_guest(identity, name, family, device)
+            # A join is answered within the first half, and then a Supabase client tracks.
+            wait_ms = 2 * self._gateway.knobs.snapshot_wait_ms
+            self.parked.renew(connection_id, self._gateway.after(wait_ms))
         else:
-            session = registry.admit_guest(identity, slot, family, device, now)
+            session = registry.admit_guest(identity, slot, family, device)
             self.parked.release(connection_id)
         registry.connect(session, connection_id)
         connection.session = session.key
         if previous is not None:
-            registry.hand_over(previous, session, now)
+            registry.hand_over(previous, session)
         self._permissions.resume(connection, session)
 
     def _live_slots(self, identity: Identity, family: str) -> list[SessionId]:
-        view = self._subscriptions.get(user_topic(identity.namespace, identity.user))
+        view = self._gateway.subscriptions.get(user_topic(identity.namespace, identity.user))
         if view is None or not view.rows[PRESENCE]:
             return []
         names = islice(slots(family), SLOTS_SEARCHED)
@@ -225,7 +330,7 @@ class GuestArrivals:
 
     def _candidates(self, identity: Identity, family: str) -> list[SessionId]:
         """Return the slots from which a guest may be returning."""
-        here = self._registry.of_user(user_topic(identity.namespace, identity.user))
+        here = self._gateway.sessions.of_user(user_topic(identity.namespace, identity.user))
         lost = [one.session for one in here if one.family == family and one.state is State.GRACE]
         live = [one for one in self._live_slots(identity, family) if self._is_free(identity, one)]
         return lost[:SLOTS_SEARCHED] + live
@@ -233,19 +338,19 @@ class GuestArrivals:
     def _is_free(self, identity: Identity, name: SessionId) -> bool:
         # A replaced session does not occupy its slot. Otherwise a client that returns from
         # another gateway within the grace period would get a second slot and appear twice.
-        session = self._registry.get((identity.namespace, identity.user, name))
+        session = self._gateway.sessions.get((identity.namespace, identity.user, name))
         return session is None or session.state is State.REPLACED
 
     def _fit(self, session: Session, name: SessionId, channels: list[Topic]) -> _Fit:
         equal_metas = equal_rooms = 0
         for room in channels:
-            row = row_in(self._subscriptions.get(room), session.user, name)
+            row = row_in(self._gateway.subscriptions.get(room), session.user, name)
             meta = decode_entry(row.value).meta if row is not None and row.live else None
             entry = session.entries.get(room)
             equal_metas += entry is not None and entry.meta == meta
             equal_rooms += (entry is None) == (meta is None)
-        own = row_in(self._subscriptions.get(session.topic), session.user, name)
-        here = self._registry.get((session.namespace, session.user, name))
+        own = row_in(self._gateway.subscriptions.get(session.topic), session.user, name)
+        here = self._gateway.sessions.get((session.namespace, session.user, name))
         is_lost = here is not None and here.state is State.GRACE
         return _Fit(equal_metas, is_lost or is_vacant(own), equal_rooms)
 
@@ -254,188 +359,3 @@ def _is_undecided(fits: list[_Fit], *, metas: int) -> bool:
     """Return whether several slots show all the guest's metas, so that waiting hides nothing."""
     showing = [fit for fit in fits if fit.equal_metas == metas]
     return len(showing) > 1 and not (metas and sum(fit.is_vacant for fit in showing) == 1)
-
-
-# Admits clients into sessions: connect, `hello`, `welcome`, or `goaway` during a drain.
-
-
-class Admission:
-    """Binds connections to sessions, and sends clients away while the gateway drains."""
-
-    def __init__(  # noqa: PLR0913  # each is a part of the gateway
-        self,
-        context: EventContext,
-        *,
-        node: NodeId,
-        connections: Connections,
-        heartbeats: Heartbeats,
-        registry: SessionRegistry,
-        permissions: Permissions,
-        guests: GuestArrivals,
-        restart_grace: RestartGrace,
-        knobs: Knobs,
-        rng: Rng,
-    ) -> None:
-        self._context = context
-        self._node = node
-        self._connections = connections
-        self._heartbeats = heartbeats
-        self._registry = registry
-        self._permissions = permissions
-        self._guests = guests
-        self._restart_grace = restart_grace
-        self._knobs = knobs
-        self._rng = rng
-        self.drain = Drain()
-        #: The connections that a drain has closed, and that have yet to be removed.
-        self._closed: deque[tuple[ConnectionId, str]] = deque()
-        #: The URL of each gateway of the zone, sorted by name.
-        self.gateways: dict[NodeName, str] = {}
-
-    def on_connected(self, event: ClientConnected | GuestConnected) -> None:
-        """Open a connection. A guest gets its session at once, since it sends no `hello`."""
-        lease_ms = self._knobs.client_lease_ms
-        credentials = Credentials(event.identity, self._context.now.wall)
-        shared_at = event.shared_at if isinstance(event, GuestConnected) else None
-        account = account_of(event.identity, shared_at)
-        if self.drain.reason is not None:
-            self._send_away([event.connection])
-        elif not self._permissions.admits(event.connection, event.identity):
-            self._note_refusal(event.identity, Cause.TOKEN_REFUSED)
-            self._connections.close(event.connection, CloseCode.UNAUTHORIZED, "token revoked")
-        elif err := self._connections.quotas.connect(account, self._context.now.instant):
-            self._note_refusal(event.identity, Cause.REFUSED, err.message)
-            self._context.send(event.connection, err)
-            self._connections.close(event.connection, CloseCode.TOO_MANY, err.message)
-        elif isinstance(event, ClientConnected):
-            connection = Connection(
-                credentials, lease_ms=None if event.watches_only else lease_ms, account=account
-            )
-            self._connections.open(event.connection, connection)
-        else:
-            lease_ms = max(lease_ms, GUEST_LEASE_MS_MIN)
-            connection = Connection(
-                credentials, lease_ms=lease_ms, supports_counts=False, account=account
-            )
-            self._connections.open(event.connection, connection)
-            self._guests.admit(event)
-
-    def _note_refusal(self, identity: Identity, cause: Cause, detail: str = "") -> None:
-        self._registry.history.note_refusal(identity, cause, self._context.now, detail)
-
-    def on_hello(self, connection_id: ConnectionId, connection: Connection, hello: Hello) -> None:
-        """Start or resume a session, and send the `welcome`."""
-        status = EntryStatus.of(hello.status)
-        if connection.session is not None:
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "hello was already sent")
-            return
-        if status is None or not 0 <= hello.resume <= RESUME_MAX:
-            error = f"status must be online, away or dnd, and resume from 0 to {RESUME_MAX}"
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, error)
-            self._connections.close(connection_id, CloseCode.BAD, "bad hello")
-            return
-        identity = connection.identity
-        if hello.session and is_foreign(hello.session, identity):
-            # Send no `err` first: released clients would retry after it.
-            self._note_refusal(identity, Cause.REFUSED, OTHER_USER)
-            self._connections.close(connection_id, CloseCode.KICKED, OTHER_USER)
-            return
-        session_id = hello.session or mint_session(identity, self._context.now.wall, self._rng)
-        key = (str(identity.namespace), str(identity.user), str(session_id))
-        session = self._registry.get(key)
-        if session is None:
-            self._restart_grace.note_start(session_start(hello.session or ""))
-            session = self._registry.admit(identity, hello, session_id, status, self._context.now)
-        elif hello.resume < session.resume:
-            self._connections.close(
-                connection_id, CloseCode.REPLACED, "this session has been resumed since"
-            )
-            return
-        else:
-            if session.connection is not None:
-                self._connections.close(
-                    session.connection, CloseCode.REPLACED, "replaced by a newer connection"
-                )
-            self._registry.resume(session, hello, status, self._context.now)
-        self._registry.connect(session, connection_id)
-        self._permissions.resume(connection, session)
-        connection.session, connection.hello_at = session.key, self._context.now
-        self._welcome(connection_id, session)
-        connection.takes_lists = STATUSES_CAP in hello.caps
-        if DOUBT_CAP in hello.caps:
-            self._connections.doubts.note_capable(connection_id)
-        self._connections.close_kicked(session.topic)
-
-    def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
-        """Accept a newer token on an open connection. Its permissions replace the old ones."""
-        connection = self._connections.by_id.get(connection_id)
-        if connection is None:
-            return
-        # Guests may change their user, and their protocols have no `welcome`.
-        current, is_guest = connection.identity, connection.hello_at is None
-        if identity.namespace != current.namespace or not (
-            is_guest or identity.user == current.user
-        ):
-            error = f"this token is not {current.user}'s: open another connection"
-            self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, error)
-            return
-        if not self._permissions.may_renew(connection_id, connection, identity):
-            return
-        self._connections.note_token(connection_id, identity)
-        self._permissions.renew(connection_id, connection, identity)
-        if is_guest:
-            return
-        self._heartbeats.renew(connection_id, connection)
-        session = self._connections.session_of(connection)
-        if session is not None:
-            self._welcome(connection_id, session)
-
-    def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
-        ends_at = self._connections.tokens.expiry_of(connection_id)
-        welcome = welcome_of(
-            session,
-            self._knobs,
-            gateway=name_of(self._node),
-            gateways=list(self.gateways.values()),
-            wall=self._context.now.wall,
-            token_ms=None if ends_at is None else ends_at - self._context.now.instant,
-        )
-        self._context.send(connection_id, welcome)
-
-    def deadline(self) -> Instant | None:
-        """Return when the drain takes its next step."""
-        return self._context.now.instant if self._closed else self.drain.deadline()
-
-    def send_away_due(self) -> None:
-        """Send away the clients that are due in the current drain."""
-        due = self.drain.take_due(self._context.now.instant)
-        if still_open := [one for one in due if one in self._connections.by_id]:
-            self._send_away(still_open)
-        for _ in range(min(len(self._closed), DUE_AT_ONCE)):
-            connection_id, reason = self._closed.popleft()
-            self._connections.remove_closed(connection_id, CloseCode.DRAIN, reason)
-
-    def _send_away(self, connections: list[ConnectionId]) -> None:
-        """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
-        reason = self.drain.reason or ""
-        others = [url for name, url in self.gateways.items() if name != name_of(self._node)]
-        # A drain that is spread over time spreads the reconnects already.
-        within_ms = 0
-        if not self.drain.spread_ms:
-            knobs = self._knobs
-            within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
-            if others:
-                # The other gateways can admit a few clients at once.
-                within_ms = min(within_ms, len(connections) * 1_000 // RECONNECTS_PER_SECOND)
-        jitter_ms = min(within_ms, RECONNECT_STEP_MS)
-        for delay_ms, group in reconnect_groups(connections, within_ms=within_ms):
-            retry_in_ms = self.drain.pause_ms + delay_ms
-            for urls, share in self.drain.take_turns(group, others):
-                goaway = Goaway(
-                    reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=urls
-                )
-                self._context.effects.append(Deliver(share, goaway))
-        for connection_id in connections:
-            self._context.effects.append(CloseClient(connection_id, CloseCode.DRAIN, reason))
-            if connection_id in self._connections.by_id:
-                self._closed.append((connection_id, reason))

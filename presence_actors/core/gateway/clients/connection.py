@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 
 from crdt import VersionVector
 from presence_actors.core.gateway.access.credentials import Credentials
-from presence_actors.core.gateway.context import EventContext
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import SessionKey
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
 from presence_actors.core.ids import ConnectionId, Topic
@@ -27,9 +27,7 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = ["Connection", "FriendList", "Heartbeats", "Subscription"]
-
-# What a gateway keeps for each authenticated connection.
+__all__ = ["Connection", "Heartbeats", "Subscription"]
 
 
 class Subscription(NamedTuple):
@@ -66,6 +64,7 @@ class Connection:
         "friends",
         "held",
         "hello_at",
+        "id",
         "lease_ms",
         "listening",
         "rooms",
@@ -77,12 +76,14 @@ class Connection:
 
     def __init__(
         self,
+        connection_id: ConnectionId,
         credentials: Credentials,
         *,
         lease_ms: int | None,
         supports_counts: bool = True,
         account: str | None = None,
     ) -> None:
+        self.id = connection_id
         self.credentials = credentials
         #: The account in `UserQuotas`, if limits per user apply.
         self.account = account
@@ -157,6 +158,10 @@ class Connection:
         self._intent_made = Instant(made)
         return self._intent_made
 
+    def topic_of(self, name: str) -> Topic:
+        """Return a topic in the client's namespace."""
+        return Topic(f"{self.identity.namespace}/{name}")
+
     def named(self, message: Sub | Unsub) -> tuple[list[Topic], list[Topic]]:
         """Return the topics of the rooms and of the users in a `sub` or `unsub`."""
         namespace = self.identity.namespace
@@ -165,35 +170,33 @@ class Connection:
         return [*filterfalse(is_of_user, topics)], [*filter(is_of_user, topics), *users]
 
 
-# Takes in the heartbeats of connected clients.
-#
-# A heartbeat renews one lease and goes no further: replicas never see it. Any other frame renews
-# the lease, too. The driver delivers heartbeats that need no `pong` in batches, and the others
-# singly. `Connections.close_expired` closes silent connections. A session without a socket sends
-# its heartbeats as HTTP commands, which `core.gateway.http.commands` handles.
-#
-# How leases are stored and batched is free to change. A heartbeat must only move a deadline further
-# away, because `GatewayMachine.handle` does not look for new deadlines after one.
-
-
 class Heartbeats:
-    """The leases of all connections that can send frames."""
+    """The leases of all connections that can send frames.
 
-    def __init__(self, context: EventContext, *, lease_ms: int) -> None:
+    A heartbeat renews one lease and goes no further: replicas never see it. Any other frame renews
+    the lease, too. The driver delivers heartbeats that need no `pong` in batches, and the others
+    singly. `Connections.close_expired` closes silent connections. A session without a socket sends
+    its heartbeats as HTTP commands, which `core.gateway.http.commands` handles.
+
+    How leases are stored and batched is free to change. A heartbeat must only move a deadline
+    further away, because `GatewayMachine.handle` does not look for new deadlines after one.
+    """
+
+    def __init__(self, context: Context) -> None:
         self._context = context
-        self._lease_ms = lease_ms
+        self._lease_ms = context.knobs.client_lease_ms
         self.leases: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
         #: Heartbeats received so far, for metrics.
         self.count = 0
 
-    def renew(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def renew(self, connection: Connection) -> None:
         """Grant or renew the lease of a connection. Event streams have none."""
         if connection.lease_ms is not None:
-            self.leases.renew(connection_id, self._context.after(connection.lease_ms))
+            self.leases.renew(connection.id, self._context.after(connection.lease_ms))
 
-    def last_frame_at(self, connection_id: ConnectionId, connection: Connection) -> Instant:
+    def last_frame_at(self, connection: Connection) -> Instant:
         """Return when a connection last renewed its lease, which may have expired just now."""
-        expiry = self.leases.expiry_of(connection_id) or self._context.now.instant
+        expiry = self.leases.expiry_of(connection.id) or self._context.now.instant
         return Instant(expiry - (connection.lease_ms or 0))
 
     def on_batch(self, connections: list[ConnectionId]) -> None:
@@ -204,12 +207,12 @@ class Heartbeats:
         self.leases.prolong(connections, self._context.after(self._lease_ms))
         self.count += len(connections)
 
-    def on_ping(self, connection_id: ConnectionId, connection: Connection, ping: Ping) -> None:
+    def on_ping(self, connection: Connection, ping: Ping) -> None:
         """Renew one lease, and send a `pong` unless the heartbeat is quiet."""
-        self.renew(connection_id, connection)
+        self.renew(connection)
         if connection.session is None:
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
+            self._context.refuse(connection.id, None, ErrorCode.BAD_FRAME, "send hello first")
             return
         self.count += 1
         if not ping.quiet:
-            self._context.send(connection_id, Pong(t=ping.t, server_ms=self._context.now.wall))
+            self._context.send(connection.id, Pong(t=ping.t, server_ms=self._context.now.wall))

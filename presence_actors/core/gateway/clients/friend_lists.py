@@ -9,17 +9,13 @@ from typing import Final
 import msgspec
 
 from crdt import Row
-from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.clients.connection import Connection, FriendList
-from presence_actors.core.gateway.context import EventContext
-from presence_actors.core.gateway.http.queries import Queries
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
 from presence_actors.core.gateway.topics.statuses import frame_of, marked, remove_watcher
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.topics.views import Status, UserView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Changed
@@ -29,11 +25,6 @@ from presence_actors.core.vocabulary import Doubt, Statuses, StatusFrame, UserSt
 
 __all__ = ["Doubts", "FriendLists"]
 
-# Loads the users that connections watch, and sends their first statuses.
-#
-# A list is answered at once if the gateway knows its users and has not done a tick's work since the
-# last tick. Otherwise it waits for its turn. After the loss of a node, sessions therefore resume
-# first, and their lists follow.
 
 _OFFLINE: Final = UserStatus.OFFLINE
 #: A list reaches its client in one write, so this many known users are one unit of work.
@@ -41,12 +32,15 @@ _USERS_PER_WORK: Final = 4
 
 
 class FriendLists:
-    """Takes each watched user from `FriendList.queued` through `owed` to its watchers."""
+    """Takes each watched user from `FriendList.queued` through `owed` to its watchers.
 
-    def __init__(self, context: EventContext, subscriptions: Subscriptions, wait_ms: int) -> None:
-        self._context = context
-        self._subscriptions = subscriptions
-        self._wait_ms = wait_ms
+    A list is answered at once if the gateway knows its users and has not done a tick's work since
+    the last tick. Otherwise it waits for its turn. After the loss of a node, sessions therefore
+    resume first, and their lists follow.
+    """
+
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
         #: The lists that wait for their turn, each with its share of `backlog`.
         self._turns: OrderedDict[ConnectionId, tuple[Connection, int]] = OrderedDict()
         #: The number of users in those lists.
@@ -54,79 +48,78 @@ class FriendLists:
         #: The lists that wait for users to load, by user, and when they are sent `unknown`.
         self._loading: dict[ConnectionId, Connection] = {}
         self._awaited: dict[Topic, dict[ConnectionId, None]] = {}
-        self._overdue: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        self._overdue: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
         #: The work that may be done before the next tick.
         self._left = limits.WORK_PER_TICK
 
-    def queue(self, connection_id: ConnectionId, friends: FriendList, topics: list[Topic]) -> None:
+    def queue(self, connection: Connection, topics: list[Topic]) -> None:
         """Add users to a list, or take them back to the start. Nothing is sent before `start`."""
-        if friends.views:
-            self.remove(connection_id, friends, topics)
-        friends.queued.update(dict.fromkeys(topics, False))
+        if connection.friends.views:
+            self.remove(connection, topics)
+        connection.friends.queued.update(dict.fromkeys(topics, False))
 
-    def start(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def start(self, connection: Connection) -> None:
         """Send the statuses of the queued users, now or in turn, and then their changes."""
         if not connection.friends.queued:
             return
         # The next tick closes a connection with an expired token before it serves any list.
         expires = connection.identity.expires
-        is_expired = expires is not None and expires <= self._context.now.wall
+        is_expired = expires is not None and expires <= self._gateway.now.wall
         if self._turns or self._left <= 0 or is_expired:
-            self._line_up(connection_id, connection)
+            self._line_up(connection)
         else:
-            self._serve(connection_id, connection)
+            self._serve(connection)
 
-    def pause(self, connection_id: ConnectionId, friends: FriendList) -> None:
+    def pause(self, connection: Connection) -> None:
         """Take a whole list back to the start."""
-        self.queue(connection_id, friends, [*friends.views])
-        self._leave_line(connection_id)
+        self.queue(connection, [*connection.friends.views])
+        self._leave_line(connection.id)
 
-    def forget(self, connection_id: ConnectionId, friends: FriendList) -> None:
+    def forget(self, connection: Connection) -> None:
         """Remove a closed connection."""
-        self.remove(connection_id, friends, [*friends.views])
-        self._leave_line(connection_id)
+        self.remove(connection, [*connection.friends.views])
+        self._leave_line(connection.id)
 
-    def remove(
-        self, connection_id: ConnectionId, friends: FriendList, topics: Iterable[Topic]
-    ) -> None:
+    def remove(self, connection: Connection, topics: Iterable[Topic]) -> None:
         """Remove from a list those of these users that it has."""
+        friends = connection.friends
         for topic in topics:
             view = friends.views.pop(topic, None)
             if view is None:
                 friends.queued.pop(topic, None)
                 continue
-            if remove_watcher(view, connection_id) is None:
+            if remove_watcher(view, connection.id) is None:
                 del friends.owed[view]
-                self._stop_awaiting(topic, connection_id)
+                self._stop_awaiting(topic, connection.id)
             view.lists -= 1
             if not view.lists:
-                self._subscriptions.settle(view, self._context.now)
+                self._gateway.subscriptions.settle(view)
         if not friends.owed:
-            self._stop_loading(connection_id)
+            self._stop_loading(connection.id)
         else:
-            self._overdue.renew(connection_id, self._context.now.instant)  # The rest may be loaded.
+            self._overdue.renew(connection.id, self._gateway.now.instant)  # The rest may be loaded.
 
-    def warn(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def warn(self, connection: Connection) -> None:
         """Send `unknown`, once, for the queued users of a list that cannot start."""
         queued = connection.friends.queued
         topics = [topic for topic, is_warned in queued.items() if not is_warned]
         queued.update(dict.fromkeys(topics, True))
         users = (UserId(topic.partition("/user:")[2]) for topic in topics)
         for user in users:
-            self._context.send(connection_id, StatusFrame(user=user, status=UserStatus.UNKNOWN))
+            self._gateway.send(connection.id, StatusFrame(user=user, status=UserStatus.UNKNOWN))
 
-    def repeat_offline(self, connection_id: ConnectionId, connection: Connection) -> int:
+    def repeat_offline(self, connection: Connection) -> int:
         """Send each `offline` of a list again, with the present mark. Return the work."""
         friends = connection.friends
         views: list[UserView] = []
         statuses: list[Status] = []
         for view in friends.views.values():
-            status = view.apart.get(connection_id, view.status) if view.apart else view.status
+            status = view.apart.get(connection.id, view.status) if view.apart else view.status
             is_offline = status is _OFFLINE or frame_of(view, status).status is _OFFLINE
             if is_offline and view not in friends.owed:
                 views.append(view)
                 statuses.append(status)
-        self._send(connection_id, connection, views, statuses)
+        self._send(connection, views, statuses)
         return 1 + len(friends.views) // _USERS_PER_WORK
 
     def note_loaded(self, topics: Iterable[Topic]) -> None:
@@ -135,7 +128,7 @@ class FriendLists:
         for topic in topics if self._awaited else ():
             woken.update(self._awaited.pop(topic, ()))
         for connection_id in reversed(woken):
-            self._line_up(connection_id, self._loading[connection_id])
+            self._line_up(self._loading[connection_id])
             self._turns.move_to_end(connection_id, last=False)
 
     def deadline(self) -> Instant | None:
@@ -145,24 +138,24 @@ class FriendLists:
     def run_due(self) -> None:
         """Serve the lists of one tick."""
         self._left = limits.WORK_PER_TICK
-        for late in self._overdue.take_expired(self._context.now.instant) if self._loading else ():
-            self._line_up(late, self._loading[late])
+        for late in self._overdue.take_expired(self._gateway.now.instant) if self._loading else ():
+            self._line_up(self._loading[late])
         while self._turns and self._left > 0:
-            connection_id, (connection, size) = self._turns.popitem(last=False)
+            _, (connection, size) = self._turns.popitem(last=False)
             self.backlog -= size
-            self._serve(connection_id, connection)
+            self._serve(connection)
 
-    def _line_up(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def _line_up(self, connection: Connection) -> None:
         size = len(connection.friends.queued) + len(connection.friends.owed)
-        self.backlog += size - self._turns.get(connection_id, (connection, 0))[1]
-        self._turns[connection_id] = connection, size
+        self.backlog += size - self._turns.get(connection.id, (connection, 0))[1]
+        self._turns[connection.id] = connection, size
 
     def _leave_line(self, connection_id: ConnectionId) -> None:
         if connection_id in self._turns:
             self.backlog -= self._turns.pop(connection_id)[1]
 
-    def _serve(self, connection_id: ConnectionId, connection: Connection) -> None:
-        friends, subscriptions = connection.friends, self._subscriptions
+    def _serve(self, connection: Connection) -> None:
+        friends, subscriptions = connection.friends, self._gateway.subscriptions
         fresh, friends.queued = subscriptions.want_users(friends.queued), {}
         for view in fresh:
             view.lists += 1
@@ -171,35 +164,35 @@ class FriendLists:
         unloaded = [view for view in ready if not view.loaded]
         self._left -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
         if unloaded:
-            friends.owed.update(dict.fromkeys(fresh, self._context.after(self._wait_ms)))
-            ready = self._wait_for(unloaded, connection_id, connection)
+            until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
+            friends.owed.update(dict.fromkeys(fresh, until))
+            ready = self._wait_for(unloaded, connection)
         if not (unloaded and friends.owed):
             friends.owed = {}
-            self._stop_loading(connection_id)
+            self._stop_loading(connection.id)
         statuses = subscriptions.audiences.add(
-            connection_id, ready, self._context.now, is_sweeping=subscriptions.is_sweeping
+            connection.id, ready, is_sweeping=subscriptions.is_sweeping
         )
-        self._send(connection_id, connection, ready, statuses)
+        self._send(connection, ready, statuses)
 
-    def _wait_for(
-        self, unloaded: list[UserView], connection_id: ConnectionId, connection: Connection
-    ) -> list[UserView]:
+    def _wait_for(self, unloaded: list[UserView], connection: Connection) -> list[UserView]:
         """Wait for users to load. Remove and return the owed users that go out without them."""
-        owed, now = connection.friends.owed, self._context.now.instant
+        owed, now = connection.friends.owed, self._gateway.now.instant
         for view in unloaded:
             if owed[view] > now:
-                self._awaited.setdefault(view.topic, {})[connection_id] = None
+                self._awaited.setdefault(view.topic, {})[connection.id] = None
             else:
-                self._stop_awaiting(view.topic, connection_id)
+                self._stop_awaiting(view.topic, connection.id)
         ready: list[UserView] = []
-        is_brief = next(iter(owed.values())) > now and self._subscriptions.load_soon(unloaded)
+        is_in_time = next(iter(owed.values())) > now
+        is_brief = is_in_time and self._gateway.subscriptions.load_soon(unloaded)
         if not (connection.takes_lists and is_brief):
             ready = [view for view, until in owed.items() if view.loaded or until <= now]
         for view in ready:
             del owed[view]
         if owed:
-            self._loading[connection_id] = connection
-            self._overdue.renew(connection_id, next(iter(owed.values())))
+            self._loading[connection.id] = connection
+            self._overdue.renew(connection.id, next(iter(owed.values())))
         return ready
 
     def _stop_awaiting(self, topic: Topic, connection_id: ConnectionId) -> None:
@@ -212,14 +205,8 @@ class FriendLists:
         if self._loading.pop(connection_id, None) is not None:
             self._overdue.release(connection_id)
 
-    def _send(
-        self,
-        connection_id: ConnectionId,
-        connection: Connection,
-        views: list[UserView],
-        statuses: list[Status],
-    ) -> None:
-        subscriptions, to = self._subscriptions, [connection_id]
+    def _send(self, connection: Connection, views: list[UserView], statuses: list[Status]) -> None:
+        subscriptions, to = self._gateway.subscriptions, [connection.id]
         as_of = None if connection.takes_doubt else subscriptions.reporter.mark
         singles: list[StatusFrame] = []
         if as_of or not connection.takes_lists:
@@ -237,7 +224,7 @@ class FriendLists:
             ]
         else:
             frames = [Deliver(to, frame) for frame in singles]
-        self._context.effects.extend(frames)
+        self._gateway.effects.extend(frames)
         subscriptions.frames += len(frames)
         subscriptions.deliveries += len(frames)
 
@@ -253,35 +240,24 @@ def _list_frame(views: list[UserView], statuses: Sequence[Status]) -> Statuses:
     return Statuses(offline=offline, statuses=others)
 
 
-# Tells subscribers that no `offline` is certain while a server is silent.
-#
-# Published statuses have no mark. A client with `DOUBT_CAP` gets one `Doubt` frame when the mark
-# comes or goes. For the others, each `offline` frame gets `as_of`, and is sent again when that
-# changes. Hidden users take the same path as absent ones.
-#
-# Stock clients have no marks, so a timeout during a silence leaves a room a moment late. The
-# session may have resumed at a gateway that had no replica either, and that is about to announce
-# it. A session that is known to have resumed stays in its rooms for the whole doubt.
-
 _TIMEOUTS = (LeaveReason.TIMEOUT, LeaveReason.REPLACED)
 _EVER = Instant(1 << 62)
 
 
 class Doubts:
-    """Follows `Upstreams.silence`, and passes its changes to all topics in slices."""
+    """Tells subscribers, in slices, that no `offline` is certain while a server is silent.
 
-    def __init__(
-        self,
-        context: EventContext,
-        upstreams: Upstreams,
-        subscriptions: Subscriptions,
-        lists: FriendLists,
-        queries: Queries,
-        knobs: Knobs,
-    ) -> None:
-        self._context = context
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
+    Published statuses have no mark. A client with `DOUBT_CAP` gets one `Doubt` frame when the mark
+    comes or goes. For the others, each `offline` frame gets `as_of`, and is sent again when that
+    changes. Hidden users take the same path as absent ones.
+
+    Stock clients have no marks, so a timeout during a silence leaves a room a moment late. The
+    session may have resumed at a gateway that had no replica either, and that is about to announce
+    it. A session that is known to have resumed stays in its rooms for the whole doubt.
+    """
+
+    def __init__(self, gateway: GatewayState, lists: FriendLists) -> None:
+        self._gateway = gateway
         #: Set when the silent servers may have changed. Cleared by `update`.
         self.is_outdated = False
         #: The connections that take `Doubt` frames.
@@ -290,8 +266,6 @@ class Doubts:
         self._others: dict[ConnectionId, Connection] = {}
         self._repeats: OrderedDict[ConnectionId, Connection] = OrderedDict()
         self._lists = lists
-        self._queries = queries
-        self._knobs = knobs
         #: The tombstones that are held back, each with when it is due.
         self._held: LeaseTable[Row] = LeaseTable()
         #: Whether the last tick had no room for all of those that were due.
@@ -299,16 +273,16 @@ class Doubts:
         #: Per shard that was cut off: until when its tombstones stay held back.
         self._stays: dict[ShardId, Instant] = {}
 
-    def add(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def add(self, connection: Connection) -> None:
         """Add a connection that takes no `Doubt` frames so far."""
-        self._others[connection_id] = connection
+        self._others[connection.id] = connection
 
     def note_capable(self, connection: ConnectionId) -> None:
         """Send `Doubt` frames to a connection, beginning with the present doubt."""
         self._capable[connection] = None
         self._others.pop(connection).takes_doubt = True
-        if (since := self._upstreams.silence.since) is not None:
-            self._context.send(connection, Doubt(as_of=since))
+        if (since := self._gateway.upstreams.silence.since) is not None:
+            self._gateway.send(connection, Doubt(as_of=since))
 
     def forget(self, connection: ConnectionId) -> None:
         """Remove a connection."""
@@ -319,11 +293,11 @@ class Doubts:
     def deadline(self) -> Instant | None:
         """Return when the next slice is due, or the silence ends."""
         is_due = self._repeats or self._is_releasing
-        return self._context.now.instant if is_due else self._upstreams.silence.ends_at
+        return self._gateway.now.instant if is_due else self._gateway.upstreams.silence.ends_at
 
     def screen(self, changed: Changed) -> Changed:
         """Return changes without the timeouts that are held back."""
-        if self._upstreams.silence.since is None:
+        if self._gateway.upstreams.silence.since is None:
             return changed
         for row in filter(self._is_timeout, changed.rows):
             self._held.renew(row, self._due(row))
@@ -331,59 +305,67 @@ class Doubts:
         return msgspec.structs.replace(changed, rows=rows)
 
     def _due(self, row: Row) -> Instant:
+        gateway = self._gateway
         if decode_end(row.value).reason == LeaveReason.REPLACED:
-            return self._context.after(self._knobs.unreachable_ms_max)
-        return self._context.after(self._knobs.unreachable_after_ms)
+            return gateway.after(gateway.knobs.unreachable_ms_max)
+        return gateway.after(gateway.knobs.unreachable_after_ms)
 
     def _is_timeout(self, row: Row) -> bool:
-        view = None if row.live else self._subscriptions.room(Topic(row.key[0]))
+        view = None if row.live else self._gateway.subscriptions.room(Topic(row.key[0]))
         is_shown = view is not None and row.key in view.published.entries
         return is_shown and decode_end(row.value).reason in _TIMEOUTS
 
-    def update(self) -> None:
-        """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
-        silence, now = self._upstreams.silence, self._context.now
+    def update(self) -> bool:
+        """Begin to tell subscribers of a changed silence. Return whether the mark has changed."""
+        gateway = self._gateway
+        silence = gateway.upstreams.silence
         if not (self.is_outdated or self._held or self._is_releasing or silence.ends_at):
-            return
+            return False
         since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
         # The mark must outlast the changes that it covers.
-        self._upstreams.note_silences(now, may_end=not self._subscriptions.schedule.is_behind)
-        for upstream in filter(lambda one: one.cut_off, self._upstreams.by_shard):
-            self._stays[upstream.shard] = self._context.after(self._knobs.unreachable_after_ms)
+        gateway.upstreams.note_silences(may_end=not gateway.subscriptions.schedule.is_behind)
+        self._release_due()
+        if (since, before) != (silence.since, (silence.names, silence.ends_at)):
+            gateway.subscriptions.review_rooms()
+        if since != silence.since:
+            self._repeats.update(self._others)
+            if self._capable:
+                gateway.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
+        return since != silence.since
+
+    def _release_due(self) -> None:
+        """Merge the next tombstones that have been held back for long enough."""
+        gateway = self._gateway
+        silence, now = gateway.upstreams.silence, gateway.now
+        for upstream in filter(lambda one: one.health.cut_off, gateway.upstreams.by_shard):
+            self._stays[upstream.shard] = gateway.after(gateway.knobs.unreachable_after_ms)
         limit = limits.WORK_PER_TICK // TOPIC_WORK
         due = self._held.take_expired(now.instant if silence.since else _EVER, at_most=limit)
         self._is_releasing = len(due) == limit
         for row in due:
-            stays = self._stays.get(self._upstreams.of(Topic(row.key[0])).shard)
+            stays = self._stays.get(gateway.upstreams.of(Topic(row.key[0])).shard)
             if silence.since and stays and stays > now.instant:
                 self._held.renew(row, stays)
             else:
-                self._subscriptions.merge_late(row, now)
-        if (since, before) != (silence.since, (silence.names, silence.ends_at)):
-            self._subscriptions.review_rooms()
-        if since != silence.since:
-            self._repeats.update(self._others)
-            self._queries.review_statuses()
-            if self._capable:
-                self._context.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
+                gateway.subscriptions.merge_late(row)
 
     def deliver(self, frames: list[Deliver]) -> None:
         """Send the frames of a tick with their marks, and then the next slice."""
-        if self._upstreams.silence.since is None:
-            self._context.effects.extend(frames)
+        if self._gateway.upstreams.silence.since is None:
+            self._gateway.effects.extend(frames)
         else:
             for frame in frames:
                 self._deliver_marked(frame)
         left = limits.WORK_PER_TICK
         while self._repeats and left > 0:
-            left -= self._lists.repeat_offline(*self._repeats.popitem(last=False))
+            left -= self._lists.repeat_offline(self._repeats.popitem(last=False)[1])
 
     def _deliver_marked(self, frame: Deliver) -> None:
-        status, effects = frame.message, self._context.effects
+        status, effects = frame.message, self._gateway.effects
         if not isinstance(status, StatusFrame) or status.status != UserStatus.OFFLINE:
             effects.append(frame)
             return
         if plain := [one for one in frame.connections if one in self._capable]:
             effects.append(Deliver(plain, status))
         if others := [one for one in frame.connections if one not in self._capable]:
-            effects.append(Deliver(others, self._subscriptions.reporter.marked(status)))
+            effects.append(Deliver(others, self._gateway.subscriptions.reporter.marked(status)))

@@ -1,4 +1,4 @@
-"""Opens, closes and drains client connections."""
+"""Opens and closes client connections, also when a lease or a token expires, and in a drain."""
 
 from __future__ import annotations
 
@@ -6,99 +6,87 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from presence_actors.core.effects import CloseClient
+from presence_actors.core.effects import CloseClient, Deliver
+from presence_actors.core.events import DrainRequested
 from presence_actors.core.explanation import Cause
-from presence_actors.core.gateway.access.quotas import UserQuotas
+from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED
 from presence_actors.core.gateway.clients.broadcasts import Broadcaster
 from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
 from presence_actors.core.gateway.clients.friend_lists import Doubts, FriendLists
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.watchers import Watchers
-from presence_actors.core.gateway.context import EventContext
-from presence_actors.core.gateway.sessions.registry import SessionRegistry, cause_of_close
+from presence_actors.core.gateway.sessions.registry import cause_of_close
 from presence_actors.core.gateway.sessions.session import Session
-from presence_actors.core.gateway.topics.subscriptions import StreamCursors, Subscriptions
-from presence_actors.core.gateway.upstream.queue import PendingAcks
-from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.topics.subscriptions import StreamCursors
+from presence_actors.core.ids import ConnectionId, Topic, name_of
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE
+from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE, RECONNECTS_PER_SECOND
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, Goaway, Identity
 
-__all__ = ["RECONNECT_STEP_MS", "Connections", "Drain", "reconnect_groups"]
+__all__ = ["Connections"]
 
-# Opens and closes client connections, and closes those with an expired lease or token.
+
+#: Clients that are due within one step share one frame, which is encoded once.
+_STEP_MS: Final = 50
+#: The same for reconnect delays. Random jitter spreads the clients within a step.
+RECONNECT_STEP_MS: Final = 50
 
 
 class Connections:
-    """The authenticated connections of one gateway. Closing one releases all that it used."""
+    """The authenticated connections, and the parts that keep something for each of them.
 
-    def __init__(  # noqa: PLR0913  # each is a part of the gateway
-        self,
-        context: EventContext,
-        *,
-        heartbeats: Heartbeats,
-        registry: SessionRegistry,
-        subscriptions: Subscriptions,
-        broadcaster: Broadcaster,
-        pending_acks: PendingAcks,
-        slow_readers: SlowReaderPolicy,
-        stream_cursors: StreamCursors,
-        watchers: Watchers,
-        quotas: UserQuotas,
-        doubts: Doubts,
-        lists: FriendLists,
-    ) -> None:
-        self._context = context
-        self._heartbeats = heartbeats
-        self._registry = registry
-        self._subscriptions = subscriptions
-        self._broadcaster = broadcaster
-        self._pending_acks = pending_acks
-        self._slow_readers = slow_readers
-        self._stream_cursors = stream_cursors
-        self._watchers = watchers
-        #: The limits that all connections of a user share.
-        self.quotas = quotas
-        self.doubts = doubts
-        self.lists = lists
+    Closing a connection releases all that it used.
+    """
+
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
+        self.heartbeats = Heartbeats(gateway)
+        self.watchers = Watchers(gateway)
+        self.slow_readers = SlowReaderPolicy()
+        self.lists = FriendLists(gateway)
+        self.doubts = Doubts(gateway, self.lists)
+        self.broadcaster = Broadcaster(gateway, self.slow_readers, self.watchers)
+        self.stream_cursors = StreamCursors(gateway, gateway.upstreams, gateway.subscriptions)
+        self.drain = Drain()
+        #: The connections that a drain has closed, and that have yet to be removed.
+        self._closed: deque[tuple[ConnectionId, str]] = deque()
         #: The sum of the connections' subscriptions.
         self.subscriptions = 0
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
-        self.tokens: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        self.tokens: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
 
-    def open(self, connection_id: ConnectionId, connection: Connection) -> None:
+    def open(self, connection: Connection) -> None:
         """Add a connection."""
-        self.by_id[connection_id] = connection
-        self.doubts.add(connection_id, connection)
-        self.quotas.opened(connection.account)
-        self._watchers.add(connection_id, connection, self._context.now)
-        self._heartbeats.renew(connection_id, connection)
+        self.by_id[connection.id] = connection
+        self.doubts.add(connection)
+        self._gateway.quotas.opened(connection.account)
+        self.watchers.add(connection)
+        self.heartbeats.renew(connection)
         if connection.lease_ms is None:
-            self._stream_cursors.add_stream(connection_id)
-        self.note_token(connection_id, connection.identity)
+            self.stream_cursors.add_stream(connection.id)
+        self.note_token(connection.id, connection.identity)
 
     def note_token(self, connection_id: ConnectionId, identity: Identity) -> None:
         """Record when the connection's newest token expires."""
         if identity.expires is None:
             self.tokens.release(connection_id)
         else:
-            self.tokens.renew(
-                connection_id,
-                self._context.after(max(0, identity.expires - self._context.now.wall)),
-            )
+            self.tokens.renew(connection_id, self._gateway.instant_of(identity.expires))
 
     def session_of(self, connection: Connection) -> Session | None:
         """Return the session of a connection, if it has one."""
-        return None if connection.session is None else self._registry.get(connection.session)
+        key = connection.session
+        return None if key is None else self._gateway.sessions.get(key)
 
     def last_frame_at(self, session: Session) -> Instant:
         """Return when the client of a session last sent a frame."""
         if session.connection is None:
             return session.last_frame_at
-        return self._heartbeats.last_frame_at(session.connection, self.by_id[session.connection])
+        return self.heartbeats.last_frame_at(self.by_id[session.connection])
 
     def on_disconnected(
         self,
@@ -109,41 +97,40 @@ class Connections:
         detail: str = "",
     ) -> None:
         """Remove a connection. Its session ends if `orderly`, else gets a grace period."""
+        gateway = self._gateway
         connection = self.by_id.pop(connection_id, None)
         session = None if connection is None else self.session_of(connection)
         if connection is not None and session is not None:
-            session.last_frame_at = self._heartbeats.last_frame_at(connection_id, connection)
-        self._heartbeats.leases.release(connection_id)
+            session.last_frame_at = self.heartbeats.last_frame_at(connection)
+        self.heartbeats.leases.release(connection_id)
         self.tokens.release(connection_id)
-        self._pending_acks.forget(connection_id)
-        self._slow_readers.forget(connection_id)
-        self._stream_cursors.forget(connection_id)
+        gateway.pending_acks.forget(connection_id)
+        self.slow_readers.forget(connection_id)
+        self.stream_cursors.forget(connection_id)
         self.doubts.forget(connection_id)
         if connection is None:
             return
-        self.quotas.closed(connection.account)
+        gateway.quotas.closed(connection.account)
         self.subscriptions -= connection.subscriptions
-        self.lists.forget(connection_id, connection.friends)
+        self.lists.forget(connection)
         for topic in connection.rooms:
-            self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
-        self._broadcaster.forget(connection_id, connection, self._context.now)
-        self._watchers.remove(connection_id, connection, self._context.now)
+            gateway.subscriptions.unsubscribe(topic, connection_id)
+        self.broadcaster.forget(connection)
+        self.watchers.remove(connection)
         if session is None or session.connection != connection_id:
             return
         session.connection, session.credentials = None, connection.credentials
         if orderly:
-            self._registry.end(session, LeaveReason.LEFT, self._context.now, cause)
+            gateway.registry.end(session, LeaveReason.LEFT, cause)
         else:
-            self._registry.start_grace(
-                session, self._context.now, cause or Cause.CONNECTION_LOST, detail
-            )
+            gateway.registry.start_grace(session, cause or Cause.CONNECTION_LOST, detail)
 
     def on_bad_frame(self, connection_id: ConnectionId) -> None:
         """Count a frame that the edge refused, and close the connection after too many."""
         connection = self.by_id.get(connection_id)
         if connection is None:
             return
-        self._heartbeats.renew(connection_id, connection)
+        self.heartbeats.renew(connection)
         connection.bad_frames += 1
         if connection.bad_frames > BAD_FRAMES_MAX:
             self.close(connection_id, CloseCode.BAD, "too many bad frames")
@@ -152,45 +139,97 @@ class Connections:
         self, connection_id: ConnectionId, code: int, reason: str, *, ends_session: bool = False
     ) -> None:
         """Close a connection without waiting for the driver. By default it counts as lost."""
-        self._context.effects.append(CloseClient(connection_id, code, reason))
-        self.remove_closed(connection_id, code, reason, ends_session=ends_session)
+        self._gateway.effects.append(CloseClient(connection_id, code, reason))
+        self._remove_closed(connection_id, code, reason, ends_session=ends_session)
 
-    def remove_closed(
+    def _remove_closed(
         self, connection_id: ConnectionId, code: int, reason: str, *, ends_session: bool = False
     ) -> None:
         """Remove a connection that the driver has been told to close."""
         cause = cause_of_close(code, ends_session=ends_session)
         self.on_disconnected(connection_id, orderly=ends_session, cause=cause, detail=reason)
 
+    def close_if_revoked(self, connection: Connection) -> bool:
+        """Close a connection and end its session if its token is revoked, and say so."""
+        credentials = connection.credentials
+        is_revoked = self._gateway.revocations.is_revoked(credentials.identity, credentials.issued)
+        if is_revoked:
+            self._gateway.send(connection.id, TOKEN_REVOKED)
+            self.close(connection.id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True)
+        return is_revoked
+
     def close_kicked(self, topic: Topic) -> None:
         """End the sessions of this user that have an end request, and close their connections."""
-        view = self._subscriptions.get(topic)
-        found = [] if view is None else self._registry.apply_end_requests(view, self._context.now)
+        view = self._gateway.subscriptions.get(topic)
+        found = [] if view is None else self._gateway.registry.apply_end_requests(view)
         for session, end_request in found:
             if session.connection is not None:
                 error = end_request.text or "this session was ended by an app server"
-                self._context.refuse(session.connection, None, ErrorCode.KICKED, error)
+                self._gateway.refuse(session.connection, None, ErrorCode.KICKED, error)
                 self.close(session.connection, CloseCode.KICKED, "kicked")
 
     def close_expired(self) -> None:
         """Close connections with an expired lease or token, up to `DUE_AT_ONCE` of each."""
-        now = self._context.now.instant
-        for connection_id in self._heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
+        now = self._gateway.now.instant
+        for connection_id in self.heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")
         for connection_id in self.tokens.take_expired(now, at_most=DUE_AT_ONCE):
             error = "the token has expired: connect with a new one"
-            self._context.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, error)
+            self._gateway.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, error)
             self.close(connection_id, CloseCode.UNAUTHORIZED, "token expired")
 
+    # Draining.
 
-# Schedules the disconnects of a drain, so that the clients do not all reconnect at once.
-#
-# A draining or drained gateway admits no client until the drain is cancelled.
+    def on_drain(self, event: DrainRequested) -> None:
+        """Begin to send all clients away."""
+        self.drain.begin(
+            list(self.by_id),
+            event.reason,
+            spread_ms=event.spread_ms,
+            now=self._gateway.now.instant,
+            to=event.to,
+            pause_ms=event.pause_ms,
+        )
+        self.send_away_due()
 
-#: Clients that are due within one step share one frame, which is encoded once.
-_STEP_MS: Final = 50
-#: The same for reconnect delays. Random jitter spreads the clients within a step.
-RECONNECT_STEP_MS: Final = 50
+    def deadline(self) -> Instant | None:
+        """Return when the drain takes its next step."""
+        return self._gateway.now.instant if self._closed else self.drain.deadline()
+
+    def send_away_due(self) -> None:
+        """Send away the clients that are due in the current drain."""
+        due = self.drain.take_due(self._gateway.now.instant)
+        if still_open := [one for one in due if one in self.by_id]:
+            self.send_away(still_open)
+        for _ in range(min(len(self._closed), DUE_AT_ONCE)):
+            connection_id, reason = self._closed.popleft()
+            self._remove_closed(connection_id, CloseCode.DRAIN, reason)
+
+    def send_away(self, connections: list[ConnectionId]) -> None:
+        """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
+        gateway = self._gateway
+        reason = self.drain.reason or ""
+        others = [url for name, url in gateway.urls.items() if name != name_of(gateway.node)]
+        # A drain that is spread over time spreads the reconnects already.
+        within_ms = 0
+        if not self.drain.spread_ms:
+            knobs = gateway.knobs
+            within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
+            if others:
+                # The other gateways can admit a few clients at once.
+                within_ms = min(within_ms, len(connections) * 1_000 // RECONNECTS_PER_SECOND)
+        jitter_ms = min(within_ms, RECONNECT_STEP_MS)
+        for delay_ms, group in reconnect_groups(connections, within_ms=within_ms):
+            retry_in_ms = self.drain.pause_ms + delay_ms
+            for urls, share in self.drain.take_turns(group, others):
+                goaway = Goaway(
+                    reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=urls
+                )
+                gateway.effects.append(Deliver(share, goaway))
+        for connection_id in connections:
+            gateway.effects.append(CloseClient(connection_id, CloseCode.DRAIN, reason))
+            if connection_id in self.by_id:
+                self._closed.append((connection_id, reason))
 
 
 def reconnect_groups(
@@ -212,7 +251,9 @@ def reconnect_groups(
 
 
 class Drain:
-    """Tracks the clients that a draining gateway has yet to send away.
+    """Schedules the disconnects of a drain, so that the clients do not all reconnect at once.
+
+    A draining or drained gateway admits no client until the drain is cancelled.
 
     >>> drain = Drain()
     >>> drain.begin([ConnectionId(1), ConnectionId(2)], "deploy", spread_ms=100, now=Instant(0))

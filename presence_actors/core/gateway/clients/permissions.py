@@ -1,4 +1,4 @@
-"""Ends what a revocation, an expiry or a marker has stopped allowing."""
+"""Takes permits and renewed tokens, and ends what a revocation, an expiry or a marker forbids."""
 
 from __future__ import annotations
 
@@ -12,22 +12,18 @@ import msgspec
 from crdt import Row
 from presence_actors.core.events import PermitShown
 from presence_actors.core.explanation import Cause
-from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED, Credentials, Revocations
-from presence_actors.core.gateway.clients.broadcasts import Broadcaster
+from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED, Credentials
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
-from presence_actors.core.gateway.clients.watchers import Watchers
-from presence_actors.core.gateway.context import EventContext
-from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import Session
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.schedule import Sweeps
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.topics.table import View
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, Topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed
 from presence_actors.core.shared.lease import LeaseTable
@@ -37,10 +33,6 @@ from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity,
 
 __all__ = ["ForgottenUsers", "Permissions"]
 
-# Takes permits and renewed tokens, and ends what a client's credentials have stopped allowing.
-#
-# Requests are checked when they arrive. After a revocation, an expiry, a renewal or a resume, all
-# that the user has at this gateway is checked again, before the next frames are published.
 
 #: The minimum time between two scans for revoked token ids. Each scan visits all clients.
 _SCAN_INTERVAL_MS: Final = 500
@@ -55,30 +47,25 @@ _USERS_AT_ONCE: Final = 2 * DUE_AT_ONCE
 
 
 class Permissions:
-    """Keeps the connections and sessions of a gateway within their permissions."""
+    """Keeps the connections and sessions of a gateway within their permissions.
 
-    def __init__(  # each is a part of the gateway
+    Requests are checked when they arrive. After a revocation, an expiry, a renewal or a resume, all
+    that the user has at this gateway is checked again, before the next frames are published.
+    """
+
+    def __init__(
         self,
-        context: EventContext,
-        *,
-        revocations: Revocations,
-        watchers: Watchers,
+        gateway: GatewayState,
         connections: Connections,
-        registry: SessionRegistry,
         subscription_requests: SubscriptionRequests,
-        broadcaster: Broadcaster,
     ) -> None:
-        self._context = context
-        self._revocations = revocations
-        self._watchers = watchers
+        self._gateway = gateway
         self._connections = connections
-        self._registry = registry
         self._subscription_requests = subscription_requests
-        self._broadcaster = broadcaster
         #: The users to check on the next tick, by topic.
         self._due: dict[Topic, None] = {}
         #: When the first permit of each user expires.
-        self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self._expiries: LeaseTable[Topic] = LeaseTable(gateway.agenda)
         #: The token ids and the namespaces that were revoked since the last scan.
         self._token_ids: dict[str, None] = {}
         self._namespaces: dict[str, None] = {}
@@ -89,47 +76,45 @@ class Permissions:
 
     def admits(self, connection_id: ConnectionId, identity: Identity) -> bool:
         """Return whether a token is unrevoked. Send the error if it is revoked."""
-        issued = self._context.now.wall if identity.issued is None else identity.issued
-        is_revoked = self._revocations.is_revoked(identity, issued)
+        issued = self._gateway.now.wall if identity.issued is None else identity.issued
+        is_revoked = self._gateway.revocations.is_revoked(identity, issued)
         if is_revoked:
-            self._context.send(connection_id, TOKEN_REVOKED)
+            self._gateway.send(connection_id, TOKEN_REVOKED)
         return not is_revoked
 
-    def may_renew(
-        self, connection_id: ConnectionId, connection: Connection, token: Identity
-    ) -> bool:
+    def may_renew(self, connection: Connection, token: Identity) -> bool:
         """Return whether a token is unrevoked and the check that it causes is within the limit."""
-        now = self._context.now
-        if not self.admits(connection_id, token):
+        now = self._gateway.now
+        if not self.admits(connection.id, token):
             return False
         cost = 1 + (connection.subscriptions + len(connection.listening)) // _CHECKS_PER_REQUEST
         is_free = Credentials(token, now.wall).opens_all_of(connection.credentials)
         if is_free or connection.allow_request(now.instant, count=cost):
             return True
-        self._context.send(connection_id, _TOO_OFTEN)
+        self._gateway.send(connection.id, _TOO_OFTEN)
         return False
 
-    def renew(self, connection_id: ConnectionId, connection: Connection, token: Identity) -> None:
+    def renew(self, connection: Connection, token: Identity) -> None:
         """Replace a connection's token. The permits stay, unless the user changes."""
-        now, old = self._context.now, connection.credentials
-        new = Credentials(token, now.wall)
+        old = connection.credentials
+        new = Credentials(token, self._gateway.now.wall)
         new.inherit(old)
         if (session := self._connections.session_of(connection)) is not None:
-            self._registry.note_token(session, token)
+            self._gateway.registry.note_token(session, token)
         if new.topic == old.topic:
             connection.credentials = new
         else:
-            self._watchers.remove(connection_id, connection, now)
+            self._connections.watchers.remove(connection)
             connection.credentials = new
-            self._watchers.add(connection_id, connection, now)
-            self._subscription_requests.resubscribe(connection_id)
+            self._connections.watchers.add(connection)
+            self._subscription_requests.resubscribe(connection.id)
         if not new.opens_all_of(old):
             # A check on the next tick would be late for a broadcast, which waits for no tick.
-            self._check_connection(connection_id, connection)
+            self._check_connection(connection)
 
     def resume(self, connection: Connection, session: Session) -> None:
         """Pass the permits of a session to its new connection, which may have a narrower token."""
-        self._registry.note_token(session, connection.identity)
+        self._gateway.registry.note_token(session, connection.identity)
         if session.credentials is not None:
             connection.credentials.inherit(session.credentials)
             if not connection.credentials.opens_all_of(session.credentials):
@@ -144,26 +129,26 @@ class Permissions:
         credentials = connection.credentials
         if not credentials.is_for(permit):
             code, error = ErrorCode.FORBIDDEN, "the permit's ns and sub are not this session's"
-        elif self._revocations.is_revoked(permit, permit.issued):
+        elif self._gateway.revocations.is_revoked(permit, permit.issued):
             code, error = ErrorCode.FORBIDDEN, "the permit has been revoked; get a new one"
         elif not credentials.add(permit):
             code = ErrorCode.TOO_MANY
             error = f"the permits of a session may name {PERMITTED_TOPICS_MAX} rooms and users"
         else:
             self._check_by(credentials.topic, permit.expires)
-            self._context.accept(event.connection, event.request, None)
+            self._gateway.accept(event.connection, event.request)
             return
         if event.request is not None:
-            self._context.refuse(event.connection, event.request, code, error)
+            self._gateway.refuse(event.connection, event.request, code, error)
 
     def check_soon(self, user: Topic) -> None:
         """Check all that a user has at this gateway on the next tick."""
         self._due[user] = None
-        self._context.agenda.wake()
+        self._gateway.agenda.wake()
 
     def note_records(self, records: Iterable[Row]) -> None:
         """Take the revocations among durable records."""
-        for row in self._revocations.merge(records, self._context.now):
+        for row in self._gateway.revocations.merge(records):
             topic, user, kind = row.key
             if kind.startswith(REVOKED_ID):
                 self._token_ids[kind[len(REVOKED_ID) :]] = None
@@ -177,7 +162,7 @@ class Permissions:
     def deadline(self) -> Instant | None:
         """Return when the next check is due."""
         if self._due or self._scans.is_due:
-            return self._context.now.instant
+            return self._gateway.now.instant
         expiry = self._expiries.deadline()
         if not (self._token_ids or self._namespaces):
             return expiry
@@ -185,31 +170,31 @@ class Permissions:
 
     def run_due(self) -> None:
         """Check the users that are due."""
-        now = self._context.now
-        self._revocations.drop_ended(now)
+        now = self._gateway.now
+        self._gateway.revocations.drop_ended()
         self._due.update(dict.fromkeys(self._expiries.take_expired(now.instant)))
         if (self._token_ids or self._namespaces) and now.instant >= self._next_scan_at:
             self._scan()
         if self._scans.is_due:
-            self._scans.run(now)
+            self._scans.run()
         for user in list(islice(self._due, _USERS_AT_ONCE)):
             del self._due[user]
             self._check_user(user)
 
     def release_held(self) -> None:
         """Start the subscriptions of the next connections that stop being held."""
-        for connection_id in self._watchers.take_released():
+        for connection in self._connections.watchers.take_released():
             # The revocations that released the connection may be waiting for a scan.
-            self._check_connection(connection_id, self._connections.by_id[connection_id])
-            self._subscription_requests.release(connection_id)
+            self._check_connection(connection)
+            self._subscription_requests.release(connection.id)
 
     def _scan(self) -> None:
         """Make the users due that a revocation without a user may concern."""
-        self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
+        self._next_scan_at = self._gateway.after(_SCAN_INTERVAL_MS)
         token_ids, namespaces = self._token_ids, self._namespaces
         self._token_ids, self._namespaces = {}, {}
 
-        def visit(user: Topic, _now: Now) -> int:
+        def visit(user: Topic) -> int:
             shown = self._credentials_of(user)
             if any(
                 one.identity.namespace in namespaces or one.names_any(token_ids) for one in shown
@@ -218,66 +203,64 @@ class Permissions:
             return 2
 
         # By user, since credentials pass between a connection and its session during the scan.
-        self._scans.add(visit, chain(self._watchers.users, self._registry.users), visit)
+        users = chain(self._connections.watchers.users, self._gateway.sessions.users)
+        self._scans.add(visit, users, visit)
 
     def _credentials_of(self, user: Topic) -> Iterator[Credentials]:
-        yield from (connection.credentials for _, connection in self._watchers.of_user(user))
-        yield from filter(None, (session.credentials for session in self._registry.of_user(user)))
+        yield from (one.credentials for one in self._connections.watchers.of_user(user))
+        yield from filter(None, (one.credentials for one in self._gateway.sessions.of_user(user)))
 
     def _check_by(self, user: Topic, expiry: WallMs | None) -> None:
         if expiry is not None:
-            due = self._context.after(max(0, expiry - self._context.now.wall))
+            due = self._gateway.instant_of(expiry)
             self._expiries.renew(user, min(due, self._expiries.expiry_of(user) or due))
 
     def _check_user(self, user: Topic) -> None:
-        for connection_id, connection in self._watchers.of_user(user):
-            self._check_connection(connection_id, connection)
-        for session in self._registry.of_user(user):
+        gateway = self._gateway
+        for connection in self._connections.watchers.of_user(user):
+            self._check_connection(connection)
+        for session in gateway.sessions.of_user(user):
             credentials = session.credentials
             if credentials is None:
                 continue
-            if self._revocations.is_revoked(credentials.identity, credentials.issued):
-                self._registry.end(session, LeaveReason.LEFT, self._context.now, Cause.REVOKED)
+            if gateway.revocations.is_revoked(credentials.identity, credentials.issued):
+                gateway.registry.end(session, LeaveReason.LEFT, Cause.REVOKED)
             else:
-                self._check_by(user, credentials.drop_expired(self._context.now.wall))
+                self._check_by(user, credentials.drop_expired(gateway.now.wall))
                 self._leave_forbidden(session, credentials)
 
-    def _check_connection(self, connection_id: ConnectionId, connection: Connection) -> None:
-        now, credentials = self._context.now, connection.credentials
-        if self._revocations.is_revoked(credentials.identity, credentials.issued):
-            self._context.send(connection_id, TOKEN_REVOKED)
-            self._connections.close(
-                connection_id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True
-            )
+    def _check_connection(self, connection: Connection) -> None:
+        if self._connections.close_if_revoked(connection):
             return
-        self._check_by(credentials.topic, credentials.drop_expired(now.wall))
-        if self._revocations.opens_all(credentials):
+        credentials = connection.credentials
+        self._check_by(credentials.topic, credentials.drop_expired(self._gateway.now.wall))
+        if self._gateway.revocations.opens_all(credentials):
             return
         session = self._connections.session_of(connection)
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
-            self._report(connection_id, Action.JOIN, topic)
+            self._report(connection.id, Action.JOIN, topic)
         watched = dict.fromkeys([*connection.topics(), *connection.listening])
         for topic in self._forbidden(credentials, Action.WATCH, watched):
-            self._subscription_requests.drop(connection_id, connection, topic)
-            self._broadcaster.on_frame(connection_id, connection, Unlisten(topic=_name(topic)), now)
-            self._report(connection_id, Action.WATCH, topic)
+            self._subscription_requests.drop(connection, topic)
+            self._connections.broadcaster.on_unlisten(connection, Unlisten(topic=_name(topic)))
+            self._report(connection.id, Action.WATCH, topic)
 
     def _leave_forbidden(self, session: Session, credentials: Credentials) -> list[Topic]:
         rooms = self._forbidden(credentials, Action.JOIN, session.rooms())
         for topic in rooms:
-            self._registry.end_entry(session, topic, LeaveReason.LEFT)
+            self._gateway.registry.end_entry(session, topic, LeaveReason.LEFT)
         return rooms
 
     def _forbidden(
         self, shown: Credentials, action: Action, topics: Iterable[Topic]
     ) -> list[Topic]:
-        allows, wall = self._revocations.allows, self._context.now.wall
-        return [topic for topic in topics if not allows(shown, action, _name(topic), wall)]
+        allows = self._gateway.revocations.allows
+        return [topic for topic in topics if not allows(shown, action, _name(topic))]
 
     def _report(self, connection: ConnectionId, action: Action, topic: Topic) -> None:
         name = _name(topic)
         message = f"the permission to {action} {name} has ended"
-        self._context.send(
+        self._gateway.send(
             connection, Err(code=ErrorCode.FORBIDDEN, message=message, topic=name, action=action)
         )
 
@@ -287,12 +270,6 @@ def _name(topic: Topic) -> str:
     return topic.partition("/")[2]
 
 
-# Removes forgotten users from a gateway: their sessions, entries and records (`core.shared.rules`).
-#
-# Replicas send every marker to every attached gateway. From then on, the user's tokens are refused
-# and erased rows are ignored. A sweep finds what the gateway already has, since a marker does not
-# tell its user. It removes blocks last. Otherwise a watcher would see the user's remaining entries.
-
 #: The topics and rows that one step of a sweep visits, and the time between two steps.
 _STEP_ROWS: Final = 1_000
 _STEP_MS: Final = 10
@@ -301,25 +278,18 @@ _PAUSE_MS: Final = 150
 
 
 class ForgottenUsers:
-    """Applies markers to the rows that arrive, and to the topics that the gateway has."""
+    """Removes the sessions, entries and records of forgotten users (`core.markers`).
 
-    def __init__(  # each is a part of the gateway
-        self,
-        context: EventContext,
-        *,
-        subscriptions: Subscriptions,
-        registry: SessionRegistry,
-        connections: Connections,
-        watchers: Watchers,
-        revocations: Revocations,
-    ) -> None:
-        self._context = context
-        self._subscriptions = subscriptions
-        self._markers = subscriptions.markers
-        self._registry = registry
+    Replicas send every marker to every attached gateway. From then on, the user's tokens are
+    refused and erased rows are ignored. A sweep finds what the gateway already has, since a marker
+    does not tell its user. It removes blocks last. Otherwise a watcher would see the user's
+    remaining entries.
+    """
+
+    def __init__(self, gateway: GatewayState, connections: Connections) -> None:
+        self._gateway = gateway
+        self._markers = gateway.subscriptions.markers
         self._connections = connections
-        self._watchers = watchers
-        self._revocations = revocations
         #: Set by a new marker. Cleared when a sweep begins.
         self._wants_sweep = False
         #: The unfinished passes of the sweep, and the topics that the first has yet to visit.
@@ -333,10 +303,10 @@ class ForgottenUsers:
         for row in filter(is_marker, changed.durable):
             if markers.add(row):
                 self._wants_sweep = True
-                self._registry.history.ring.note_marker()
+                self._gateway.registry.history.ring.note_marker()
         if not markers:
             return changed
-        markers.drop_ended(self._context.now.wall)
+        markers.drop_ended(self._gateway.now.wall)
         return msgspec.structs.replace(
             changed,
             rows=[row for row in changed.rows if not (row.live and markers.ends(row))],
@@ -349,26 +319,26 @@ class ForgottenUsers:
 
     def run_due(self) -> None:
         """Take the step that is due."""
-        now = self._context.now
+        gateway, now = self._gateway, self._gateway.now
         self._markers.drop_ended(now.wall)
         if now.instant < self._next_step or not (self._passes or self._wants_sweep):
             return
         if not self._passes:
             self._wants_sweep = False
             self._passes.extend((self._end_sessions, self._drop_entries, self._drop_records))
-        self._views = self._views or self._subscriptions.views()
+        self._views = self._views or gateway.subscriptions.views()
         room = _STEP_ROWS
         while self._views and room > 0:
             view = self._views.pop()
-            if self._subscriptions.get(view.topic) is view:
+            if gateway.subscriptions.get(view.topic) is view:
                 room -= 1 + len(view.rows[PRESENCE]) + len(view.rows[DURABLE])
                 self._passes[0](view)
-        self._next_step = self._context.after(_STEP_MS if self._views else _PAUSE_MS)
+        self._next_step = gateway.after(_STEP_MS if self._views else _PAUSE_MS)
         if not self._views:
             self._passes.popleft()
         if not self._passes:
-            self._subscriptions.drop_erased_intents(now)
-            self._revocations.drop_erased()
+            gateway.subscriptions.drop_erased_intents()
+            gateway.revocations.drop_erased()
 
     def _end_sessions(self, view: View) -> None:
         """End what a user began without this marker. A client with a new token may reconnect."""
@@ -377,14 +347,9 @@ class ForgottenUsers:
             or self._markers.forgotten_at(view.topic, view.user) is None
         ):
             return
-        ended = self._registry.end_forgotten(view.topic, self._context.now)
-        for connection_id, connection in self._watchers.of_user(view.topic):
-            credentials = connection.credentials
-            if self._revocations.is_revoked(credentials.identity, credentials.issued):
-                self._context.send(connection_id, TOKEN_REVOKED)
-                self._connections.close(
-                    connection_id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True
-                )
+        ended = self._gateway.registry.end_forgotten(view.topic)
+        for connection in self._connections.watchers.of_user(view.topic):
+            self._connections.close_if_revoked(connection)
         for session in ended:
             if session.connection is not None and session.connection in self._connections.by_id:
                 self._connections.close(session.connection, CloseCode.BUSY, "session erased")
@@ -392,12 +357,11 @@ class ForgottenUsers:
     def _drop_entries(self, view: View) -> None:
         entries = view.rows[PRESENCE].values()
         erased = [row for row in entries if row.live and self._markers.ends(row)]
-        self._subscriptions.drop_rows(view, PRESENCE, erased, self._context.now)
+        self._gateway.subscriptions.drop_rows(view, PRESENCE, erased)
 
     def _drop_records(self, view: View) -> None:
-        now = self._context.now
         erased = [*filter(self._markers.erases, view.rows[DURABLE].values())]
         if erased and isinstance(view, UserView):
-            self._subscriptions.drop_rows(view, DURABLE, erased, now)
-            self._watchers.note_records(view, now)
-            self._registry.note_intent(view, now)
+            self._gateway.subscriptions.drop_rows(view, DURABLE, erased)
+            self._connections.watchers.note_records(view)
+            self._gateway.registry.note_intent(view)

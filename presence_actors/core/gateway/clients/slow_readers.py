@@ -12,7 +12,7 @@ Phoenix and Supabase clients have no frame for counts. In step 2 they get period
 compute the diffs themselves. Falling behind on such a snapshot does not close the connection at
 once: the next snapshot waits until the previous one is read.
 
-`edge.driver.delivery` reports lags, and `subscription_requests` carries the steps out.
+`edge.driver.delivery` reports lags, and `subscribing` carries the steps out.
 The `LAG_*` times may be tuned, with `LAG_MEMORY_MS` above `LAG_MS_MAX`. A backlog must stay bounded
 and delay no other client. Clients and dashboards rely on `LagStep` and the names of the counters.
 """

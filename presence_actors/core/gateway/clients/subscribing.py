@@ -13,11 +13,8 @@ import msgspec
 from crdt import VersionVector
 from presence_actors.core.gateway.clients.connection import Connection, Subscription
 from presence_actors.core.gateway.clients.lifecycle import Connections
-from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReaderPolicy
-from presence_actors.core.gateway.clients.watchers import Watchers
-from presence_actors.core.gateway.context import EventContext
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.clients.slow_readers import LagStep
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE, SUBSCRIPTIONS_PER_CONNECTION_MAX
@@ -40,40 +37,28 @@ __all__ = ["SubscriptionRequests"]
 class SubscriptionRequests:
     """Subscribes each connection to what it asked for, as far as `SlowReaderPolicy` allows."""
 
-    def __init__(
-        self,
-        context: EventContext,
-        *,
-        connections: Connections,
-        subscriptions: Subscriptions,
-        slow_readers: SlowReaderPolicy,
-        upstreams: Upstreams,
-        watchers: Watchers,
-        wait_ms: int,
-    ) -> None:
-        self._context = context
+    def __init__(self, gateway: GatewayState, connections: Connections) -> None:
+        self._gateway = gateway
         self._connections = connections
-        self._subscriptions = subscriptions
-        self._slow_readers = slow_readers
-        self._upstreams = upstreams
-        self._watchers = watchers
+        self._slow_readers = connections.slow_readers
+        self._watchers = connections.watchers
         self._lists = connections.lists
-        self._wait_ms = wait_ms
         #: When each held connection is sent `starting` for the topics that have not had it.
-        self._warn_at: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        self._warn_at: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
 
-    def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
+    def on_sub(self, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""
+        gateway = self._gateway
         rooms, users = connection.named(message)
         if err := self._limit_refusal(connection, [*rooms, *users], message.users):
-            self._context.send(connection_id, msgspec.structs.replace(err, id=message.id))
+            gateway.send(connection.id, msgspec.structs.replace(err, id=message.id))
             if connection.lease_ms is None:
                 # An event stream cannot ask again.
-                self._connections.close(connection_id, CloseCode.TOO_MANY, err.message)
+                self._connections.close(connection.id, CloseCode.TOO_MANY, err.message)
             return
         cursors = read_cursor(message.cursor, message.keys)
         subscription = Subscription(message.counts, message.keys)
-        self._context.accept(connection_id, message.id, None)
+        gateway.accept(connection.id, message.id)
         session = self._connections.session_of(connection)
         # A client with local state for a room has a cursor, unless it is a guest or counts-only.
         may_have_state = session is not None and (
@@ -83,52 +68,53 @@ class SubscriptionRequests:
         for topic in rooms:
             is_new = message.cursor is None and topic not in connection.rooms and not may_have_state
             connection.rooms[topic] = subscription
-            if self._slow_readers.is_paused(connection_id):
-                self._subscriptions.pause(topic, connection_id)
+            if self._slow_readers.is_paused(connection.id):
+                gateway.subscriptions.pause(topic, connection.id)
                 continue
-            cursor = cursors.get(self._upstreams.of(topic).shard)
-            self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
-        self._lists.queue(connection_id, connection.friends, users)
+            cursor = cursors.get(gateway.upstreams.of(topic).shard)
+            self._subscribe(connection, topic, cursor, is_new=is_new)
+        self._lists.queue(connection, users)
         self._connections.subscriptions += connection.subscriptions - before
-        self._start_list(connection_id, connection)
+        self._start_list(connection)
 
-    def _start_list(self, connection_id: ConnectionId, connection: Connection) -> None:
-        if not connection.friends.queued or self._slow_readers.is_paused(connection_id):
+    def _start_list(self, connection: Connection) -> None:
+        if not connection.friends.queued or self._slow_readers.is_paused(connection.id):
             return
-        if not self._watchers.is_held(connection_id):
-            self._lists.start(connection_id, connection)
-        elif connection_id not in self._warn_at:
-            self._warn_at.renew(connection_id, self._context.after(self._wait_ms))
+        if not self._watchers.is_held(connection.id):
+            self._lists.start(connection)
+        elif connection.id not in self._warn_at:
+            until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
+            self._warn_at.renew(connection.id, until)
 
     def _limit_refusal(
         self, connection: Connection, topics: list[Topic], users: Sequence[str]
     ) -> Err | None:
         """Return the error if the connection or its user would watch too much."""
-        quotas = self._connections.quotas
+        quotas = self._gateway.quotas
         total = connection.subscriptions + len(topics)
         if total > SUBSCRIPTIONS_PER_CONNECTION_MAX:
             total = len({*connection.topics(), *topics})
         if total <= SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            return quotas.subscribe(connection.account, users, self._context.now.instant)
+            return quotas.subscribe(connection.account, users)
         quotas.note_refusal("connection_watched", connection.identity)
         error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
         return Err(code=ErrorCode.TOO_MANY, message=error)
 
-    def on_unsub(self, connection_id: ConnectionId, connection: Connection, message: Unsub) -> None:
+    def on_unsub(self, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
         for topic in chain(*connection.named(message)):
-            self.drop(connection_id, connection, topic)
-        self._context.accept(connection_id, message.id, None)
+            self.drop(connection, topic)
+        self._gateway.accept(connection.id, message.id)
 
-    def drop(self, connection_id: ConnectionId, connection: Connection, topic: Topic) -> None:
+    def drop(self, connection: Connection, topic: Topic) -> None:
         """End one subscription."""
         before = connection.subscriptions
         connection.rooms.pop(topic, None)
-        self._lists.remove(connection_id, connection.friends, [topic])
+        self._lists.remove(connection, [topic])
         self._connections.subscriptions += connection.subscriptions - before
         if connection.held:
             connection.held.pop(topic, None)
-        self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
+        self._gateway.subscriptions.unsubscribe(topic, connection.id)
 
     def release(self, connection_id: ConnectionId) -> None:
         """Start the subscriptions of a connection that was held, if it is still open."""
@@ -137,20 +123,20 @@ class SubscriptionRequests:
         if connection is None:
             return
         held, connection.held = connection.held or {}, None
-        for topic, subscription in connection.rooms.items():
+        for topic in connection.rooms:
             cursor, is_new = held.get(topic, (None, False))
             if not self._slow_readers.is_paused(connection_id):
-                self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
-        self._start_list(connection_id, connection)
+                self._subscribe(connection, topic, cursor, is_new=is_new)
+        self._start_list(connection)
 
     def resubscribe(self, connection_id: ConnectionId) -> None:
         """Send a client all its topics again, from the start."""
         if not self._slow_readers.is_paused(connection_id):
             connection = self._connections.by_id[connection_id]
-            for topic, subscription in connection.rooms.items():
-                self._subscribe(topic, connection_id, None, subscription)
-            self._lists.pause(connection_id, connection.friends)
-            self._start_list(connection_id, connection)
+            for topic in connection.rooms:
+                self._subscribe(connection, topic, None)
+            self._lists.pause(connection)
+            self._start_list(connection)
 
     def deadline(self) -> Instant | None:
         """Return when the next held connection is due for `starting`."""
@@ -161,14 +147,14 @@ class SubscriptionRequests:
         connection = self._connections.by_id.get(connection_id)
         if connection is None:
             return
-        if not self._slow_readers.note_lag(connection_id, self._context.now.instant):
+        if not self._slow_readers.note_lag(connection_id, self._gateway.now.instant):
             self._connections.close(
                 connection_id, CloseCode.TOO_SLOW, "too slow to read even counts"
             )
             return
         for topic in connection.rooms:
-            self._subscriptions.pause(topic, connection_id)
-        self._lists.pause(connection_id, connection.friends)
+            self._gateway.subscriptions.pause(topic, connection_id)
+        self._lists.pause(connection)
 
     def on_caught_up(self, connection_id: ConnectionId) -> None:
         """Resume the subscriptions of a client that has read its backlog."""
@@ -176,16 +162,16 @@ class SubscriptionRequests:
         if connection is None:
             return
         found = self._slow_readers.note_caught_up(
-            connection_id, self._context.now.instant, supports_counts=connection.supports_counts
+            connection_id, self._gateway.now.instant, supports_counts=connection.supports_counts
         )
         if found is not None:
             self._take_step(connection_id, *found)
         else:
-            self._start_list(connection_id, connection)
+            self._start_list(connection)
 
     def run_due(self) -> None:
         """Close, restore or refresh the slow readers that are due."""
-        now = self._context.now
+        now = self._gateway.now
         for connection_id in self._slow_readers.take_lost(now.instant):
             self._connections.close(connection_id, CloseCode.TOO_SLOW, "too slow to read")
         for connection_id in self._slow_readers.take_recovered(now.instant):
@@ -193,7 +179,7 @@ class SubscriptionRequests:
         for connection_id in self._slow_readers.take_due_snapshots(now.instant):
             if not self._watchers.is_held(connection_id):
                 for topic in self._connections.by_id[connection_id].rooms:
-                    self._subscriptions.refresh_paused(topic, connection_id, now)
+                    self._gateway.subscriptions.refresh_paused(topic, connection_id)
         for connection_id in self._warn_at.take_expired(now.instant, at_most=DUE_AT_ONCE):
             if self._watchers.is_held(connection_id):
                 self._warn(connection_id)
@@ -201,46 +187,45 @@ class SubscriptionRequests:
     def _warn(self, connection_id: ConnectionId) -> None:
         """Send a held connection what it would get for topics that have not loaded."""
         connection = self._connections.by_id[connection_id]
-        for view in map(self._subscriptions.want_room, connection.rooms):
+        for view in map(self._gateway.subscriptions.want_room, connection.rooms):
             if connection_id not in view.subscribers.warned:
                 view.subscribers.warned[connection_id] = None
                 frame = ViewFrame(scope=view.name, quality=Quality.STARTING)
-                self._context.send(connection_id, frame)
-        self._lists.warn(connection_id, connection)
+                self._gateway.send(connection_id, frame)
+        self._lists.warn(connection)
 
     def _take_step(self, connection_id: ConnectionId, step: LagStep, behind_ms: int) -> None:
         """Send the `lag` frame, and resubscribe the client to all its topics at the new step."""
-        self._context.send(connection_id, Lag(step=step, behind_ms=behind_ms))
+        self._gateway.send(connection_id, Lag(step=step, behind_ms=behind_ms))
         self.resubscribe(connection_id)
 
     def _subscribe(
         self,
+        connection: Connection,
         topic: Topic,
-        connection_id: ConnectionId,
         cursor: VersionVector | None,
-        subscription: Subscription,
         *,
         is_new: bool = False,
     ) -> None:
         """Subscribe as requested, or with only counts or snapshots for a slow reader."""
-        if self._watchers.is_held(connection_id):
-            connection = self._connections.by_id[connection_id]
+        gateway = self._gateway
+        if self._watchers.is_held(connection.id):
             connection.held = connection.held or {}
             connection.held[topic] = cursor, is_new
-            self._subscriptions.pause(topic, connection_id)
-            if cursor and self._watchers.is_held_for_long(connection_id):
-                self._warn_at.renew(connection_id, self._context.now.instant)
-            elif connection_id not in self._warn_at:
-                self._warn_at.renew(connection_id, self._context.after(self._wait_ms))
+            gateway.subscriptions.pause(topic, connection.id)
+            if cursor and self._watchers.is_held_for_long(connection.id):
+                self._warn_at.renew(connection.id, gateway.now.instant)
+            elif connection.id not in self._warn_at:
+                self._warn_at.renew(connection.id, gateway.after(gateway.knobs.snapshot_wait_ms))
             return
-        counts = subscription.counts or self._slow_readers.is_counting(connection_id)
-        self._subscriptions.subscribe(
+        subscription = connection.rooms[topic]
+        counts = subscription.counts or self._slow_readers.is_counting(connection.id)
+        gateway.subscriptions.subscribe(
             topic,
-            connection_id,
+            connection.id,
             cursor,
-            self._context.now,
             counts=counts,
-            once=self._slow_readers.is_sparse(connection_id),
+            once=self._slow_readers.is_sparse(connection.id),
             keys=None if counts else subscription.keys,
             is_new=is_new,
         )

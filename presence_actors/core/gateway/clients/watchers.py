@@ -9,13 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from itertools import islice
 
-from presence_actors.core.gateway.access.credentials import Revocations
 from presence_actors.core.gateway.clients.connection import Connection
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserView, blocks_in
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
-from presence_actors.core.instants import Now
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.vocabulary import Identity
@@ -28,12 +25,8 @@ _Connections = dict[ConnectionId, Connection]
 class Watchers:
     """The connections of each user, with the user's own topic pinned."""
 
-    def __init__(
-        self, upstreams: Upstreams, subscriptions: Subscriptions, revocations: Revocations
-    ) -> None:
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
-        self._revocations = revocations
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
         self._by_user: dict[Topic, _Connections] = {}
         #: All and only the held connections, by the shard of their user's topic.
         self._held: dict[ShardId, _Connections] = {}
@@ -47,34 +40,33 @@ class Watchers:
         """The topics of the connected users."""
         return self._by_user.keys()
 
-    def of_user(self, topic: Topic) -> list[tuple[ConnectionId, Connection]]:
+    def of_user(self, topic: Topic) -> list[Connection]:
         """Return the connections with a token of the user with this topic."""
-        return list(self._by_user.get(topic, {}).items())
+        return list(self._by_user.get(topic, {}).values())
 
-    def add(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
+    def add(self, connection: Connection) -> None:
         """Add a connection, held unless its user's blocks are loaded."""
         if not connection.identity.user:
             return  # An anonymous reader at an open gateway has no blocks.
-        view = self._subscriptions.want_user(connection.credentials.topic)
-        view.pins += 1
-        self._by_user.setdefault(view.topic, {})[connection_id] = connection
-        self._subscriptions.set_blocks(connection_id, connection, view.blocks, now)
+        view = self._gateway.subscriptions.want_user(connection.credentials.topic)
+        self._gateway.subscriptions.pin(view.topic)
+        self._by_user.setdefault(view.topic, {})[connection.id] = connection
+        self._set_blocks(connection, view.blocks)
         if self.blocks_of(connection.identity) is None:
-            self._held.setdefault(view.shard, {})[connection_id] = connection
-            self.held[connection_id] = view.shard
+            self._held.setdefault(view.shard, {})[connection.id] = connection
+            self.held[connection.id] = view.shard
 
-    def remove(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
+    def remove(self, connection: Connection) -> None:
         """Remove a connection."""
         if not connection.identity.user:
             return
-        view = self._subscriptions.want_user(connection.credentials.topic)
-        del self._by_user[view.topic][connection_id]
-        if not self._by_user[view.topic]:
-            del self._by_user[view.topic]
-        self._release(connection_id)
-        self._subscriptions.blocks.pop(connection_id, None)
-        view.pins -= 1
-        self._subscriptions.settle(view, now)
+        topic = connection.credentials.topic
+        del self._by_user[topic][connection.id]
+        if not self._by_user[topic]:
+            del self._by_user[topic]
+        self._release(connection.id)
+        self._gateway.subscriptions.blocks.pop(connection.id, None)
+        self._gateway.subscriptions.unpin(topic)
 
     def is_held(self, connection: ConnectionId) -> bool:
         """Return whether a connection waits for its user's blocks."""
@@ -82,37 +74,42 @@ class Watchers:
 
     def may_hear(self, connection: ConnectionId, sender: str | None) -> bool:
         """Return whether a connection may receive a broadcast of this user."""
-        hidden = self._subscriptions.blocks.get(connection, NO_BLOCKS).hidden
+        hidden = self._gateway.subscriptions.blocks.get(connection, NO_BLOCKS).hidden
         return connection not in self.held and sender not in hidden
 
     def is_held_for_long(self, connection: ConnectionId) -> bool:
         """Return whether a held connection waits for more than a round trip."""
-        upstream = self._upstreams.by_shard[self.held[connection]]
-        return upstream.cut_off or not upstream.was_synced
+        upstream = self._gateway.upstreams.by_shard[self.held[connection]]
+        return upstream.health.cut_off or not upstream.health.was_synced
 
     def blocks_of(self, identity: Identity) -> Blocks | None:
         """Return the blocks of a user with a pinned topic, or None while the user must be held."""
         if not identity.user:
             return NO_BLOCKS
-        view = self._subscriptions.want_user(user_topic(identity.namespace, identity.user))
-        if view.loaded and self._upstreams.by_shard[view.shard].is_current:
+        view = self._gateway.subscriptions.want_user(user_topic(identity.namespace, identity.user))
+        if view.loaded and self._gateway.upstreams.by_shard[view.shard].health.is_current:
             view.has_blocks = True
-        return view.blocks if view.has_blocks and self._revocations.are_loaded(identity) else None
+        is_loaded = view.has_blocks and self._gateway.revocations.are_loaded(identity)
+        return view.blocks if is_loaded else None
 
-    def note_records(self, view: UserView, now: Now) -> None:
+    def note_records(self, view: UserView) -> None:
         """Apply a user's blocks after the durable records have loaded or changed."""
         blocks = blocks_in(view.rows[DURABLE].values())
         if blocks != view.blocks:
             view.blocks = blocks
-            for connection_id, connection in self.of_user(view.topic):
-                self._subscriptions.set_blocks(connection_id, connection, blocks, now)
+            for connection in self.of_user(view.topic):
+                self._set_blocks(connection, blocks)
 
-    def take_released(self) -> Iterator[ConnectionId]:
+    def _set_blocks(self, connection: Connection, blocks: Blocks) -> None:
+        users = connection.friends.views.values()
+        self._gateway.subscriptions.set_blocks(connection.id, blocks, users, connection.rooms)
+
+    def take_released(self) -> Iterator[Connection]:
         """Yield the connections that stop being held, among the next few of each shard."""
         self.may_release_more = False
         limit = 1 + 4 * DUE_AT_ONCE // (len(self._held) or 1)
         for shard, connections in list(self._held.items()):
-            if not self._upstreams.by_shard[shard].is_current:
+            if not self._gateway.upstreams.by_shard[shard].health.is_current:
                 continue
             has_more = len(connections) > limit
             for connection_id, connection in [*islice(connections.items(), limit)]:
@@ -121,7 +118,7 @@ class Watchers:
                 else:
                     self.may_release_more |= has_more
                     self._release(connection_id)
-                    yield connection_id
+                    yield connection
 
     def _release(self, connection: ConnectionId) -> None:
         shard = self.held.pop(connection, None)

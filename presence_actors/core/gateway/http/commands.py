@@ -5,7 +5,7 @@ is then written, and answered when every affected replica has acknowledged it. A
 take effect after its caller has timed out. All commands are idempotent, so the caller can retry.
 
 * `Choose` writes an intent as if the user had sent it.
-* An `AccessCommand` writes or reads rules (`rule_commands`).
+* An `AccessCommand` writes or reads rules (`privacy`).
 * `Explain` only reads (`explanations`).
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
@@ -15,10 +15,10 @@ take effect after its caller has timed out. All commands are idempotent, so the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from crdt import Row, epoch_resume
-from presence_actors.config import Knobs
 from presence_actors.core.commands import (
     AccessCommand,
     CheckAccess,
@@ -33,18 +33,17 @@ from presence_actors.core.commands import (
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.entries import entry_ref
 from presence_actors.core.events import ActRequested
-from presence_actors.core.gateway.access.credentials import Credentials, Revocations
+from presence_actors.core.gateway.access.credentials import Credentials
+from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
 from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_in, since_in
-from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import Upstreams
-from presence_actors.core.gateway.upstream.queue import PendingAcks
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.grants import Action, Scope
 from presence_actors.core.ids import RequestId, Topic, user_topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import (
@@ -53,20 +52,17 @@ from presence_actors.core.shared.end_requests import (
     matching_end_request,
 )
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.values import EntryStatus, LeaveReason, decode_end, decode_entry
+from presence_actors.core.values import EntryStatus, LeaveReason, Meta, decode_end, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]
 
 
-class _Waiting:
+class _Waiting(NamedTuple):
     """A command that waits for its topics to load."""
 
-    __slots__ = ("event", "topics")
-
-    def __init__(self, event: ActRequested, topics: list[Topic]) -> None:
-        self.event = event
-        self.topics = topics
+    event: ActRequested
+    topics: list[Topic]
 
 
 class _Written:
@@ -83,35 +79,20 @@ class _Written:
 class Commands:
     """Tracks up to `COMMANDS_PENDING_MAX` pending commands."""
 
-    def __init__(  # noqa: PLR0913  # each is a part of the gateway
-        self,
-        *,
-        upstreams: Upstreams,
-        subscriptions: Subscriptions,
-        registry: SessionRegistry,
-        pending_acks: PendingAcks,
-        revocations: Revocations,
-        check_soon: Callable[[Topic], None],
-        forgetting: ForgetCommands,
-        explanations: Explanations,
-        knobs: Knobs,
+    def __init__(
+        self, gateway: GatewayState, connections: Connections, permissions: Permissions
     ) -> None:
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
-        self._registry = registry
-        self._pending_acks = pending_acks
-        self._revocations = revocations
-        self._check_soon = check_soon
-        self._rules = RuleCommands(upstreams, subscriptions)
-        self._forgetting = forgetting
-        self._explanations = explanations
-        self._knobs = knobs
+        self._gateway = gateway
+        self._permissions = permissions
+        self.forgetting = ForgetCommands(gateway)
+        self.explanations = Explanations(gateway, connections)
+        self._rules = RuleCommands(gateway)
         self._waiting: dict[RequestId, _Waiting] = {}
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
         self._written: dict[RequestId, _Written] = {}
         self._results: list[CommandResult] = []
 
-    def note_command(self, event: ActRequested, now: Now) -> None:
+    def on_command(self, event: ActRequested) -> None:
         """Queue a command and request its topics, or refuse it if too many are pending."""
         if len(self._waiting) + len(self._written) >= COMMANDS_PENDING_MAX:
             self._refuse(
@@ -120,9 +101,9 @@ class Commands:
             return
         topics = self._required_topics(event)
         for topic in topics:
-            self._subscriptions.want(topic).pins += 1
+            self._gateway.subscriptions.pin(topic)
         self._waiting[event.request] = _Waiting(event, topics)
-        until = Instant(now.instant + self._knobs.snapshot_wait_ms)
+        until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
         self._deadlines.renew(event.request, until)
 
     def note_acknowledged(self, request: RequestId) -> None:
@@ -139,15 +120,16 @@ class Commands:
         """Return when the next command stops waiting for its topics."""
         return self._deadlines.deadline()
 
-    def run_due(self, now: Now) -> list[CommandResult]:
+    def run_due(self) -> None:
         """Execute the commands that have their topics or have waited long enough.
 
         This scans all waiting commands, which are few compared to connections.
         """
-        due = dict.fromkeys(self._deadlines.take_expired(now.instant))
+        gateway = self._gateway
+        due = dict.fromkeys(self._deadlines.take_expired(gateway.now.instant))
         for request, waiting in list(self._waiting.items()):
             is_loaded, identity = self._is_ready(waiting), waiting.event.identity
-            can_check = identity is None or self._revocations.are_loaded(identity)
+            can_check = identity is None or gateway.revocations.are_loaded(identity)
             if request not in due and not (is_loaded and can_check):
                 continue
             del self._waiting[request]
@@ -155,22 +137,19 @@ class Commands:
             if not can_check:
                 error = "this gateway has not loaded the revocations yet; try again"
                 self._refuse(waiting.event, ErrorCode.UNAVAILABLE, error)
-            elif (refusal := self._refusal(waiting.event, now)) is not None:
+            elif (refusal := self._refusal(waiting.event)) is not None:
                 self._results.append(CommandResult(request, refusal=refusal))
             else:
-                self._execute(waiting.event, now, is_loaded=is_loaded)
+                self._execute(waiting.event, is_loaded=is_loaded)
             for topic in waiting.topics:
-                view = self._subscriptions.want(topic)
-                view.pins -= 1
-                self._subscriptions.settle(view, now)
-        results, self._results = self._results, []
-        return results
+                gateway.subscriptions.unpin(topic)
+        gateway.effects.extend(self._results)
+        self._results.clear()
 
     def _is_ready(self, waiting: _Waiting) -> bool:
-        views = [self._subscriptions.get(topic) for topic in waiting.topics]
-        return all(
-            view is not None and self._subscriptions.is_authoritative(view) for view in views
-        )
+        subscriptions = self._gateway.subscriptions
+        views = [subscriptions.get(topic) for topic in waiting.topics]
+        return all(view is not None and subscriptions.is_authoritative(view) for view in views)
 
     def _required_topics(self, event: ActRequested) -> list[Topic]:
         """Return the topics that must be loaded before the command runs."""
@@ -184,14 +163,14 @@ class Commands:
             return [own, user_topic(event.namespace, command.watcher or command.user)]
         if isinstance(command, Kick | Forget):
             return [own]
-        session = self._registry.get((event.namespace, command.user, command.session))
+        session = self._gateway.sessions.get((event.namespace, command.user, command.session))
         if session is not None and session.state is not State.REPLACED:
             return []
         return [own, *(command.topics(event.namespace) if isinstance(command, Publish) else ())]
 
     # Execution.
 
-    def _refusal(self, event: ActRequested, now: Now) -> Err | None:
+    def _refusal(self, event: ActRequested) -> Err | None:
         """Return the error if the caller's token is revoked, or does not open the rooms."""
         if event.identity is None:
             return None
@@ -200,13 +179,14 @@ class Commands:
             action, topics = command.action, command.topics
         elif isinstance(command, Publish) and Scope.PUBLISH not in event.identity.scopes:
             topics = list(command.rooms)
-        credentials = Credentials(event.identity, now.wall, event.permits)
-        return self._revocations.refusal(credentials, action, topics, now.wall)
+        credentials = Credentials(event.identity, self._gateway.now.wall, event.permits)
+        return self._gateway.revocations.refusal(credentials, action, topics)
 
     def _change_rules(
-        self, event: ActRequested, command: AccessCommand, now: Now, *, is_loaded: bool
+        self, event: ActRequested, command: AccessCommand, *, is_loaded: bool
     ) -> None:
-        outcome = self._rules.execute(event.namespace, command, now.wall, is_loaded=is_loaded)
+        outcome = self._rules.execute(event.namespace, command, is_loaded=is_loaded)
+        now = self._gateway.now
         if isinstance(outcome, Err):
             self._results.append(CommandResult(event.request, refusal=outcome))
         elif outcome.topics:
@@ -214,62 +194,67 @@ class Commands:
         else:
             self._results.append(CommandResult(event.request, now.wall, privacy=outcome.privacy))
 
-    def _execute(self, event: ActRequested, now: Now, *, is_loaded: bool) -> None:
+    def _execute(self, event: ActRequested, *, is_loaded: bool) -> None:
         if isinstance(event.act, AccessCommand):
-            self._change_rules(event, event.act, now, is_loaded=is_loaded)
+            self._change_rules(event, event.act, is_loaded=is_loaded)
             return
         topic = user_topic(event.namespace, event.act.user)
+        now = self._gateway.now
         match event.act:
-            case Kick(user=user, ref=ref, text=text, revoke=revoke):
-                if revoke:
-                    self._rules.execute(event.namespace, Revoke(user), now.wall, is_loaded=True)
-                until = max([now.wall, *self._start_times(topic)])
-                row = end_request_row(
-                    topic,
-                    user,
-                    reason=LeaveReason.KICKED,
-                    until=until,
-                    ref=ref,
-                    text=text,
-                    is_logout=revoke,
-                )
-                self._request_end(event, topic, row, until)
+            case Kick() as command:
+                self._kick(event, command, topic)
             case Choose(user=user, intent=intent):
-                request = self._pending_acks.add_command(event.request)
+                request = self._gateway.pending_acks.add_command(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
-                self._registry.set_intent(topic, user, intent, now.instant, request, now)
+                self._gateway.registry.set_intent(topic, user, intent, now.instant, request)
             case Forget() as command:
-                self._results += self._forgetting.execute(
-                    event.request, event.namespace, command, now, is_loaded=is_loaded
+                self._results += self.forgetting.execute(
+                    event.request, event.namespace, command, is_loaded=is_loaded
                 )
             case Explain() as command:
-                standing = self._explanations.standing(event.namespace, command, now)
+                standing = self.explanations.standing(event.namespace, command)
                 self._results.append(CommandResult(event.request, standing=standing))
             case Publish() as command:
-                self._publish(event, command, topic, now)
+                self._publish(event, command, topic)
             case Withdraw() as command:
-                self._withdraw(event, command, topic, now)
+                self._withdraw(event, command, topic)
+
+    def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
+        if command.revoke:
+            self._rules.execute(event.namespace, Revoke(command.user), is_loaded=True)
+        until = self._latest_start(topic)
+        row = end_request_row(
+            topic,
+            command.user,
+            reason=LeaveReason.KICKED,
+            until=until,
+            ref=command.ref,
+            text=command.text,
+            is_logout=command.revoke,
+        )
+        self._request_end(event, topic, row, until)
 
     def _request_end(self, event: ActRequested, topic: Topic, row: Row, until: WallMs) -> None:
-        request = self._pending_acks.add_command(event.request)
+        request = self._gateway.pending_acks.add_command(event.request)
         self._written[event.request] = _Written(until, 1, None)
-        self._upstreams.of(topic).request_end(row, request)
+        self._gateway.upstreams.of(topic).queue.request_end(row, request)
 
-    def _start_times(self, topic: Topic) -> Iterable[WallMs]:
-        """Return the start times of the user's sessions that are live in the local view."""
-        view = self._subscriptions.get(topic)
+    def _latest_start(self, topic: Topic) -> WallMs:
+        """Return the present, or the later start of a live session in the user's local view."""
+        view = self._gateway.subscriptions.get(topic)
         rows = () if view is None else view.rows[PRESENCE].values()
-        return [decode_entry(row.value).since for row in rows if row.live]
+        starts = [decode_entry(row.value).since for row in rows if row.live]
+        return max([self._gateway.now.wall, *starts])
 
-    def _withdraw(self, event: ActRequested, command: Withdraw, topic: Topic, now: Now) -> None:
-        session = self._registry.get((event.namespace, command.user, command.session))
+    def _withdraw(self, event: ActRequested, command: Withdraw, topic: Topic) -> None:
+        session = self._gateway.sessions.get((event.namespace, command.user, command.session))
         if session is not None and session.state is not State.REPLACED:
             topics = list(session.entries)
-            self._registry.end(session, LeaveReason.LEFT, now)
+            self._gateway.registry.end(session, LeaveReason.LEFT)
             self._confirm(event, session, topics)
             return
         # Another gateway may hold the session, even if no row shows that yet.
-        until = max([now.wall, *self._start_times(topic)])
+        until = self._latest_start(topic)
         row = end_request_row(
             topic,
             command.user,
@@ -279,61 +264,63 @@ class Commands:
         )
         self._request_end(event, topic, row, until)
 
-    def _publish(self, event: ActRequested, command: Publish, topic: Topic, now: Now) -> None:
-        session = self._registry.get((event.namespace, command.user, command.session))
-        before = self._registry.changes
+    def _publish(self, event: ActRequested, command: Publish, topic: Topic) -> None:
+        registry = self._gateway.registry
+        session = self._gateway.sessions.get((event.namespace, command.user, command.session))
+        before = registry.changes
         if session is not None and session.connection is not None:
             error = "this session has an open connection; use another name for the device"
             self._refuse(event, ErrorCode.FORBIDDEN, error)
             return
         if session is None or session.state is State.REPLACED:
-            session = self._begin(event, command, topic, session, now)
+            session = self._begin(event, command, topic, session)
             if session is None:
                 return
         status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if (session.status, session.device) != (status, command.device):
-            session.status, session.device = status, command.device
-            self._registry.rewrite(session)
-            self._registry.history.note_status(session, now)
-        rooms = command.topics(event.namespace)
-        touched = list(session.entries) if self._registry.changes != before else []
-        for room in [room for room in session.rooms() if room not in rooms]:
-            self._registry.end_entry(session, room, LeaveReason.LEFT)
-            touched.append(room)
-        for room, meta in rooms.items():
-            entry = session.entries.get(room)
-            if entry is None or entry.meta != meta or room in session.unconfirmed:
-                since = now.wall if entry is None else entry.since
-                stored_since = since_in(self._subscriptions.get(room), session)
-                self._registry.set_entry(session, room, min(since, stored_since or since), meta)
-                touched.append(room)
-        self._registry.renew_http(session, command.lease_ms, now)
+            registry.set_status(session, status, command.device)
+        touched = list(session.entries) if registry.changes != before else []
+        touched += self._set_rooms(session, command.topics(event.namespace))
+        registry.renew_http(session, command.lease_ms)
         session.credentials = None
         if event.identity is not None and Scope.PUBLISH not in event.identity.scopes:
-            session.credentials = Credentials(event.identity, now.wall, event.permits)
-            self._registry.note_token(session, event.identity)
+            session.credentials = Credentials(event.identity, self._gateway.now.wall, event.permits)
+            registry.note_token(session, event.identity)
             if event.permits:
-                self._check_soon(topic)
+                self._permissions.check_soon(topic)
         if any(written.session == session.key for written in self._written.values()):
             # A repeated post must not be answered before the first one is acknowledged.
             touched = list(session.entries)
         self._confirm(event, session, touched)
 
+    def _set_rooms(self, session: Session, rooms: Mapping[Topic, Meta]) -> list[Topic]:
+        """Put a session in these rooms and no others. Return the rooms that this changes."""
+        gateway = self._gateway
+        touched: list[Topic] = []
+        for room in [room for room in session.rooms() if room not in rooms]:
+            gateway.registry.end_entry(session, room, LeaveReason.LEFT)
+            touched.append(room)
+        for room, meta in rooms.items():
+            entry = session.entries.get(room)
+            if entry is None or entry.meta != meta or room in session.unconfirmed:
+                since = gateway.now.wall if entry is None else entry.since
+                stored_since = since_in(gateway.subscriptions.get(room), session)
+                gateway.registry.set_entry(session, room, min(since, stored_since or since), meta)
+                touched.append(room)
+        return touched
+
     def _begin(
-        self,
-        event: ActRequested,
-        command: Publish,
-        topic: Topic,
-        session: Session | None,
-        now: Now,
+        self, event: ActRequested, command: Publish, topic: Topic, session: Session | None
     ) -> Session | None:
         """Start or resume an HTTP session. Return None if it is refused."""
-        view = self._subscriptions.get(topic)
-        if view is None or not self._subscriptions.is_authoritative(view):
+        gateway = self._gateway
+        view = gateway.subscriptions.get(topic)
+        if view is None or not gateway.subscriptions.is_authoritative(view):
             error = "this gateway has not loaded the user's sessions yet; try again"
             self._refuse(event, ErrorCode.UNAVAILABLE, error)
             return None
         row = row_in(view, command.user, command.session)
+        now = gateway.now
         since = now.wall
         if row is not None and row.live:
             since = decode_entry(row.value).since
@@ -349,7 +336,7 @@ class Commands:
             error = "this session was kicked; it cannot start again under the same name"
             self._refuse(event, ErrorCode.KICKED, error)
             return None
-        if session is None and self._registry.count_http(topic) >= HTTP_SESSIONS_PER_USER_MAX:
+        if session is None and gateway.sessions.count_http(topic) >= HTTP_SESSIONS_PER_USER_MAX:
             error = f"this user already has {HTTP_SESSIONS_PER_USER_MAX} HTTP sessions here"
             self._refuse(event, ErrorCode.TOO_MANY, error)
             return None
@@ -360,19 +347,20 @@ class Commands:
         status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if session is not None:
             hello = Hello(resume=resume, device=command.device)
-            self._registry.resume(session, hello, status, now)
+            gateway.registry.resume(session, hello, status)
             return session
         if matched is not None:
             since = WallMs(max(now.wall, matched.until + 1))
-        return self._registry.admit_http(
+        session = Session(
             Identity(event.namespace, command.user),
             command.session,
             resume=resume,
             status=status,
             device=command.device,
             since=since,
-            now=now,
+            posted=now.wall,
         )
+        return gateway.registry.begin(session, Hello())
 
     def _confirm(self, event: ActRequested, session: Session, topics: list[Topic]) -> None:
         """Answer the command once the replicas of these topics have acknowledged the writes."""
@@ -384,10 +372,10 @@ class Commands:
     def _await(
         self, event: ActRequested, topics: list[Topic], at: WallMs, session: SessionKey | None
     ) -> None:
-        upstreams = {upstream.shard: upstream for upstream in map(self._upstreams.of, topics)}
+        upstreams = {one.shard: one for one in map(self._gateway.upstreams.of, topics)}
         self._written[event.request] = _Written(at, len(upstreams), session)
         for upstream in upstreams.values():
-            upstream.confirm(self._pending_acks.add_command(event.request))
+            upstream.queue.confirm(self._gateway.pending_acks.add_command(event.request))
 
     def _refuse(self, event: ActRequested, code: ErrorCode, message: str) -> None:
         self._results.append(CommandResult(event.request, refusal=Err(code=code, message=message)))

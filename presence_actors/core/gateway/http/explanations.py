@@ -18,14 +18,10 @@ from presence_actors.core.explanation import (
     StatusRule,
     StoredEntry,
 )
-from presence_actors.core.gateway.access.credentials import Revocations
 from presence_actors.core.gateway.clients.lifecycle import Connections
-from presence_actors.core.gateway.clients.watchers import Watchers
-from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import Session, State
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, UserView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import Namespace, NodeId, Topic, UserId, name_of, user_topic
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -46,64 +42,52 @@ _STATES: Final = {
 class Explanations:
     """Describes a user as this gateway shows and holds the user."""
 
-    def __init__(  # each is a part of the gateway
-        self,
-        node: NodeId,
-        *,
-        upstreams: Upstreams,
-        subscriptions: Subscriptions,
-        registry: SessionRegistry,
-        connections: Connections,
-        watchers: Watchers,
-        revocations: Revocations,
-    ) -> None:
-        self._node = node
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
-        self._registry = registry
+    def __init__(self, gateway: GatewayState, connections: Connections) -> None:
+        self._gateway = gateway
         self._connections = connections
-        self._watchers = watchers
-        self._revocations = revocations
 
-    def standing(self, namespace: Namespace, command: Explain, now: Now) -> Standing:
+    def standing(self, namespace: Namespace, command: Explain) -> Standing:
         """Return the status that a subscriber gets, and why. Both users' topics are pinned."""
+        gateway = self._gateway
         user, watcher = command.user, command.watcher
-        view = self._subscriptions.want_user(user_topic(namespace, user))
-        blocks = self._watchers.blocks_of(Identity(namespace, watcher)) if watcher else NO_BLOCKS
+        view = gateway.subscriptions.want_user(user_topic(namespace, user))
+        watchers = self._connections.watchers
+        blocks = watchers.blocks_of(Identity(namespace, watcher)) if watcher else NO_BLOCKS
         decisions: list[tuple[StatusRule, Collection[Row]]] = []
         if blocks is None:
             # A watcher is shown no user until the blocks have loaded.
             shown = StatusFrame(user=user, status=UserStatus.UNKNOWN)
             decisions.append((StatusRule.NOT_SYNCED, ()))
         else:
-            shown = self._subscriptions.reporter.status(
-                view, now, blocks.hidden, on_rule=lambda rule, rows: decisions.append((rule, rows))
+            shown = gateway.subscriptions.reporter.status(
+                view, blocks.hidden, on_rule=lambda rule, rows: decisions.append((rule, rows))
             )
         ((rule, deciding),) = decisions
         live = [row for row in view.rows[PRESENCE].values() if row.live]
+        now = gateway.now
         return Standing(
             namespace=namespace,
             watcher=watcher,
-            gateway=name_of(self._node),
+            gateway=name_of(gateway.node),
             at=now.wall,
-            shown=self._subscriptions.reporter.marked(shown),
+            shown=gateway.subscriptions.reporter.marked(shown),
             rule=rule,
             entries=[self._stored(view, row, decides=row in deciding) for row in live],
             intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
             restrictions=self._restrictions(namespace, user, view),
-            silent=self._upstreams.silence.names,
-            awaits_clients_until=self._upstreams.awaits_clients_until(now, view.topic),
+            silent=gateway.upstreams.silence.names,
+            awaits_clients_until=gateway.upstreams.awaits_clients_until(view.topic),
         )
 
     def report(self, topic: Topic, now: Now) -> SeatReport:
         """Return the sessions and the transitions of the user with this topic."""
-        ring = self._registry.history.ring
+        ring = self._gateway.registry.history.ring
         return SeatReport(
-            node=self._node,
+            node=self._gateway.node,
             since=ring.since,
             is_full=ring.is_full,
             transitions=ring.latest(topic),
-            sessions=[self._held(session, now) for session in self._registry.of_user(topic)],
+            sessions=[self._held(one, now) for one in self._gateway.sessions.of_user(topic)],
         )
 
     def _stored(self, view: UserView, row: Row, *, decides: bool) -> StoredEntry:
@@ -114,7 +98,7 @@ class Explanations:
             device=value.device,
             status=entry_status(row.status).word,
             since=value.since,
-            unreachable_since=self._subscriptions.reporter.unreachable_since(view, row),
+            unreachable_since=self._gateway.subscriptions.reporter.unreachable_since(view, row),
             decides=decides,
         )
 
@@ -123,13 +107,13 @@ class Explanations:
         return Restrictions(
             hidden_from=sum(kind.startswith(HIDDEN_FROM) for kind in kinds),
             shares_last_seen=LAST_SEEN_PRIVATE not in kinds,
-            revoked_up_to=self._revocations.revoked_up_to(namespace, user),
-            forgotten_at=self._subscriptions.markers.forgotten_at(view.topic, user),
+            revoked_up_to=self._gateway.revocations.revoked_up_to(namespace, user),
+            forgotten_at=self._gateway.subscriptions.markers.forgotten_at(view.topic, user),
         )
 
     def _held(self, session: Session, now: Now) -> HeldSession:
         wall_ahead_ms = now.wall - now.instant
-        ends = self._registry.ends_at(session)
+        ends = self._gateway.sessions.ends_at(session)
         last_frame = WallMs(self._connections.last_frame_at(session) + wall_ahead_ms)
         return HeldSession(
             session=session.session,

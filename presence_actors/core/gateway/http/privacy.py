@@ -17,13 +17,11 @@ from presence_actors.core.commands import (
     RevokeToken,
     ShareLastSeen,
 )
-from presence_actors.core.contract import Rng
 from presence_actors.core.effects import CommandResult
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import RequestId, ShardId, Topic, UserId, user_topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import (
     BLOCKS_PER_COMMAND_MAX,
     BLOCKS_PER_USER_MAX,
@@ -56,16 +54,12 @@ from presence_actors.core.shared.user_status import as_shared, goodbye_of
 from presence_actors.core.values import Goodbye, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["ForgetCommands", "Outcome", "RuleCommands"]
+__all__ = ["ForgetCommands", "RuleCommands"]
 
-# Turns the commands for blocks, privacy and revocations into rules (`core.shared.rules`).
-#
-# A command that restricts is written even if its topics have not loaded. One that lifts a
-# restriction needs the current rule, and is refused without it.
 
 #: How long a revocation outlives its tokens, for gateways with a slow clock.
 _MARGIN_MS: Final = 60_000
-_NOT_LOADED: Final = Err(
+_RULES_NOT_LOADED: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's rules; try again"
 )
 
@@ -79,11 +73,14 @@ class Outcome(NamedTuple):
 
 
 class RuleCommands:
-    """Executes an `AccessCommand`."""
+    """Turns commands for blocks, privacy and revocations into rules (`core.rules`).
 
-    def __init__(self, upstreams: Upstreams, subscriptions: Subscriptions) -> None:
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
+    A command that restricts is written even if its topics have not loaded. One that lifts a
+    restriction needs the current rule, and is refused without it.
+    """
+
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
 
     def required_topics(self, namespace: str, command: AccessCommand) -> list[Topic]:
         """Return the topics that a command waits for."""
@@ -93,23 +90,22 @@ class RuleCommands:
         users = [command.user, *watchers[:BLOCKS_PER_COMMAND_MAX]]
         return [user_topic(namespace, user) for user in users]
 
-    def execute(
-        self, namespace: str, command: AccessCommand, wall: WallMs, *, is_loaded: bool
-    ) -> Outcome | Err:
+    def execute(self, namespace: str, command: AccessCommand, *, is_loaded: bool) -> Outcome | Err:
         """Queue the rules of a command. `is_loaded` says whether its topics have loaded."""
         match command:
             case Hide():
-                return self._hide(namespace, command, wall, is_loaded=is_loaded)
+                return self._hide(namespace, command, is_loaded=is_loaded)
             case ShareLastSeen(user=user, shared=shared):
                 if shared and not is_loaded:
-                    return _NOT_LOADED
+                    return _RULES_NOT_LOADED
                 key = rule_key(namespace, user, LAST_SEEN_PRIVATE)
+                wall = self._gateway.now.wall
                 return self._write(self._off(key) if shared else [switched_on(key, wall)])
             case ReadPrivacy(user=user):
                 privacy = self._privacy(namespace, user)
-                return Outcome([], privacy=privacy) if is_loaded else _NOT_LOADED
+                return Outcome([], privacy=privacy) if is_loaded else _RULES_NOT_LOADED
             case Revoke():
-                return self._revoke(namespace, command, wall)
+                return self._revoke(namespace, command)
             case RevokeToken(token_id=token_id, expires=expires):
                 if not token_id:
                     return Err(code=ErrorCode.BAD_FRAME, message="the token's id is empty")
@@ -118,7 +114,7 @@ class RuleCommands:
             case CheckAccess():
                 return Outcome([])
 
-    def _hide(self, namespace: str, hide: Hide, wall: WallMs, *, is_loaded: bool) -> Outcome | Err:
+    def _hide(self, namespace: str, hide: Hide, *, is_loaded: bool) -> Outcome | Err:
         if len(hide.watchers) > BLOCKS_PER_COMMAND_MAX:
             error = f"one request may name {BLOCKS_PER_COMMAND_MAX} watchers"
             return Err(code=ErrorCode.TOO_MANY, message=error)
@@ -126,23 +122,26 @@ class RuleCommands:
         applied = [rule_key(namespace, one, HIDES + hide.user) for one in hide.watchers]
         if not hide.hidden:
             lifted = [row for key in (*applied, *listed) for row in self._off(key)]
-            return self._write(lifted) if is_loaded else _NOT_LOADED
+            return self._write(lifted) if is_loaded else _RULES_NOT_LOADED
         watchers = {*self._privacy(namespace, hide.user).hidden_from, *hide.watchers}
         if len(watchers) > BLOCKS_PER_USER_MAX:
             error = f"a user may be hidden from {BLOCKS_PER_USER_MAX} watchers"
             return Err(code=ErrorCode.TOO_MANY, message=error)
-        rows = self._subscriptions.want(user_topic(namespace, hide.user)).rows
+        rows = self._gateway.subscriptions.want(user_topic(namespace, hide.user)).rows
         entries, records = rows[PRESENCE].values(), rows[DURABLE].values()
+        wall = self._gateway.now.wall
         goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
         blocks = [switched_on(key, wall, goodbye) for key in applied]
         return self._write([*blocks, *(switched_on(key, wall) for key in listed)])
 
-    def _revoke(self, namespace: str, command: Revoke, wall: WallMs) -> Outcome | Err:
+    def _revoke(self, namespace: str, command: Revoke) -> Outcome | Err:
+        wall = self._gateway.now.wall
         before = wall if command.before is None else command.before
         if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
             error = "the time is in the future; a revocation cannot be undone, so give a past one"
             return Err(code=ErrorCode.BAD_FRAME, message=error)
-        for marker in (self._subscriptions.markers.find(namespace, one) for one in command.watched):
+        markers = self._gateway.subscriptions.markers
+        for marker in (markers.find(namespace, one) for one in command.watched):
             if marker is not None:  # It would erase a revocation up to its own second.
                 before = WallMs(max(before, marker.at + 1_000))
         up_to, user = WallMs(before // 1_000 * 1_000 + 999), command.user or ALL
@@ -154,7 +153,7 @@ class RuleCommands:
         return self._write([revocation(key, up_to, ends=ends) for key in keys], at=up_to)
 
     def _privacy(self, namespace: str, user: UserId) -> Privacy:
-        records = self._subscriptions.want(user_topic(namespace, user)).rows[DURABLE]
+        records = self._gateway.subscriptions.want(user_topic(namespace, user)).rows[DURABLE]
         kinds = [key[2] for key, row in records.items() if is_on(row)]
         return Privacy(
             hidden_from=sorted(
@@ -169,14 +168,14 @@ class RuleCommands:
 
     def _current(self, key: Key) -> Row | None:
         """Return the greater of the stored rule and the one in flight to a replica."""
-        view = self._subscriptions.get(Topic(key[0]))
+        view = self._gateway.subscriptions.get(Topic(key[0]))
         stored = None if view is None else view.rows[DURABLE].get(key)
-        pending = self._upstreams.of(Topic(key[0])).unacknowledged(key)
+        pending = self._gateway.upstreams.of(Topic(key[0])).queue.unacknowledged(key)
         return max(filter(None, (stored, pending)), key=lambda row: row.epoch, default=None)
 
     def _after_markers(self, rule: Row) -> Row:
         """Return a rule, as a later one if it switches on and a marker's clock was ahead."""
-        forgotten_at = self._subscriptions.markers.latest_of(rule.key)
+        forgotten_at = self._gateway.subscriptions.markers.latest_of(rule.key)
         if forgotten_at is None or is_revocation(rule) or not is_on(rule):
             return rule
         return rule._replace(epoch=max(rule.epoch, 2 * (forgotten_at + 1)))
@@ -185,11 +184,9 @@ class RuleCommands:
         for rule in map(self._after_markers, rules):
             row = rule_over(rule, self._current(rule.key))
             if row is not None:
-                self._upstreams.of(Topic(row.key[0])).write_durable(row)
+                self._gateway.upstreams.of(Topic(row.key[0])).queue.write_durable(row)
         return Outcome([Topic(rule.key[0]) for rule in rules], at)
 
-
-# Executes `Forget`: sends a marker to every shard, and collects the replicas' reports on it.
 
 _SECRET_BYTES: Final = 16
 #: How long a command waits for the reports. A shard without one is awaited.
@@ -215,46 +212,40 @@ class _Round:
 
 
 class ForgetCommands:
-    """Tracks the `Forget` commands that wait for reports."""
+    """Executes `Forget`: sends a marker to every shard, and collects the replicas' reports."""
 
-    def __init__(
-        self, upstreams: Upstreams, subscriptions: Subscriptions, rng: Rng, *, kept_ms: int
-    ) -> None:
-        self._upstreams = upstreams
-        self._subscriptions = subscriptions
-        self._markers = subscriptions.markers
-        self._rng = rng
-        self._kept_ms = kept_ms
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
+        self._markers = gateway.subscriptions.markers
         #: The secret for namespaces without markers, once one was needed.
         self._secret = b""
         self._rounds: dict[_Version, _Round] = {}
         self._deadlines: LeaseTable[_Version] = LeaseTable()
 
     def execute(
-        self, request: RequestId, namespace: str, command: Forget, now: Now, *, is_loaded: bool
+        self, request: RequestId, namespace: str, command: Forget, *, is_loaded: bool
     ) -> list[CommandResult]:
         """Send the user's marker, which is written where it is missing. Return an early answer."""
+        gateway = self._gateway
         if not is_loaded:
             return [CommandResult(request, refusal=_RECORDS_NOT_LOADED)]
         marker = self._markers.find(namespace, command.user)
         if not command.only_reports:
-            view = self._subscriptions.want_user(user_topic(namespace, command.user))
-            marker = self._next_marker(namespace, view, marker, now)
+            view = gateway.subscriptions.want_user(user_topic(namespace, command.user))
+            marker = self._next_marker(namespace, view, marker)
         if marker is None:
             return [CommandResult(request)]
-        row = marker_row(namespace, command.user, marker, kept_ms=self._kept_ms)
+        row = marker_row(namespace, command.user, marker, kept_ms=gateway.knobs.forgotten_ms)
         version = (*row.key, str(marker.at))
         if version not in self._rounds:
             self._rounds[version] = _Round(marker.at)
-            self._deadlines.renew(version, Instant(now.instant + _REPORTS_MS))
-            for upstream in self._upstreams.by_shard:
-                upstream.write_durable(row)
+            self._deadlines.renew(version, gateway.after(_REPORTS_MS))
+            for upstream in gateway.upstreams.by_shard:
+                upstream.queue.write_durable(row)
         self._rounds[version].requests.append(request)
         return []
 
-    def _next_marker(
-        self, namespace: str, view: UserView, current: Marker | None, now: Now
-    ) -> Marker:
+    def _next_marker(self, namespace: str, view: UserView, current: Marker | None) -> Marker:
         """Return the current marker if it erases all of the user's topic, or else a later one."""
         markers = self._markers
         records, entries = view.rows[DURABLE].values(), view.rows[PRESENCE].values()
@@ -263,36 +254,36 @@ class ForgetCommands:
         if current is not None and not times:
             return current
         # Other gateways have dated these rows, by clocks that may be ahead.
-        at = max([now.wall, self._upstreams.clock.wall(now), *times])
+        at = max([self._gateway.now.wall, self._gateway.upstreams.clock.wall(), *times])
         if current is not None:
             return Marker(WallMs(max(at, current.at + 1)), current.secret)
         return Marker(WallMs(at), markers.secret_of(namespace) or self._own_secret())
 
     def _own_secret(self) -> bytes:
         if not self._secret:
-            self._secret = self._rng.getrandbits(8 * _SECRET_BYTES).to_bytes(_SECRET_BYTES)
+            self._secret = self._gateway.rng.getrandbits(8 * _SECRET_BYTES).to_bytes(_SECRET_BYTES)
         return self._secret
 
-    def note_reports(self, shard: ShardId, reports: Iterable[ErasureReport], now: Now) -> None:
+    def note_reports(self, shard: ShardId, reports: Iterable[ErasureReport]) -> None:
         """Record the reports of a shard's replica."""
         for report in reports:
             version = (*report.marker, str(report.at))
             if (waiting := self._rounds.get(version)) is not None:
                 waiting.reports[shard] = report.awaited
-                if len(waiting.reports) == len(self._upstreams.by_shard):
-                    self._deadlines.renew(version, now.instant)
+                if len(waiting.reports) == len(self._gateway.upstreams.by_shard):
+                    self._deadlines.renew(version, self._gateway.now.instant)
 
     def deadline(self) -> Instant | None:
         """Return when the next answer is due."""
         return self._deadlines.deadline()
 
-    def take_results(self, now: Now) -> list[CommandResult]:
-        """Return the answers that are due."""
-        results: list[CommandResult] = []
-        for version in self._deadlines.take_expired(now.instant):
+    def run_due(self) -> None:
+        """Send the answers that are due."""
+        for version in self._deadlines.take_expired(self._gateway.now.instant):
             ended, awaited = self._rounds.pop(version), list[str]()
-            for upstream in self._upstreams.by_shard:
+            for upstream in self._gateway.upstreams.by_shard:
                 awaited += ended.reports.get(upstream.shard, [f"shard {upstream.shard}"])
             awaited = sorted(dict.fromkeys(awaited))
-            results += [CommandResult(one, ended.at, awaited=awaited) for one in ended.requests]
-        return results
+            self._gateway.effects.extend(
+                CommandResult(one, ended.at, awaited=awaited) for one in ended.requests
+            )

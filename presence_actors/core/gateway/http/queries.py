@@ -12,22 +12,20 @@ from typing import TypeVar
 import msgspec
 
 from crdt import VersionVector
-from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.entries import checksum_of
 from presence_actors.core.events import QueryReceived
-from presence_actors.core.gateway.access.credentials import Credentials, Revocations
-from presence_actors.core.gateway.access.quotas import UserQuotas, account_of
+from presence_actors.core.gateway.access.credentials import Credentials
+from presence_actors.core.gateway.access.quotas import account_of
 from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
-from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
@@ -84,21 +82,10 @@ class _Query:
 class Queries:
     """Tracks waiting queries. The connections of the HTTP server bound their number."""
 
-    def __init__(
-        self,
-        subscriptions: Subscriptions,
-        upstreams: Upstreams,
-        revocations: Revocations,
-        watchers: Watchers,
-        quotas: UserQuotas,
-        knobs: Knobs,
-    ) -> None:
-        self._revocations = revocations
+    def __init__(self, gateway: GatewayState, watchers: Watchers) -> None:
+        self._gateway = gateway
         self._watchers = watchers
-        self._quotas = quotas
-        self._subscriptions = subscriptions
-        self._upstreams = upstreams
-        self._knobs = knobs
+        knobs = gateway.knobs
         #: How long a worker or a zone can be silent before answers report it.
         self._detection_ms = knobs.unreachable_after_ms + knobs.gossip_idle_ms + knobs.flush_ms
         self._waiting: dict[RequestId, _Query] = {}
@@ -109,33 +96,34 @@ class Queries:
         self._due: dict[RequestId, None] = {}
         self._ran_at = Instant(0)
 
-    def note_query(self, event: QueryReceived, now: Now) -> None:
+    def on_query(self, event: QueryReceived) -> None:
         """Queue a query, and request the topics that are not loaded."""
+        gateway, now = self._gateway, self._gateway.now
         query = _Query(
             event,
             now.wall,
-            load_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
-            until=Instant(now.instant + event.wait_ms),
+            load_by=gateway.after(gateway.knobs.snapshot_wait_ms),
+            until=gateway.after(event.wait_ms),
         )
-        quotas, account = self._quotas, query.account
-        query.over_limit = quotas.read(account, now.instant)
-        is_refused = query.over_limit is not None or self._refusal(query, now) is not None
+        quotas, account = gateway.quotas, query.account
+        query.over_limit = quotas.read(account)
+        is_refused = query.over_limit is not None or self._refusal(query) is not None
         if not is_refused:
-            query.over_limit = quotas.watch(account, event.users, now.instant)
+            query.over_limit = quotas.watch(account, event.users)
         if is_refused or query.over_limit is not None:
             query.pinned = []
         quotas.opened(account)
         for topic in query.pinned:
             self._by_topic.setdefault(topic, {})[event.request] = None
-            self._subscriptions.want(topic).pins += 1
+            gateway.subscriptions.pin(topic)
         self._waiting[event.request] = query
         self._due[event.request] = None
 
-    def drop_query(self, request: RequestId, now: Now) -> None:
+    def on_dropped(self, request: RequestId) -> None:
         """Forget a query that needs no answer any more, if it still waits."""
         query = self._waiting.get(request)
         if query is not None:
-            self._drop(query, now)
+            self._drop(query)
 
     def review_statuses(self) -> None:
         """Evaluate the waiting queries again, after the mark of doubt has come or gone."""
@@ -145,37 +133,37 @@ class Queries:
         """Return when the next query must be evaluated."""
         return self._ran_at if self._due else self._deadlines.deadline()
 
-    def run_due(self, now: Now) -> list[Answer]:
+    def run_due(self) -> None:
         """Answer the queries that have loaded topics with changes, or have waited long enough."""
-        ticked, due = self._subscriptions.take_ticked(), self._due
+        ticked, due = self._gateway.subscriptions.take_ticked(), self._due
         if not self._waiting:
-            return []
+            return
         for topic in ticked:
             due.update(self._by_topic.get(topic, {}))
+        now = self._gateway.now
         due.update(dict.fromkeys(self._deadlines.take_expired(now.instant)))
-        answers: list[Answer] = []
         self._ran_at, left = now.instant, limits.WORK_PER_TICK
         while due and left > 0:
             query = self._waiting[next(iter(due))]
             del due[query.event.request]
             left -= TOPIC_WORK * (2 + len(query.pinned))
-            answer = self._answer(query, now)
-            if answer is None:
-                continue
-            answers.append(answer)
-            self._drop(query, now)
-        return answers
+            answer = self._answer(query)
+            if answer is not None:
+                self._gateway.effects.append(answer)
+                self._drop(query)
 
-    def _answer(self, query: _Query, now: Now) -> Answer | None:
+    def _answer(self, query: _Query) -> Answer | None:
         """Return the answer, or set a deadline and return None if the query must wait."""
+        subscriptions = self._gateway.subscriptions
         event = query.event
-        refusal = query.over_limit or self._refusal(query, now)
+        refusal = query.over_limit or self._refusal(query)
         if refusal is not None:
             return Answer(event.request, [], [], refusal=refusal)
         blocks = NO_BLOCKS if event.identity is None else self._watchers.blocks_of(event.identity)
-        rooms = [self._subscriptions.want_room(topic) for topic in query.rooms]
-        users = self._subscriptions.want_users(query.users)
-        settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
+        rooms = [subscriptions.want_room(topic) for topic in query.rooms]
+        users = subscriptions.want_users(query.users)
+        settled = all(subscriptions.is_settled(view) for view in (*rooms, *users))
+        now = self._gateway.now
         if not (settled and blocks is not None) and now.instant < query.load_by:
             self._deadlines.renew(event.request, query.load_by)
             return None
@@ -183,11 +171,9 @@ class Queries:
             topics = [_starting(view) for view in rooms]
             statuses = [StatusFrame(user=user, status=UserStatus.UNKNOWN) for user in event.users]
         else:
-            topics = [self._answer_topic(view, event, blocks, now) for view in rooms]
-            statuses = [
-                self._subscriptions.reporter.status(view, now, blocks.hidden) for view in users
-            ]
-        marked = [*map(self._subscriptions.reporter.marked, statuses)]
+            topics = [self._answer_topic(view, event, blocks) for view in rooms]
+            statuses = [subscriptions.reporter.status(view, blocks.hidden) for view in users]
+        marked = [*map(subscriptions.reporter.marked, statuses)]
         # Gateways differ in the time of a mark, so the cursor has only its presence.
         doubt = [Doubt()] if marked != statuses else []
         cursor = f"~{mark_of(*statuses, *doubt)}" if statuses else None
@@ -209,7 +195,7 @@ class Queries:
             return None
         return Answer(event.request, topics, statuses, cursor)
 
-    def _refusal(self, query: _Query, now: Now) -> Err | None:
+    def _refusal(self, query: _Query) -> Err | None:
         """Return why a query is refused. A permission may end while the query waits."""
         event, credentials = query.event, query.credentials
         if event.max_staleness_ms is not None and event.max_staleness_ms < self._detection_ms:
@@ -217,10 +203,10 @@ class Queries:
         if credentials is None:
             return None
         expires = credentials.identity.expires
-        if expires is not None and expires <= now.wall:
+        if expires is not None and expires <= self._gateway.now.wall:
             return Err(code=ErrorCode.TOKEN_EXPIRED, message="the token has expired; get a new one")
         topics = [*event.topics, *(f"user:{user}" for user in event.users)]
-        return self._revocations.refusal(credentials, Action.WATCH, topics, now.wall)
+        return self._gateway.revocations.refusal(credentials, Action.WATCH, topics)
 
     def _staleness_error(self, requested_ms: int) -> Err:
         return Err(
@@ -231,29 +217,27 @@ class Queries:
 
     def _with_last_contact(self, part: Part, view: TopicView) -> Part:
         """Limit `as_of` to the last contact with a replica, while the shard has none."""
-        upstream = self._upstreams.of(view.topic)
-        if upstream.lost_at is None:
+        upstream = self._gateway.upstreams.of(view.topic)
+        if upstream.health.lost_at is None:
             return part
-        return msgspec.structs.replace(
-            part, as_of=min(upstream.last_contact_wall, part.as_of or upstream.last_contact_wall)
-        )
+        contact = upstream.health.last_contact_wall
+        return msgspec.structs.replace(part, as_of=min(contact, part.as_of or contact))
 
-    def _answer_topic(
-        self, view: RoomView, event: QueryReceived, blocks: Blocks, now: Now
-    ) -> TopicAnswer:
+    def _answer_topic(self, view: RoomView, event: QueryReceived, blocks: Blocks) -> TopicAnswer:
         """Return a room's changes since the cursor, or else one page of the room."""
-        upstream = self._upstreams.of(view.topic)
-        hidden, ours = blocks.hidden, self._subscriptions.published_vector(view)
-        frame = self._subscriptions.reporter.view_frame(view, hidden)
+        subscriptions = self._gateway.subscriptions
+        upstream = self._gateway.upstreams.of(view.topic)
+        hidden, ours = blocks.hidden, subscriptions.published_vector(view)
+        frame = subscriptions.reporter.view_frame(view, hidden)
         invisible = [leave for leave in view.invisible_leaves() if leave.key not in hidden]
         mark = mark_of(frame, *invisible, *([_BlocksMark(blocks.version)] if hidden else ()))
         # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
-        is_synced = self._subscriptions.is_authoritative(view)
+        is_synced = subscriptions.is_authoritative(view)
         theirs = read_cursor(event.cursor).get(upstream.shard)
-        resumed = self._subscriptions.resumption(view, theirs, now, hidden, checked=False)
+        resumed = subscriptions.resumption(view, theirs, hidden, checked=False)
 
         def cursor_at(vector: VersionVector) -> str:
-            own = view.masked(vector, hidden, self._subscriptions.cursor_floor(now))
+            own = view.masked(vector, hidden, subscriptions.cursor_floor())
             return write_cursor({upstream.shard: own} if is_synced else {}, mark=mark)
 
         answer = TopicAnswer(
@@ -290,20 +274,18 @@ class Queries:
             next=entries[event.limit - 1].ref if len(entries) > event.limit else None,
         )
 
-    def _drop(self, query: _Query, now: Now) -> None:
+    def _drop(self, query: _Query) -> None:
         request = query.event.request
         del self._waiting[request]
         self._due.pop(request, None)
-        self._quotas.closed(query.account)
+        self._gateway.quotas.closed(query.account)
         self._deadlines.release(request)
         for topic in query.pinned:
             others = self._by_topic[topic]
             del others[request]
             if not others:
                 del self._by_topic[topic]
-            view = self._subscriptions.want(topic)
-            view.pins -= 1
-            self._subscriptions.settle(view, now)
+            self._gateway.subscriptions.unpin(topic)
 
 
 def _starting(view: RoomView) -> TopicAnswer:

@@ -1,1 +1,4 @@
-"""The sessions that a gateway holds."""
+"""The sessions that a gateway holds.
+
+`session` has their data and states, and `registry` every operation on them.
+"""

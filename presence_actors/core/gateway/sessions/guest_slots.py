@@ -9,7 +9,7 @@ Three rules keep this correct without coordination between gateways:
 
 * A guest takes a slot that is free at *this* gateway, with a resume number from the wall clock. It
   prefers a slot with equal metas, then a *vacant* one, whose connection is lost; see
-  `guest_arrivals`. If the slot's previous holder is dead or silent, nothing more happens.
+  `GuestArrivals`. If the slot's previous holder is dead or silent, nothing more happens.
 * If the slot is in use (two tabs at two gateways), the other gateway's row is superseded. That
   gateway *moves* its guest to a vacant or free slot. No connection closes, and subscribers see
   each device once.
@@ -39,7 +39,6 @@ __all__ = [
     "adoptable",
     "free_slot",
     "guest_resume",
-    "guest_session",
     "has_siblings",
     "is_vacant",
     "left_in",

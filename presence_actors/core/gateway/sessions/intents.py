@@ -6,19 +6,19 @@ The client gets `ok` once a replica has stored the record, so the intent survive
 from __future__ import annotations
 
 from crdt import Key, Origin, Row, Stamp
-from presence_actors.config import Knobs
 from presence_actors.core.epochs import intent_epoch, made_at, ordered_after
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import Topic, UserId
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.rules import generation_of
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import INTENT_KEY, IntentStatus, IntentValue, encode_value
 from presence_actors.core.vocabulary import Intent
 
-__all__ = ["Intents", "intent_error", "intent_row"]
+__all__ = ["Intents", "intent_error"]
 
 _NO_INTENT_ALIAS = "online"
 
@@ -48,42 +48,40 @@ def intent_row(key: Key, message: Intent, made: int, *, restated: bool = False) 
 class Intents:
     """Reads and writes the intents of users, in the order of `core.epochs`."""
 
-    def __init__(self, upstreams: Upstreams, subscriptions: Subscriptions, knobs: Knobs) -> None:
+    def __init__(
+        self, context: Context, upstreams: Upstreams, subscriptions: Subscriptions
+    ) -> None:
+        self._context = context
         self._upstreams = upstreams
         self._subscriptions = subscriptions
-        self._knobs = knobs
 
-    def status(self, topic: Topic, user: UserId, now: Now) -> IntentStatus:
+    def status(self, topic: Topic, user: UserId) -> IntentStatus:
         """Return the status that the user has chosen, as far as this gateway knows."""
         current = self._current(topic, user)
+        now = self._context.now
         return IntentStatus(intent_of(() if current is None else (current,), now.wall).status)
 
     def write(
-        self,
-        topic: Topic,
-        user: UserId,
-        intent: Intent,
-        made: Instant,
-        now: Now,
-        *,
-        restated: bool = False,
+        self, topic: Topic, user: UserId, intent: Intent, made: Instant, *, restated: bool = False
     ) -> None:
         """Date an intent in server time and send it to a replica, unless it is superseded.
 
         A `restated` intent only fills a gap, except for an `invisible` that says when it was made.
         """
+        knobs = self._context.knobs
         current = self._current(topic, user)
-        wall = self._upstreams.clock.wall(now) - max(0, now.instant - made)
+        now = self._context.now
+        wall = self._upstreams.clock.wall() - max(0, now.instant - made)
         if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:
             restated, wall = False, min(wall, intent.made)
-            is_hidden = self.status(topic, user, now) == IntentStatus.INVISIBLE
-            if is_hidden and current and made_at(current) + self._knobs.drift_ms_max >= wall:
+            is_hidden = self.status(topic, user) == IntentStatus.INVISIBLE
+            if is_hidden and current and made_at(current) + knobs.drift_ms_max >= wall:
                 return  # A repetition would take another turn, and so undo a later intent.
         elif current is not None and made >= now.instant:
             # A new intent follows all that arrived before it, regardless of clock skew.
             wall = max(wall, made_at(current) + 1)
         age_ms = now.wall - (min(wall, intent.made or wall) if restated else wall)
-        if age_ms >= self._knobs.ended_intent_ms and intent.status != IntentStatus.INVISIBLE:
+        if age_ms >= knobs.ended_intent_ms and intent.status != IntentStatus.INVISIBLE:
             return  # It may have lost to an intent that has been dropped since.
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
         if forgotten_at is not None and made >= now.instant:
@@ -92,15 +90,16 @@ class Intents:
         new = new._replace(epoch=new.epoch + intent_epoch(generation_of(forgotten_at), 0))
         if self._subscriptions.markers.erases(new):
             return
-        row = ordered_after(new, current, drift_ms_max=self._knobs.drift_ms_max)
+        row = ordered_after(new, current, drift_ms_max=knobs.drift_ms_max)
         if row is not None:
-            self._upstreams.of(topic).write_durable(row)
+            self._upstreams.of(topic).queue.write_durable(row)
 
     def _current(self, topic: Topic, user: UserId) -> Row | None:
         """Return the current intent: the stored one, or one in flight to a replica."""
         key, view = (topic, user, INTENT_KEY), self._subscriptions.get(topic)
         stored = None if view is None else view.rows[DURABLE].get(key)
-        pending = self._upstreams.of(topic).unacknowledged(key)
+        pending = self._upstreams.of(topic).queue.unacknowledged(key)
         if pending is None:
             return stored
-        return ordered_after(pending, stored, drift_ms_max=self._knobs.drift_ms_max) or stored
+        drift_ms = self._context.knobs.drift_ms_max
+        return ordered_after(pending, stored, drift_ms_max=drift_ms) or stored

@@ -1,14 +1,19 @@
-"""Manages the sessions of a gateway."""
+"""Manages the sessions of a gateway, writes their entries, and resolves conflicts over them.
+
+The gateway is the holder of these entries: only it ends them, with a reason. A replica reports when
+one of them is superseded. If the winning row has our resume number, the gateway refutes it. A
+greater resume number means that the session has moved, and the gateway drops the entry silently.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from crdt import Row, epoch_resume
-from presence_actors.config import Knobs
 from presence_actors.core.epochs import refuting_epoch
 from presence_actors.core.explanation import Cause, Recorded
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.guest_slots import (
     guest_resume,
     has_siblings,
@@ -18,12 +23,10 @@ from presence_actors.core.gateway.sessions.guest_slots import (
 )
 from presence_actors.core.gateway.sessions.intents import Intents
 from presence_actors.core.gateway.sessions.session import (
-    EXPIRES_BY,
     NO_TOPICS,
     Announcement,
     Deadline,
     Session,
-    SessionKey,
     SessionTable,
     State,
     session_start,
@@ -35,7 +38,6 @@ from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import (
     ConnectionId,
-    NodeId,
     RequestId,
     SessionId,
     Topic,
@@ -52,24 +54,13 @@ from presence_actors.core.shared.end_requests import (
     is_goodbye,
     matching_end_request,
 )
-from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.shared.transition_ring import TransitionRing
-from presence_actors.core.values import (
-    Device,
-    EntryStatus,
-    IntentStatus,
-    LeaveReason,
-    Meta,
-)
-from presence_actors.core.views import HttpSessionsView
+from presence_actors.core.values import Device, EntryStatus, IntentStatus, LeaveReason, Meta
 from presence_actors.core.vocabulary import CloseCode, Hello, Identity, Intent
 
-__all__ = ["SessionHistory", "SessionRegistry", "SessionTimers", "cause_of_close"]
+__all__ = ["SessionRegistry", "cause_of_close"]
 
-# Records the transitions of a gateway's sessions, for explanations.
-#
-# Heartbeats and changes in rooms are no transitions, so they cost nothing here.
 
 _ENDS: Final = {
     LeaveReason.LEFT: Cause.BYE,
@@ -90,162 +81,62 @@ def cause_of_close(code: int, *, ends_session: bool) -> Cause:
 
 
 class SessionHistory:
-    """Writes the ring of one gateway."""
+    """Records the transitions of a gateway's sessions, for explanations.
 
-    def __init__(self, node: NodeId, markers: Markers) -> None:
-        self._node = node
-        self.ring = TransitionRing(markers, WallMs(started_wall(node)))
+    Heartbeats and changes in rooms are no transitions, so they cost nothing here.
+    """
 
-    def note(self, session: Session, cause: Cause, now: Now, detail: str = "") -> None:
+    def __init__(self, context: Context, markers: Markers) -> None:
+        self._context = context
+        self.ring = TransitionRing(markers, WallMs(started_wall(context.node)))
+
+    def note(self, session: Session, cause: Cause, detail: str = "") -> None:
         """Record a transition of a session."""
-        recorded = Recorded(now.wall, cause, session.session, session.device, self._node, detail)
+        now, node = self._context.now, self._context.node
+        recorded = Recorded(now.wall, cause, session.session, session.device, node, detail)
         self.ring.add(session.topic, recorded, now, forgotten_at=session.forgotten_at)
 
-    def note_status(self, session: Session, now: Now) -> None:
-        """Record that a device has set its status."""
-        self.note(session, Cause.STATUS_SET, now, session.status.word)
-
-    def note_end(
-        self, session: Session, reason: LeaveReason, now: Now, cause: Cause | None
-    ) -> None:
+    def note_end(self, session: Session, reason: LeaveReason, cause: Cause | None) -> None:
         """Record the end of a session. A replaced session goes on at its new gateway."""
         if cause is not None:
-            self.note(session, cause, now)
+            self.note(session, cause)
         elif reason is LeaveReason.TIMEOUT and session.is_http:
-            self.note(session, Cause.HTTP_LEASE_EXPIRED, now)
+            self.note(session, Cause.HTTP_LEASE_EXPIRED)
         elif reason in _ENDS:
-            self.note(session, _ENDS[reason], now)
+            self.note(session, _ENDS[reason])
 
-    def note_refusal(self, identity: Identity, cause: Cause, now: Now, detail: str = "") -> None:
+    def note_refusal(self, identity: Identity, cause: Cause, detail: str = "") -> None:
         """Record a refused connection, unless its user was ever forgotten."""
-        recorded = Recorded(now.wall, cause, gateway=self._node, detail=detail)
+        now = self._context.now
+        recorded = Recorded(now.wall, cause, gateway=self._context.node, detail=detail)
         self.ring.add(user_topic(identity.namespace, identity.user), recorded, now)
-
-
-# Changes sessions that go on after a deadline: idle devices, and clients that are overdue.
-
-
-class SessionTimers:
-    """Sets `Session.idle` and `Session.overdue`, and has the entries rewritten."""
-
-    def __init__(
-        self,
-        table: SessionTable,
-        history: SessionHistory,
-        awaited: AwaitedClients,
-        knobs: Knobs,
-        rewrite: Callable[[Session], None],
-    ) -> None:
-        self._table = table
-        self._history = history
-        self._awaited = awaited
-        self._knobs = knobs
-        self._rewrite = rewrite
-
-    def note_hello(self, session: Session, now: Now, *, idle_ms: int) -> None:
-        """Take a device's idle time from its `hello`. The caller writes the entries."""
-        if not session.is_native:
-            return  # A guest cannot report activity, so it never counts as idle.
-        remaining_ms = self._knobs.auto_away_ms - idle_ms
-        session.idle = remaining_ms <= 0
-        if remaining_ms > 0:
-            self._table.schedule(session, Deadline.IDLE, Instant(now.instant + remaining_ms))
-
-    def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
-        """Postpone the time at which a device becomes idle."""
-        if not session.is_native:
-            return
-        idle_at = Instant(now.instant + self._knobs.auto_away_ms - age_ms)
-        if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
-            self._table.schedule(session, Deadline.IDLE, idle_at)
-            self.set_idle(session, now, idle=False)
-
-    def set_idle(self, session: Session, now: Now, *, idle: bool) -> None:
-        """Mark a device as idle or active."""
-        before = session.effective_status
-        session.idle = idle
-        if session.effective_status != before:
-            self._history.note(session, Cause.IDLE if idle else Cause.ACTIVE, now)
-            self._rewrite(session)
-
-    def prolong_grace(self, session: Session, now: Now) -> bool:
-        """Keep a session as unreachable if its client may have been turned away, and say so."""
-        grace_ms = self._knobs.grace_connection_ms
-        lost = session.overdue or Now(Instant(now.instant - grace_ms), WallMs(now.wall - grace_ms))
-        left_ms = lost.instant + grace_ms + self._knobs.unreachable_ms_max - now.instant
-        left_ms = min(left_ms, self._awaited.left_ms(now.instant))
-        if session.state is not State.GRACE or left_ms <= 0:
-            return False
-        self._table.schedule(session, Deadline.GRACE, Instant(now.instant + left_ms))
-        if session.overdue is None:
-            session.overdue = lost
-            self._history.note(session, Cause.AWAITED, now)
-            self._rewrite(session)
-        return True
-
-
-# Manages the sessions of a gateway, writes their entries, and resolves conflicts over them.
-#
-# The gateway is the holder of these entries: only it ends them, with a reason. A replica reports
-# when one of them is superseded. If the winning row has our resume number, the gateway refutes it.
-# A greater resume number means that the session has moved, and the gateway drops the entry
-# silently.
 
 
 class SessionRegistry:
     """Manages all sessions of one gateway, including those in their grace period."""
 
     def __init__(
-        self, node: NodeId, upstreams: Upstreams, subscriptions: Subscriptions, knobs: Knobs
+        self,
+        context: Context,
+        table: SessionTable,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
     ) -> None:
-        self._node = node
+        self._context = context
+        self._table = table
         self._upstreams = upstreams
         self._subscriptions = subscriptions
-        self._knobs = knobs
-        self._intents = Intents(upstreams, subscriptions, knobs)
-        self._table = SessionTable(node, subscriptions.agenda)
+        self._intents = Intents(context, upstreams, subscriptions)
         #: Per shard, the entries of all sessions.
         self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
-        self.history = SessionHistory(node, subscriptions.markers)
-        self._timers = SessionTimers(
-            self._table, self.history, upstreams.awaited, knobs, self.rewrite
-        )
+        self.history = SessionHistory(context, subscriptions.markers)
         #: The numbers of live entries and of tombstones written.
         self.changes = self.ends = 0
-
-    def __len__(self) -> int:
-        return len(self._table)
-
-    def __iter__(self) -> Iterator[Session]:
-        return iter(self._table)
-
-    @property
-    def in_grace(self) -> int:
-        """The number of sessions in their grace period."""
-        return self._table.in_grace
-
-    @property
-    def users(self) -> Collection[Topic]:
-        """The topics of the users with a session."""
-        return self._table.users
-
-    def get(self, key: SessionKey) -> Session | None:
-        """Return the session, if this gateway holds it."""
-        return self._table.get(key)
-
-    def of_user(self, topic: Topic) -> list[Session]:
-        """Return the sessions of the user with this topic."""
-        return self._table.of_user(topic)
-
-    def ends_at(self, session: Session) -> Instant | None:
-        """Return when the grace period or the HTTP lease of a session ends, if it has one."""
-        deadline = EXPIRES_BY.get(session.state)
-        return None if deadline is None else self._table.due_at(session, deadline)
 
     # Lifecycle.
 
     def admit(
-        self, identity: Identity, hello: Hello, session_id: SessionId, status: EntryStatus, now: Now
+        self, identity: Identity, hello: Hello, session_id: SessionId, status: EntryStatus
     ) -> Session:
         """Start a session, and withhold its entries until the user's intent has loaded.
 
@@ -253,8 +144,9 @@ class SessionRegistry:
         the entries go out as unsure, and the replica keeps the session's previous visibility.
         """
         start = session_start(session_id)
+        now = self._context.now
         # The clock of the gateway that minted the id may be ahead of ours.
-        if start is None or start > now.wall + self._knobs.drift_ms_max:
+        if start is None or start > now.wall + self._context.knobs.drift_ms_max:
             start = now.wall
         session = Session(
             identity,
@@ -264,91 +156,81 @@ class SessionRegistry:
             device=hello.device,
             since=start,
         )
-        return self._begin(session, hello, now)
+        return self.begin(session, hello)
 
-    def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
+    def begin(self, session: Session, hello: Hello) -> Session:
+        """Add a new session. The same event must call `connect` or `renew_http` for it."""
         session.forgotten_at = self._forgotten_at(session)
         self._table.add(session)
-        view = self._subscriptions.want(session.topic)
-        view.pins += 1
+        view = self._subscriptions.pin(session.topic)
         self.set_entry(session, session.topic, session.since, {})
         if session.is_parked:
             return session
-        self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED, now)
-        self._note_hello(session, hello, now)
+        self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED)
+        self._note_hello(session, hello)
         if self._subscriptions.is_authoritative(view):
-            self.note_intent(view, now)
+            self.note_intent(view)
         else:
-            self._table.schedule(
-                session, Deadline.ANNOUNCE, self._in(self._knobs.snapshot_wait_ms, now)
-            )
+            wait_ms = self._context.knobs.snapshot_wait_ms
+            self._table.schedule(session, Deadline.ANNOUNCE, self._context.after(wait_ms))
         return session
 
     def admit_guest(
-        self, identity: Identity, slot: SessionId, family: str, device: Device, now: Now
+        self, identity: Identity, slot: SessionId, family: str, device: Device
     ) -> Session:
         """Resume the session in a slot from its grace period, or start one there."""
         own = user_topic(identity.namespace, identity.user)
         row = row_in(self._subscriptions.get(own), identity.user, slot)
         previous = None if row is None else epoch_resume(row.epoch)
-        session = self.get((identity.namespace, identity.user, slot))
+        session = self._table.get((identity.namespace, identity.user, slot))
+        now = self._context.now
         if session is None:
             resume = guest_resume(now.wall, previous=previous)
-            return self._begin(_guest(identity, slot, family, device, resume, now), Hello(), now)
+            return self.begin(self._new_guest(identity, slot, family, device, resume), Hello())
         resume = guest_resume(now.wall, previous=max(session.resume, previous or 0))
         session.family = family
         session.unconfirm_rooms()
-        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
-        self.resume(session, Hello(resume=resume, device=device), session.status, now)
+        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session))
+        self.resume(session, Hello(resume=resume, device=device), session.status)
         return session
 
     def park_guest(
-        self, identity: Identity, name: SessionId, family: str, device: Device, now: Now
+        self, identity: Identity, name: SessionId, family: str, device: Device
     ) -> Session:
         """Start a session that collects a guest's entries and never announces them."""
-        session = _guest(identity, name, family, device, 0, now)
+        session = self._new_guest(identity, name, family, device, 0)
         session.announcement = Announcement.PARKED
-        return self._begin(session, Hello(), now)
+        return self.begin(session, Hello())
 
-    def hand_over(self, unannounced: Session, session: Session, now: Now) -> None:
+    def _new_guest(
+        self, identity: Identity, name: SessionId, family: str, device: Device, resume: int
+    ) -> Session:
+        return Session(
+            identity,
+            name,
+            resume=resume,
+            status=EntryStatus.ONLINE,
+            device=device,
+            since=self._context.now.wall,
+            family=family,
+        )
+
+    def hand_over(self, unannounced: Session, session: Session) -> None:
         """Move the entries of an unannounced session to another one, and drop it."""
         session.since = min(session.since, unannounced.since)
         for topic in unannounced.rooms():
             entry = unannounced.entries[topic]
             self.make_space(session, topic)
             self.set_entry(session, topic, entry.since, entry.meta)
-        self._forget(unannounced, now)
+        self._forget(unannounced)
 
-    def admit_http(
-        self,
-        identity: Identity,
-        name: SessionId,
-        *,
-        resume: int,
-        status: EntryStatus,
-        device: Device,
-        since: WallMs,
-        now: Now,
-    ) -> Session:
-        """Start an HTTP session. The caller must call `renew_http` in the same event."""
-        session = Session(
-            identity,
-            name,
-            resume=resume,
-            status=status,
-            device=device,
-            since=since,
-            posted=now.wall,
-        )
-        return self._begin(session, Hello(), now)
-
-    def renew_http(self, session: Session, lease_ms: int, now: Now) -> None:
+    def renew_http(self, session: Session, lease_ms: int) -> None:
         """Grant or renew a session's HTTP lease, which makes it an HTTP session."""
-        session.posted = now.wall
-        self._table.enter(session, State.POSTING, self._in(lease_ms, now))
+        session.posted = self._context.now.wall
+        self._table.enter(session, State.POSTING, self._context.after(lease_ms))
         if session.overdue is not None:
             session.overdue = None
-            self.rewrite(session)
+            self._rewrite(session)
 
     def connect(self, session: Session, connection: ConnectionId) -> None:
         """Bind a session to a connection, even if it was an HTTP session."""
@@ -359,38 +241,7 @@ class SessionRegistry:
         """Let the newest token of a session's user decide whether the session is ephemeral."""
         if session.ephemeral != token.ephemeral and session.user == token.user:
             session.ephemeral = token.ephemeral
-            self.rewrite(session)
-
-    def http_sessions(self, now: Now) -> HttpSessionsView | None:
-        """Summarise the HTTP sessions, if there are any."""
-        return self._table.http_sessions(now)
-
-    def count_http(self, topic: Topic) -> int:
-        """Return the number of a user's HTTP sessions at this gateway."""
-        return sum(session.is_http for session in self._table.of_user(topic))
-
-    def _move(self, session: Session, connection: ConnectionId, now: Now) -> Session:
-        """Move a guest to a free slot, after another gateway has taken its slot."""
-        rooms = {topic: session.entries[topic] for topic in session.rooms()}
-        identity = Identity(session.namespace, session.user, ephemeral=session.ephemeral)
-        name = slot_to_move_to(
-            session,
-            rooms,
-            self._subscriptions.get(session.topic),
-            is_free=lambda name: self.get((session.namespace, session.user, name)) is None,
-        )
-        moved = self.admit_guest(identity, name, session.family or "", session.device, now)
-        moved.since = session.since
-        moved.status = session.status
-        for topic, entry in rooms.items():
-            self.set_entry(moved, topic, entry.since, entry.meta)
-        if session.unconfirmed:
-            moved.unconfirmed = session.unconfirmed
-            due = self._table.due_at(session, Deadline.CONFIRM_ROOMS) or now.instant
-            self._table.schedule(moved, Deadline.CONFIRM_ROOMS, due)
-        session.connection = None
-        self.connect(moved, connection)
-        return moved
+            self._rewrite(session)
 
     def make_space(self, session: Session, topic: Topic) -> bool:
         """Return whether the session may join a room. At the limit, end unconfirmed rooms first."""
@@ -402,69 +253,64 @@ class SessionRegistry:
         for topic in list(session.unconfirmed):
             self.end_entry(session, topic, LeaveReason.LEFT)
 
-    def resume(self, session: Session, hello: Hello, status: EntryStatus, now: Now) -> None:
+    def resume(self, session: Session, hello: Hello, status: EntryStatus) -> None:
         """Resume a session, which may have been at other gateways in the meantime."""
         was_away = session.state is State.REPLACED or session.overdue is not None
         session.overdue = None
         self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
             session.unconfirm_rooms()
-            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session, now))
+            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session))
         session.linger_ms = 0
         before = (session.resume, session.effective_status, session.device)
         session.resume, session.status, session.device = hello.resume, status, hello.device
-        self._note_hello(session, hello, now)
-        self.history.note(session, Cause.RESUMED, now)
+        self._note_hello(session, hello)
+        self.history.note(session, Cause.RESUMED)
         missing = session.topic not in session.entries
         if missing:
             self.set_entry(session, session.topic, session.since, {})
         changed = before != (hello.resume, session.effective_status, hello.device)
         if missing or was_away or changed:
-            self.rewrite(session)
-        self.note_intent(self._subscriptions.want(session.topic), now)
+            self._rewrite(session)
+        self.note_intent(self._subscriptions.want(session.topic))
 
-    def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
-        """Record that the device was used `age_ms` ago."""
-        self._timers.note_use(session, now, age_ms=age_ms)
-
-    def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
+    def _note_hello(self, session: Session, hello: Hello) -> None:
         intent = None if session.ephemeral else hello.intent
+        now = self._context.now
         session.restated = (
             None if intent is None else (intent, Instant(now.instant - intent.age_ms))
         )
-        self._timers.note_hello(session, now, idle_ms=hello.idle_ms)
+        self._start_idle_timer(session, idle_ms=hello.idle_ms)
 
     def start_grace(
-        self, session: Session, now: Now, cause: Cause = Cause.CONNECTION_LOST, detail: str = ""
+        self, session: Session, cause: Cause = Cause.CONNECTION_LOST, detail: str = ""
     ) -> None:
         """Start the grace period of a session that has lost its connection."""
         if session.is_parked:
-            self._forget(session, now)
+            self._forget(session)
         elif session.state is not State.REPLACED:
-            self.history.note(session, cause, now, detail)
-            self._table.enter(session, State.GRACE, self._grace_end(session, now))
+            self.history.note(session, cause, detail)
+            self._table.enter(session, State.GRACE, self._grace_end(session))
             own = session.topic
             is_guest = session.family is not None and own in session.entries
             if is_guest and has_siblings(self._subscriptions.get(own), session):
                 self._write(session, own)  # The row now marks the slot as vacant.
 
-    def end(
-        self, session: Session, reason: LeaveReason, now: Now, cause: Cause | None = None
-    ) -> None:
+    def end(self, session: Session, reason: LeaveReason, cause: Cause | None = None) -> None:
         """End a session and all its entries. Subscribers get `reason`, and operators `cause`."""
-        self.history.note_end(session, reason, now, cause)
+        self.history.note_end(session, reason, cause)
         if not session.is_announced and session.resume:
             # Otherwise its entries from the previous gateway would stay until they time out.
-            self._announce(session, now)
+            self._announce(session)
         for topic in list(session.entries):
             self.end_entry(session, topic, reason)
-        self._forget(session, now)
+        self._forget(session)
 
-    def end_forgotten(self, topic: Topic, now: Now) -> list[Session]:
+    def end_forgotten(self, topic: Topic) -> list[Session]:
         """End and return the sessions that began before their user's marker arrived."""
         ended = [*filter(self.is_forgotten, self._table.of_user(topic))]
         for session in ended:
-            self.end(session, LeaveReason.ERASED, now)
+            self.end(session, LeaveReason.ERASED)
         return ended
 
     def _forgotten_at(self, session: Session) -> int:
@@ -474,14 +320,11 @@ class SessionRegistry:
         """Return whether the session began before its user's marker arrived."""
         return session.forgotten_at < self._forgotten_at(session)
 
-    def _forget(self, session: Session, now: Now) -> None:
+    def _forget(self, session: Session) -> None:
         self._table.enter(session, State.ENDED)
         for topic in session.entries:
             self._unlist(session, topic)
-        view = self._subscriptions.get(session.topic)
-        if view is not None:
-            view.pins -= 1
-            self._subscriptions.settle(view, now)
+        self._subscriptions.unpin(session.topic)
 
     # Entries.
 
@@ -497,7 +340,13 @@ class SessionRegistry:
         self._write(session, topic)
         return entry.since
 
-    def rewrite(self, session: Session) -> None:
+    def set_status(self, session: Session, status: EntryStatus, device: Device) -> None:
+        """Change the status and the device in all entries of a session."""
+        session.status, session.device = status, device
+        self._rewrite(session)
+        self.history.note(session, Cause.STATUS_SET, status.word)
+
+    def _rewrite(self, session: Session) -> None:
         """Write all entries of a session again, after a change to a field that they share."""
         for topic in session.entries:
             session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
@@ -507,8 +356,8 @@ class SessionRegistry:
         """End the session's entry in a topic."""
         if session.is_written(topic):
             self.ends += 1
-            row = session.end_row(topic, self._node, reason)
-            self._upstreams.of(topic).write(row)
+            row = session.end_row(topic, self._context.node, reason)
+            self._upstreams.of(topic).queue.write(row)
         elif session.resume and not session.is_announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}
         self._drop(session, topic)
@@ -520,12 +369,12 @@ class SessionRegistry:
     def _unlist(self, session: Session, topic: Topic) -> None:
         self._entries[self._upstreams.of(topic).shard].pop((session, topic), None)
 
-    def _announce(self, session: Session, now: Now) -> None:
+    def _announce(self, session: Session) -> None:
         self._table.cancel(session, Deadline.ANNOUNCE)
         view = self._subscriptions.get(session.topic)
         is_sure = view is not None and self._subscriptions.is_authoritative(view)
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
-        session.intent = self._intents.status(session.topic, session.user, now)
+        session.intent = self._intents.status(session.topic, session.user)
         if session.restated is not None and session.restated[0].status == IntentStatus.INVISIBLE:
             session.intent = IntentStatus.INVISIBLE  # Until the user's records say otherwise.
         if session.family is not None:
@@ -535,7 +384,7 @@ class SessionRegistry:
                     entry.since if stored_since is None else min(entry.since, stored_since)
                 )
             session.since = session.entries[session.topic].since
-        self.rewrite(session)
+        self._rewrite(session)
         leaving, session.leaving = session.leaving, NO_TOPICS
         for topic, (entry, reason) in leaving.items():
             session.entries[topic] = entry
@@ -545,8 +394,8 @@ class SessionRegistry:
     def _write(self, session: Session, topic: Topic) -> None:
         if session.is_written(topic):
             self.changes += 1
-            row = session.row(topic, self._node)
-            self._upstreams.of(topic).write(row)
+            row = session.row(topic, self._context.node)
+            self._upstreams.of(topic).queue.write(row)
 
     def rows_of(self, upstream: Upstream) -> Iterator[Row]:
         """Yield the rows to announce for a shard, without those that end in the meantime."""
@@ -554,54 +403,48 @@ class SessionRegistry:
         for session, topic in list(self._entries[upstream.shard]):
             if topic in session.entries and session.is_written(topic):
                 session.raise_epoch(topic, attachment=number)
-                yield session.row(topic, self._node)
+                yield session.row(topic, self._context.node)
 
     # Intents.
 
     def set_intent(
-        self,
-        topic: Topic,
-        user: UserId,
-        intent: Intent,
-        made: Instant,
-        request: RequestId | None,
-        now: Now,
+        self, topic: Topic, user: UserId, intent: Intent, made: Instant, request: RequestId | None
     ) -> None:
         """Write an intent and apply it here at once. `request` waits for a replica's answer."""
         if not any(map(self.is_forgotten, self._table.of_user(topic))):
-            self._intents.write(topic, user, intent, made, now)
+            self._intents.write(topic, user, intent, made)
         if request is not None:
-            self._upstreams.of(topic).confirm(request)
-        self.apply_intent(topic, now)
+            self._upstreams.of(topic).queue.confirm(request)
+        self.apply_intent(topic)
 
-    def note_intent(self, view: TopicView, now: Now) -> None:
+    def note_intent(self, view: TopicView) -> None:
         """Apply a user's intent after the durable records have loaded or changed."""
         if self._subscriptions.is_authoritative(view):
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
                 if restated is not None and not self.is_forgotten(session):
-                    self._intents.write(view.topic, session.user, *restated, now, restated=True)
-            self.apply_intent(view.topic, now)
+                    self._intents.write(view.topic, session.user, *restated, restated=True)
+            self.apply_intent(view.topic)
 
-    def apply_intent(self, own: Topic, now: Now) -> None:
+    def apply_intent(self, own: Topic) -> None:
         """Write the intent into the user's entries. An invisible user leaves all rooms."""
         sessions = [one for one in self._table.of_user(own) if not one.is_parked]
         if not sessions:
             return
-        intent = self._intents.status(own, sessions[0].user, now)
+        intent = self._intents.status(own, sessions[0].user)
         for session in sessions:
             if not session.is_announced:
-                self._announce(session, now)
+                self._announce(session)
             if session.intent == intent and session.announcement is Announcement.SURE:
                 continue
             if intent == IntentStatus.INVISIBLE != session.intent:
                 for topic in session.rooms():
-                    row = session.hiding_row(topic, self._node)
-                    self._upstreams.of(topic).write(row)
+                    row = session.hiding_row(topic, self._context.node)
+                    self._upstreams.of(topic).queue.write(row)
             session.intent, session.announcement = intent, Announcement.SURE
-            self.rewrite(session)
+            self._rewrite(session)
 
-    def apply_end_requests(self, view: TopicView, now: Now) -> list[tuple[Session, EndRequest]]:
+    def apply_end_requests(self, view: TopicView) -> list[tuple[Session, EndRequest]]:
         """End the user's sessions that match an end request, and return each with its request."""
         end_requests = end_requests_in(view.rows[PRESENCE].values())
         found: list[tuple[Session, EndRequest]] = []
@@ -616,13 +459,13 @@ class SessionRegistry:
             )
             if matched is not None and not session.outlives(matched.reason, matched.until):
                 cause = Cause.REVOKED if matched.is_logout else None
-                self.end(session, matched.shown_reason, now, cause)
+                self.end(session, matched.shown_reason, cause)
                 found.append((session, matched))
         return found
 
     # Conflicts.
 
-    def note_superseded(self, row: Row, now: Now) -> Session | None:
+    def note_superseded(self, row: Row) -> Session | None:
         """Handle a row that superseded one of ours. Return the session if it has moved away.
 
         Entries that the new gateway has not announced stay for the grace period, so subscribers see
@@ -634,75 +477,127 @@ class SessionRegistry:
         if session is None or entry is None or row.epoch < entry.epoch:
             return None
         ours, theirs = epoch_resume(entry.epoch), epoch_resume(row.epoch)
-        if theirs < ours or (row.live and row.holder == self._node):
+        node = self._context.node
+        if theirs < ours or (row.live and row.holder == node):
             return None
         # If two gateways took the session at the same moment, their names break the tie. Otherwise
         # both might give it up, since each shard picks its own winner.
         is_shared = not session.is_native
-        yields = row.live and is_shared and theirs == session.resume and row.holder > self._node
+        yields = row.live and is_shared and theirs == session.resume and row.holder > node
         if theirs == ours and not yields:
             entry.epoch = refuting_epoch(entry.epoch, superseded_by=row.epoch)
             self._write(session, topic)
             return None
         # If false, the client wrote the row at another gateway before it returned to this one.
         lives_elsewhere = theirs > session.resume or yields
+        has_left = theirs > ours and topic == session.topic and is_goodbye(row)
+        return self._give_up(session, topic, lives_elsewhere=lives_elsewhere, has_left=has_left)
+
+    def _give_up(
+        self, session: Session, topic: Topic, *, lives_elsewhere: bool, has_left: bool
+    ) -> Session | None:
+        """Drop a superseded entry without a tombstone. Return the session if it has moved away."""
         moved: Session | None = None
         if lives_elsewhere and session.family is not None and session.connection is not None:
-            moved = self._move(session, session.connection, now)
+            moved = self._move(session, session.connection)
         self._drop(session, topic)
-        if theirs > ours and topic == session.topic and is_goodbye(row):
+        if has_left:
             # The client left at another gateway before it had restated its rooms there.
-            self.end(session, LeaveReason.LEFT, now)
+            self.end(session, LeaveReason.LEFT)
             return moved or session
         if not lives_elsewhere:
             return None
         if not session.entries or session.intent == IntentStatus.INVISIBLE:
-            self._forget(session, now)
+            self._forget(session)
         elif session.state is not State.REPLACED:
-            self._table.enter(session, State.REPLACED, self._grace_end(session, now))
+            self._table.enter(session, State.REPLACED, self._grace_end(session))
         return moved or session
+
+    def _move(self, session: Session, connection: ConnectionId) -> Session:
+        """Move a guest to a free slot, after another gateway has taken its slot."""
+        rooms = {topic: session.entries[topic] for topic in session.rooms()}
+        identity = Identity(session.namespace, session.user, ephemeral=session.ephemeral)
+        name = slot_to_move_to(
+            session,
+            rooms,
+            self._subscriptions.get(session.topic),
+            is_free=lambda name: self._table.get((session.namespace, session.user, name)) is None,
+        )
+        moved = self.admit_guest(identity, name, session.family or "", session.device)
+        moved.since = session.since
+        moved.status = session.status
+        for topic, entry in rooms.items():
+            self.set_entry(moved, topic, entry.since, entry.meta)
+        if session.unconfirmed:
+            moved.unconfirmed = session.unconfirmed
+            due = self._table.due_at(session, Deadline.CONFIRM_ROOMS) or self._context.now.instant
+            self._table.schedule(moved, Deadline.CONFIRM_ROOMS, due)
+        session.connection = None
+        self.connect(moved, connection)
+        return moved
 
     # Deadlines.
 
-    def deadline(self) -> Instant | None:
-        """Return an instant at or before the next deadline of any session."""
-        return self._table.deadline()
-
-    def run_due(self, now: Now) -> None:
+    def run_due(self) -> None:
         """Handle up to `DUE_AT_ONCE` due deadlines of each kind. The rest stay due."""
-        for session, deadline in self._table.take_due(now.instant):
+        for session, deadline in self._table.take_due(self._context.now.instant):
             match deadline:
                 case Deadline.GRACE if session.linger_ms and session.state is State.GRACE:
-                    self.end(session, LeaveReason.LEFT, now)
-                case Deadline.GRACE if self._timers.prolong_grace(session, now):
+                    self.end(session, LeaveReason.LEFT)
+                case Deadline.GRACE if self._prolong_grace(session):
                     pass
                 case Deadline.GRACE | Deadline.HTTP_LEASE:
                     replaced = session.state is State.REPLACED
-                    self.end(
-                        session, LeaveReason.REPLACED if replaced else LeaveReason.TIMEOUT, now
-                    )
+                    self.end(session, LeaveReason.REPLACED if replaced else LeaveReason.TIMEOUT)
                 case Deadline.CONFIRM_ROOMS:
                     self._end_unconfirmed(session)
                 case Deadline.ANNOUNCE:
-                    self._announce(session, now)
+                    self._announce(session)
                 case Deadline.IDLE:
-                    self._timers.set_idle(session, now, idle=True)
+                    self._set_idle(session, idle=True)
 
-    def check(self) -> None:
-        """Raise `InvariantBroken` if a session is in an illegal state."""
-        self._table.check()
+    def _start_idle_timer(self, session: Session, *, idle_ms: int) -> None:
+        """Take a device's idle time from its `hello`. The caller writes the entries."""
+        if not session.is_native:
+            return  # A guest cannot report activity, so it never counts as idle.
+        remaining_ms = self._context.knobs.auto_away_ms - idle_ms
+        session.idle = remaining_ms <= 0
+        if remaining_ms > 0:
+            self._table.schedule(session, Deadline.IDLE, self._context.after(remaining_ms))
 
-    def _grace_end(self, session: Session, now: Now) -> Instant:
-        return self._in(session.linger_ms or self._knobs.grace_connection_ms, now)
+    def note_use(self, session: Session, *, age_ms: int) -> None:
+        """Record that a device was used `age_ms` ago, which postpones its becoming idle."""
+        if not session.is_native:
+            return
+        now = self._context.now
+        idle_at = Instant(now.instant + self._context.knobs.auto_away_ms - age_ms)
+        if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
+            self._table.schedule(session, Deadline.IDLE, idle_at)
+            self._set_idle(session, idle=False)
 
-    def _in(self, span_ms: int, now: Now) -> Instant:
-        return Instant(now.instant + span_ms)
+    def _set_idle(self, session: Session, *, idle: bool) -> None:
+        """Mark a device as idle or active."""
+        before = session.effective_status
+        session.idle = idle
+        if session.effective_status != before:
+            self.history.note(session, Cause.IDLE if idle else Cause.ACTIVE)
+            self._rewrite(session)
 
+    def _prolong_grace(self, session: Session) -> bool:
+        """Keep a session as unreachable if its client may have been turned away, and say so."""
+        grace_ms = self._context.knobs.grace_connection_ms
+        now = self._context.now
+        lost = session.overdue or Now(Instant(now.instant - grace_ms), WallMs(now.wall - grace_ms))
+        left_ms = lost.instant + grace_ms + self._context.knobs.unreachable_ms_max - now.instant
+        left_ms = min(left_ms, self._upstreams.awaited.left_ms(now.instant))
+        if session.state is not State.GRACE or left_ms <= 0:
+            return False
+        self._table.schedule(session, Deadline.GRACE, self._context.after(left_ms))
+        if session.overdue is None:
+            session.overdue = lost
+            self.history.note(session, Cause.AWAITED)
+            self._rewrite(session)
+        return True
 
-def _guest(
-    identity: Identity, name: SessionId, family: str, device: Device, resume: int, now: Now
-) -> Session:
-    online = EntryStatus.ONLINE
-    return Session(
-        identity, name, resume=resume, status=online, device=device, since=now.wall, family=family
-    )
+    def _grace_end(self, session: Session) -> Instant:
+        return self._context.after(session.linger_ms or self._context.knobs.grace_connection_ms)

@@ -10,7 +10,6 @@ from typing import Final, Never, TypeVar
 from zlib import crc32
 
 from crdt import Origin, Row, Stamp, epoch_resume
-from presence_actors.config import Knobs
 from presence_actors.core.commands import http_session_name
 from presence_actors.core.contract import Rng
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
@@ -40,29 +39,25 @@ from presence_actors.core.values import (
     pack_status,
 )
 from presence_actors.core.views import HttpSessionsView
-from presence_actors.core.vocabulary import Identity, Intent, Welcome
+from presence_actors.core.vocabulary import Identity, Intent
 from presence_actors.errors import InvariantBroken
 
 __all__ = [
-    "EXPIRES_BY",
     "NO_TOPICS",
-    "TRANSITIONS",
     "VACANT",
     "Announcement",
     "Deadline",
     "Session",
-    "SessionEntry",
     "SessionKey",
     "SessionTable",
     "State",
     "is_foreign",
     "mint_session",
     "session_start",
-    "welcome_of",
     "without",
 ]
 
-# The states of a session at a gateway, their transitions, and their deadlines.
+# States and deadlines.
 
 
 class State(enum.Enum):
@@ -95,7 +90,7 @@ TRANSITIONS: Final[Mapping[State, tuple[State, ...]]] = {
 class Announcement(enum.Enum):
     """How a session's entries go to replicas. Only moves forward, and in any `State`."""
 
-    #: Never sent: the session stands in until its guest has a slot. See `guest_arrivals`.
+    #: Never sent: the session stands in until its guest has a slot. See `GuestArrivals`.
     PARKED = enum.auto()
     #: Withheld until the user's intent has loaded, because the user may be invisible.
     PENDING = enum.auto()
@@ -128,7 +123,7 @@ EXPIRES_BY: Final[Mapping[State, Deadline]] = {
 }
 
 
-# The session of one device at a gateway, and the rows of its entries.
+# One session, and the rows of its entries.
 
 SessionKey = tuple[str, str, str]
 _NO_STAMP = Stamp(0)
@@ -409,33 +404,7 @@ class Session:
         return (topic for topic in self.entries if topic != own)
 
 
-def welcome_of(
-    session: Session,
-    knobs: Knobs,
-    *,
-    gateway: str,
-    gateways: list[str],
-    wall: WallMs,
-    token_ms: int | None,
-) -> Welcome:
-    """Return the `welcome` frame for a session."""
-    return Welcome(
-        session=session.session,
-        user=session.user,
-        resume=session.resume,
-        since=session.since,
-        heartbeat_ms=knobs.heartbeat_ms,
-        lease_ms=knobs.client_lease_ms,
-        grace_ms=knobs.grace_connection_ms,
-        grace_gateway_ms=knobs.grace_gateway_ms,
-        server_ms=wall,
-        gateway=gateway,
-        gateways=gateways,
-        token_ms=token_ms,
-    )
-
-
-# Stores a gateway's sessions with their deadlines, and enforces the legal states.
+# All sessions, and the rules that each must keep.
 
 
 class SessionTable:
@@ -475,6 +444,10 @@ class SessionTable:
         """Return the sessions of the user with this topic, oldest first."""
         sessions = self._by_user.get(topic)
         return [] if sessions is None else list(sessions.values())
+
+    def count_http(self, topic: Topic) -> int:
+        """Return the number of a user's HTTP sessions at this gateway."""
+        return sum(session.is_http for session in self.of_user(topic))
 
     def http_sessions(self, now: Now) -> HttpSessionsView | None:
         """Summarise the sessions in `POSTING`, if there are any."""
@@ -522,6 +495,11 @@ class SessionTable:
     def due_at(self, session: Session, deadline: Deadline) -> Instant | None:
         """Return when a deadline is due, or None if it is not set."""
         return self._deadlines[deadline].expiry_of(session.key)
+
+    def ends_at(self, session: Session) -> Instant | None:
+        """Return when the grace period or the HTTP lease of a session ends, if it has one."""
+        deadline = EXPIRES_BY.get(session.state)
+        return None if deadline is None else self.due_at(session, deadline)
 
     def deadline(self) -> Instant | None:
         """Return an instant at or before the next deadline of any session."""

@@ -1,4 +1,9 @@
-"""Builds the frames of a room for each group of its subscribers."""
+"""Builds the frames for each group of a room's subscribers: by range, cursor and blocks.
+
+A client that displays one screen of a large room subscribes to only that range. User names never
+change, so an entry stays in its range. Each frame can thus be filtered on its own, and the
+filtered frames add up to the filtered room.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +18,9 @@ from msgspec.structs import replace
 
 from crdt import Stamp, VersionVector
 from crdt.hlc import pack_stamp
-from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
 from presence_actors.core.entries import checksum_of
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.statuses import TopicReporter
 from presence_actors.core.gateway.topics.subscribers import Mask, PendingSubscriber
@@ -23,7 +28,8 @@ from presence_actors.core.gateway.topics.views import Hidden
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import (
     is_stale,
     read_cursor,
@@ -32,7 +38,7 @@ from presence_actors.core.shared.cursors import (
     with_forgotten,
     write_cursor,
 )
-from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.values import leave_of
 from presence_actors.core.vocabulary import (
     Count,
@@ -49,12 +55,9 @@ __all__ = [
     "COUNT_INTERVAL_MS",
     "MaskedTick",
     "ResumedTopics",
-    "checksum_frames",
     "diffs_by_cursor",
     "filter_diff",
-    "filter_view",
     "first_counts",
-    "frames_for_resumed",
     "is_warned",
     "leaves_for_waiting",
     "mask_subscriber",
@@ -63,7 +66,7 @@ __all__ = [
     "view_frames_for_counts",
 ]
 
-# Tracks the topics with resumed subscribers that may be ahead of this gateway.
+# Rooms with resumed subscribers that may be ahead of this gateway.
 
 #: The pause between two looks at the topics of a shard, for each of them.
 _REST_MS: Final = 20
@@ -73,57 +76,71 @@ _REST_MS_MAX: Final = 2_000
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    __slots__ = ("_knobs", "_looks", "_polled", "_polls", "_rests", "_rooms", "_upstreams")
-
-    def __init__(self, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
+    def __init__(self, context: Context, upstreams: Upstreams) -> None:
+        self._context = context
         self._upstreams = upstreams
-        self._knobs = knobs
         self._rooms: dict[ShardId, dict[Topic, RoomView]] = {}
         #: When each shard's replica is asked for its vectors.
-        self._polls: LeaseTable[ShardId] = LeaseTable(agenda)
+        self._polls: LeaseTable[ShardId] = LeaseTable(context.agenda)
         #: The time up to which the answer to each shard's last poll should be complete.
         self._polled: dict[ShardId, int] = {}
         #: When the topics of each shard are compared with its vector, and the earliest next time.
-        self._looks: LeaseTable[ShardId] = LeaseTable(agenda)
+        self._looks: LeaseTable[ShardId] = LeaseTable(context.agenda)
         self._rests: dict[ShardId, Instant] = {}
 
-    def waits_ms(self) -> tuple[int, int]:
-        """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""
-        knobs = self._knobs
-        if self._upstreams.silence.lasts:
-            return knobs.unreachable_ms_max, knobs.unreachable_ms_max
-        return knobs.unreachable_after_ms, -knobs.drift_ms_max
-
     def usable(
-        self, theirs: VersionVector | None, ours: VersionVector, now: Now, *, checked: bool
+        self, theirs: VersionVector | None, ours: VersionVector, *, checked: bool
     ) -> VersionVector | None:
         """Return a client's cursor, unless it is too old or has rows that died with a replica."""
         if theirs is None:
             return None
-        span_ms = self._knobs.horizon_ms
+        span_ms = self._context.knobs.horizon_ms
+        now = self._context.now
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
-        before = WallMs(now.wall - self._knobs.unreachable_after_ms)
+        before = WallMs(now.wall - self._context.knobs.unreachable_after_ms)
         lost = () if self._upstreams.silence.lasts else replaced_origins(ours, before)
         is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
         return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 
-    def note(self, view: RoomView, now: Now) -> None:
+    def note(self, view: RoomView) -> None:
         """Record that a subscriber of the room has resumed."""
         self._rooms.setdefault(view.shard, {})[view.topic] = view
         if view.shard not in self._polls:
-            self._polls.renew(view.shard, self._next(now))
+            self._polls.renew(view.shard, self._next())
 
-    def note_vectors(self, shard: ShardId, now: Now) -> None:
+    def note_vectors(self, shard: ShardId) -> None:
         """Record that the vectors of a shard may have advanced."""
         if shard in self._rooms and shard not in self._looks:
-            self._looks.renew(shard, self._rests.get(shard, now.instant))
+            self._looks.renew(shard, self._rests.get(shard, self._context.now.instant))
 
-    def caught_up(self, view: RoomView, ours: VersionVector) -> VersionVector:
+    def frames(self, view: RoomView, upstream: Upstream) -> Iterator[Deliver]:
+        """Yield missing leaves for subscribers that are ahead, and checksums for settled ones."""
+        if view.resumed.is_ahead:
+            wall, progress = self._context.now.wall, upstream.progress
+            silent_ms, wait_ms = self._waits_ms()
+            ahead = view.resumed.take_unknown_leaves(
+                self._caught_up(view, progress.vectors[PRESENCE]),
+                upstream.given_up(WallMs(wall - silent_ms)),
+                WallMs(wall - wait_ms),
+                members=progress.members,
+            )
+            if ahead is not None:
+                yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
+        yield from checksum_frames(view)
+
+    def _waits_ms(self) -> tuple[int, int]:
+        """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""
+        knobs = self._context.knobs
+        if self._upstreams.silence.lasts:
+            return knobs.unreachable_ms_max, knobs.unreachable_ms_max
+        return knobs.unreachable_after_ms, -knobs.drift_ms_max
+
+    def _caught_up(self, view: RoomView, ours: VersionVector) -> VersionVector:
         """Return the vector that decides which subscribers get their checksum.
 
         In a room with masks, only polls advance it. Otherwise a hidden user's write would.
         """
-        if not (view.subscribers.masks and view.resumed.is_ahead):
+        if not view.subscribers.masks:
             return ours
         polled = pack_stamp(self._polled.get(view.shard, 1), 0)
         return ours.meet(VersionVector(dict.fromkeys(ours.origins(), polled)))
@@ -139,30 +156,28 @@ class ResumedTopics:
         """Return when the next poll or look is due."""
         return earliest_deadline(self._looks, self._polls)
 
-    def take_due(self, now: Now) -> Iterator[tuple[ShardId, Collection[RoomView]]]:
+    def take_due(self) -> Iterator[tuple[ShardId, Collection[RoomView]]]:
         """Yield the rooms to look at, and request the replicas' vectors if a poll is due."""
+        now = self._context.now
         for shard in self._looks.take_expired(now.instant):
             if rooms := self._rooms.get(shard):
                 self._rests[shard] = Instant(now.instant + min(_REST_MS * len(rooms), _REST_MS_MAX))
                 yield shard, rooms.values()
         for shard in self._polls.take_expired(now.instant):
             if any(view.resumed.is_ahead for view in self._rooms[shard].values()):
-                self._upstreams.by_shard[shard].request_vectors()
-                self._polled[shard] = now.wall - 2 * self._knobs.gossip_idle_ms
-                self._polls.renew(shard, self._next(now))
+                self._upstreams.by_shard[shard].queue.request_vectors()
+                self._polled[shard] = now.wall - 2 * self._context.knobs.gossip_idle_ms
+                self._polls.renew(shard, self._next())
             else:
                 del self._rooms[shard]
 
-    def _next(self, now: Now) -> Instant:
+    def _next(self) -> Instant:
+        knobs = self._context.knobs
         # Idle replicas have promised by then that they write no older stamps.
-        return Instant(now.instant + self._knobs.drift_ms_max + 2 * self._knobs.gossip_idle_ms)
+        return self._context.after(knobs.drift_ms_max + 2 * knobs.gossip_idle_ms)
 
 
-# Builds the frames for each group of subscribers, filtered by range of users and by cursor.
-#
-# A client that displays one screen of a large room subscribes to only that range. User names never
-# change, so an entry stays in its range. Each frame can thus be filtered on its own, and the
-# filtered frames add up to the filtered room.
+# Frames by range and cursor.
 
 
 def filter_diff(diff: Diff, keys: KeyRange | None) -> Diff:
@@ -262,22 +277,6 @@ def first_counts(view: RoomView, fresh: dict[ConnectionId, PendingSubscriber]) -
         view.subscribers.counts_only[connection] = None
 
 
-def frames_for_resumed(
-    view: RoomView, upstream: Upstream, ours: VersionVector, now: Now, silent_ms: int, wait_ms: int
-) -> Iterator[Deliver]:
-    """Yield missing leaves for subscribers that are ahead, and checksums for settled ones.
-
-    After `wait_ms`, a subscriber stops waiting for replicas that were silent for `silent_ms`.
-    """
-    if view.resumed.is_ahead:
-        before, progress = WallMs(now.wall - wait_ms), upstream.progress
-        given_up = upstream.given_up(WallMs(now.wall - silent_ms))
-        ahead = view.resumed.take_unknown_leaves(ours, given_up, before, members=progress.members)
-        if ahead is not None:
-            yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
-    yield from checksum_frames(view)
-
-
 def leaves_for_waiting(view: RoomView, diff: Diff | None) -> Iterator[Deliver]:
     """Yield the leaves for resumed subscribers that get no snapshot while the room is starting.
 
@@ -314,11 +313,7 @@ def is_warned(view: RoomView, connection: ConnectionId) -> bool:
     return frame is not None and frame.quality != Quality.COMPLETE
 
 
-# Removes hidden users from the frames of one tick, for the subscribers that have blocks.
-#
-# A room's frames are built once, as if there were no blocks. Subscribers with a `Mask` get them
-# with other cursors (`masked_cursors`). If a frame involves a user that is hidden from one, it gets
-# its own frame, or none if nothing that it may see has changed.
+# Masks, which remove hidden users from those frames.
 
 #: The minimum time between two counts of a room.
 COUNT_INTERVAL_MS = 1_000
@@ -371,7 +366,12 @@ def _without_users(diff: Diff, hidden: Hidden) -> Diff:
 
 
 class MaskedTick:
-    """One tick of a room that has masks. Create it before the tick changes what is published."""
+    """One tick of a room that has masks. Create it before the tick changes what is published.
+
+    A room's frames are built once, as if there were no blocks. Subscribers with a `Mask` get them
+    with other cursors (`RowsByStamp`). If a frame involves a user that is hidden from one, it
+    gets its own frame, or none if nothing that it may see has changed.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,9 @@
-"""Stores a gateway's copy of one room."""
+"""Stores a gateway's copy of one room: its published state, and the pending changes.
+
+Each tick publishes the difference between the rows and the published state, which is the net
+change. New subscribers get their snapshot on the same tick, after the diff for existing ones, so
+all continue from the same state.
+"""
 
 from __future__ import annotations
 
@@ -46,18 +51,9 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = [
-    "Published",
-    "RoomView",
-    "RowsByStamp",
-    "floor_at",
-    "is_short",
-    "ranges_max",
-    "refresh_ms",
-    "snapshot",
-]
+__all__ = ["RoomView", "floor_at", "refresh_ms"]
 
-# Splits the snapshot of a room into frames that are small enough for clients and sockets.
+# Snapshots, in frames that are small enough for clients and sockets.
 
 #: An entry with its approximate size in bytes.
 _Sized = tuple[Entry, int]
@@ -139,14 +135,7 @@ def ranges_max(room_size: int) -> int:
     return max(1, ENTRIES_SORTED_MAX // max(1, room_size))
 
 
-# Computes the cursors of watchers with blocks, which must not show when a hidden user wrote.
-#
-# A shard's vector has the time of each origin's last write. A masked cursor goes only up to the
-# newest row that its watcher may see, or else to a *floor* that follows the clock. It never covers
-# more than the vector, so it resumes like any other.
-#
-# Replicas send their vectors only with changes. Gateways therefore ask for those of quiet shards.
-# Otherwise a vector would stay below the floor, at the time of a hidden user's last write.
+# Cursors of watchers with blocks, which must not show when a hidden user wrote.
 
 _REFRESH_MS_MAX: Final = 15_000
 #: A vector gets two intervals old. The third is for delays and for the drift of clocks.
@@ -165,7 +154,15 @@ def floor_at(wall: WallMs, knobs: Knobs) -> Stamp:
 
 
 class RowsByStamp:
-    """Indexes the rows of a room, so that a masked cursor needs no scan of them."""
+    """Indexes the rows of a room, so that a masked cursor needs no scan of them.
+
+    A shard's vector has the time of each origin's last write. A masked cursor goes only up to the
+    newest row that its watcher may see, or else to a *floor* that follows the clock. It never
+    covers more than the vector, so it resumes like any other.
+
+    Replicas send their vectors only with changes. Gateways therefore ask for those of quiet shards.
+    Otherwise a vector would stay below the floor, at the time of a hidden user's last write.
+    """
 
     __slots__ = ("_by_origin", "_rows", "_size")
 
@@ -209,11 +206,7 @@ class RowsByStamp:
         return None
 
 
-# Stores a gateway's copy of one room: its published state, and the pending changes.
-#
-# Each tick publishes the difference between the rows and the published state, which is the net
-# change. New subscribers get their snapshot on the same tick, after the diff for existing ones, so
-# all continue from the same state.
+# The room.
 
 UnreachableSince = Callable[[Row], WallMs | None]
 _LAST: Final = Stamp(STAMP_MAX)
@@ -433,7 +426,7 @@ class RoomView(TopicView):
         return (entry for entry in entries if entry.key not in hidden) if hidden else entries
 
     def masked(self, vector: VersionVector, hidden: Collection[str], floor: Stamp) -> VersionVector:
-        """Return the vector for the cursor of a watcher (`masked_cursors`)."""
+        """Return the vector for the cursor of a watcher (`RowsByStamp`)."""
         return self.by_stamp().masked(vector, hidden, floor) if hidden else vector
 
     def by_stamp(self) -> RowsByStamp:

@@ -1,4 +1,12 @@
-"""Schedules when the changes of topics are published."""
+"""Schedules when the changes of topics are published.
+
+Joins and updates are published on the next tick of the process. Other changes, such as leaves,
+wait for `gateway_tick_ms`, because a change that undoes them may be in flight: the user's next
+device, or a message from a gateway that was presumed dead.
+
+After a diff, a room rests for `gateway_tick_ms`, so a busy room costs each subscriber a bounded
+number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_MS`.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +17,17 @@ from typing import Final, TypeVar
 from crdt import Row
 from crdt.hlc import stamp_wall
 from presence_actors.core import limits
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.views import TopicView, UserView
 from presence_actors.core.ids import Topic, ZoneId, zone_of
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.vocabulary import Diff
 
 __all__ = ["TOPIC_WORK", "ChangeDelays", "PublishSchedule", "Sweeps"]
 
-# Schedules when the changes of topics are published.
-#
-# Joins and updates are published on the next tick of the process. Other changes, such as leaves,
-# wait for `gateway_tick_ms`, because a change that undoes them may be in flight: the user's next
-# device, or a message from a gateway that was presumed dead.
-#
-# After a diff, a room rests for `gateway_tick_ms`, so a busy room costs each subscriber a bounded
-# number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_MS`.
 
 #: The work of the tick of one topic, without its deliveries.
 TOPIC_WORK: Final = 5
@@ -35,8 +36,9 @@ TOPIC_WORK: Final = 5
 class PublishSchedule:
     """Tracks the topics with unpublished changes, and when each is due."""
 
-    def __init__(self, *, delay_ms: int) -> None:
-        self._delay_ms = delay_ms
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._delay_ms = context.knobs.gateway_tick_ms
         #: {topic: (when it is due, whether it has been delayed)}, in the order of the first change.
         self._due: dict[Topic, tuple[Instant, bool]] = {}
         #: The earliest time at which a topic may be due, or None if no topic waits.
@@ -47,20 +49,22 @@ class PublishSchedule:
     def __contains__(self, topic: Topic) -> bool:
         return topic in self._due
 
-    def add(self, view: TopicView, now: Instant, *, soon: bool = False) -> None:
+    def add(self, view: TopicView, *, soon: bool = False) -> None:
         """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone.
 
         A topic is delayed only once. Otherwise a room with constant leaves would never be due.
         """
         scheduled = self._due.get(view.topic)
+        now = self._context.now.instant
         if scheduled is None or not (soon or scheduled[1]):
             rest = view.published.rests_until if isinstance(view, RoomView) else now
             due = Instant(max(now if soon else now + self._delay_ms, rest))
             self._due[view.topic] = due, not soon
             self.at = min(self.at or due, due)
 
-    def hurry(self, topic: Topic, now: Instant) -> None:
+    def hurry(self, topic: Topic) -> None:
         """Make a topic due at once, regardless of any delay."""
+        now = self._context.now.instant
         self._due[topic] = now, True
         self.at = now
 
@@ -68,13 +72,15 @@ class PublishSchedule:
         """Remove a topic from the schedule."""
         self._due.pop(topic, None)
 
-    def note_published(self, view: RoomView, diff: Diff, now: Instant) -> None:
+    def note_published(self, view: RoomView, diff: Diff) -> None:
         """Let a room rest after a diff was sent to its subscribers."""
         is_burst = len(diff.joins) + len(diff.leaves) >= BURST_ENTRIES
+        now = self._context.now.instant
         view.published.rests_until = now + (BURST_DELAY_MS if is_burst else self._delay_ms)
 
-    def take(self, now: Instant) -> Iterator[Topic]:
+    def take(self) -> Iterator[Topic]:
         """Yield due topics in the order in which they changed. Those not taken stay due."""
+        now = self._context.now.instant
         if self.at is None or now < self.at:
             return
         limit = limits.WORK_PER_TICK // TOPIC_WORK
@@ -88,37 +94,35 @@ class PublishSchedule:
             self.at = min(self._due.values())[0] if self._due else None
 
 
-# Visits large collections a slice at a time, so that no tick is long.
-
 Item = TypeVar("Item")
 
 
 class Sweeps:
-    """Runs sweeps one after the other. Each visits the items that exist when it begins.
+    """Visits large collections a slice at a time, so that no tick is long.
 
+    Sweeps run one after the other. Each visits the items that exist when it begins.
     A sweep that is added again while it runs is finished first, so constant changes starve no item.
     """
 
     def __init__(self) -> None:
         self._waiting: dict[Hashable, Iterator[int]] = {}
         self._running: Iterator[int] | None = None
-        self._now = Now(Instant(0), WallMs(0))
         #: Whether a sweep is unfinished.
         self.is_due = False
 
-    def add(self, key: Hashable, items: Iterable[Item], visit: Callable[[Item, Now], int]) -> None:
+    def add(self, key: Hashable, items: Iterable[Item], visit: Callable[[Item], int]) -> None:
         """Queue a sweep, unless one with this key waits. `visit` returns the work that it did."""
         if key not in self._waiting:
             self._waiting[key] = self._steps(items, visit)
             self.is_due = True
 
-    def _steps(self, items: Iterable[Item], visit: Callable[[Item, Now], int]) -> Iterator[int]:
+    def _steps(self, items: Iterable[Item], visit: Callable[[Item], int]) -> Iterator[int]:
         for item in list(items):
-            yield visit(item, self._now)
+            yield visit(item)
 
-    def run(self, now: Now) -> None:
+    def run(self) -> None:
         """Do the work of one tick."""
-        self._now, left = now, limits.WORK_PER_TICK
+        left = limits.WORK_PER_TICK
         while self._running is not None or self._waiting:
             if self._running is None:
                 self._running = self._waiting.pop(next(iter(self._waiting)))
@@ -130,14 +134,13 @@ class Sweeps:
         self.is_due = False
 
 
-# Measures the time from a change's stamp at its replica to its frame for subscribers.
-#
-# Each tick of a topic measures at most one row: the first that arrived for it. The row counts only
-# if the tick changes what subscribers see of it. A row that was merely announced again does not.
-
-
 class ChangeDelays:
-    """The delays of the changes that a gateway has published."""
+    """Measures the time from a change's stamp at its replica to its frame for subscribers.
+
+    Each tick of a topic measures at most one row: the first that arrived for it. The row counts
+    only if the tick changes what subscribers see of it. A row that was merely announced again does
+    not.
+    """
 
     def __init__(self, zone: ZoneId) -> None:
         #: By the zone in which the change was made.

@@ -1,4 +1,8 @@
-"""Computes each user's status, and sends its changes to the watchers."""
+"""Computes what clients are told about a topic, and sends each user's status to its watchers.
+
+`TopicReporter` derives a status, the completeness of a room and cursors from a view and its shard.
+`Audiences` publishes the statuses, and `IntentExpiry` schedules those that change by time alone.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,7 @@ import msgspec
 from crdt import Row, VersionVector
 from presence_actors.config import FOREVER_MS
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.views import (
     NO_BLOCKS,
@@ -22,12 +27,12 @@ from presence_actors.core.gateway.topics.views import (
 )
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
-from presence_actors.core.ids import ConnectionId, Namespace, NodeId, Topic, UserId, user_topic
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.ids import ConnectionId, Namespace, Topic, UserId, user_topic
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
-from presence_actors.core.shared.lease import Agenda, LeaseTable
+from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import OnRule, fold_user, intent_expiry
 from presence_actors.core.values import Goodbye, overdue_since
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
@@ -42,19 +47,16 @@ __all__ = [
     "set_apart",
 ]
 
-# Schedules the moments at which intents with an `until`, and last-seen times, expire.
-
 
 class IntentExpiry:
-    """Schedules a tick for each watched user's topic when the user's intent expires."""
+    """Schedules a tick for each watched user's topic when an intent or a last seen expires."""
 
-    __slots__ = ("_expiries", "_last_seen_ms")
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._last_seen_ms = context.knobs.last_seen_ms
+        self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
 
-    def __init__(self, agenda: Agenda, last_seen_ms: int) -> None:
-        self._last_seen_ms = last_seen_ms
-        self._expiries: LeaseTable[Topic] = LeaseTable(agenda)
-
-    def note(self, view: TopicView, now: Now, instead: Goodbye | None = None) -> None:
+    def note(self, view: TopicView, instead: Goodbye | None = None) -> None:
         """Schedule the topic for the expiry of its current intent, if there is one.
 
         Call this as soon as the intent arrives. Otherwise it may expire before the next tick, and
@@ -62,26 +64,27 @@ class IntentExpiry:
         set back. The goodbye that a block shows `instead` may have a text that expires, too.
         """
         records = view.rows[DURABLE]
+        now = self._context.now
         own = intent_expiry(records.values(), now.wall) if records else None
         for until in (own, None if instead is None else instead.until):
             if until is not None and until > now.wall:
-                self._schedule(view.topic, until, now)
+                self._schedule(view.topic, until)
 
-    def aged(self, topic: Topic, status: StatusFrame, now: Now) -> StatusFrame:
+    def aged(self, topic: Topic, status: StatusFrame) -> StatusFrame:
         """Return a status without an expired last seen, or schedule the topic for that expiry.
 
         Only the frame counts, so the time that is shown for a hidden user expires like any other.
         """
         if status.last_seen is None or self._last_seen_ms >= FOREVER_MS:
             return status
-        if now.wall - status.last_seen >= self._last_seen_ms:
+        if self._context.now.wall - status.last_seen >= self._last_seen_ms:
             return msgspec.structs.replace(status, last_seen=None, reason=None)
-        self._schedule(topic, status.last_seen + self._last_seen_ms, now)
+        self._schedule(topic, status.last_seen + self._last_seen_ms)
         return status
 
-    def _schedule(self, topic: Topic, wall: int, now: Now) -> None:
+    def _schedule(self, topic: Topic, wall: int) -> None:
         """Keep the earliest moment. Its tick schedules the next."""
-        due = Instant(now.instant + wall - now.wall)
+        due = self._context.instant_of(wall)
         self._expiries.renew(topic, min(due, self._expiries.expiry_of(topic) or due))
 
     def release(self, topic: Topic) -> None:
@@ -92,12 +95,9 @@ class IntentExpiry:
         """Return when the next topic is due."""
         return self._expiries.deadline()
 
-    def take(self, now: Now) -> list[Topic]:
+    def take(self) -> list[Topic]:
         """Return the next topics where an intent may have expired."""
-        return self._expiries.take_expired(now.instant, at_most=DUE_AT_ONCE)
-
-
-# Computes a user's status, the completeness of a room, and cursors, from a topic and its shard.
+        return self._expiries.take_expired(self._context.now.instant, at_most=DUE_AT_ONCE)
 
 
 def marked(status: StatusFrame, since: WallMs | None) -> StatusFrame:
@@ -110,42 +110,38 @@ def marked(status: StatusFrame, since: WallMs | None) -> StatusFrame:
 class TopicReporter:
     """Describes topics to subscribers and queries. `hidden` is from the watcher's blocks."""
 
-    def __init__(self, node: NodeId, upstreams: Upstreams, intent_expiry: IntentExpiry) -> None:
-        self._node = node
+    def __init__(self, context: Context, upstreams: Upstreams, intent_expiry: IntentExpiry) -> None:
+        self._context = context
         self._upstreams = upstreams
         self._intent_expiry = intent_expiry
 
     def status(
-        self,
-        view: UserView,
-        now: Now,
-        hidden: Hidden = NO_BLOCKS.hidden,
-        *,
-        on_rule: OnRule | None = None,
+        self, view: UserView, hidden: Hidden = NO_BLOCKS.hidden, *, on_rule: OnRule | None = None
     ) -> StatusFrame:
         """Return the user's status without the mark of doubt, and schedule the intent's expiry."""
         user = view.user
-        self._intent_expiry.note(view, now, hidden.get(user))
+        self._intent_expiry.note(view, hidden.get(user))
         entries, durable = view.rows
         upstream = self._upstream(view)
+        now = self._context.now
         status = fold_user(
             user,
             entries.values(),
             durable.values(),
             doubt=lambda row: self._unreachable_since(upstream, row),
-            is_synced=view.loaded and upstream.knows_absence,
+            is_synced=view.loaded and upstream.health.knows_absence,
             wall=now.wall,
             instead=hidden.get(user),
             on_rule=on_rule,
         )
-        return self._intent_expiry.aged(view.topic, status, now)
+        return self._intent_expiry.aged(view.topic, status)
 
-    def brief_status(self, view: UserView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> Status:
+    def brief_status(self, view: UserView, hidden: Hidden = NO_BLOCKS.hidden) -> Status:
         """Return `status`, or only its word if it has no details, whatever the reason for that."""
         if view.rows is NO_ROWS and view.user not in hidden:
-            is_known = view.loaded and self._upstreams.by_shard[view.shard].knows_absence
+            is_known = view.loaded and self._upstreams.by_shard[view.shard].health.knows_absence
             return UserStatus.OFFLINE if is_known else UserStatus.UNKNOWN
-        frame = self.status(view, now, hidden)
+        frame = self.status(view, hidden)
         return frame.status if frame == StatusFrame(user=frame.user, status=frame.status) else frame
 
     @property
@@ -162,10 +158,10 @@ class TopicReporter:
         upstream = self._upstream(view)
         return view.view_frame(
             (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
-            if upstream.has_unreachable or view.has_overdue
+            if upstream.health.has_unreachable or view.has_overdue
             else None,
             self._upstreams.silence.names,
-            is_synced=upstream.is_synced,
+            is_synced=upstream.health.is_synced,
             silent_since=self._upstreams.silence.since,
         )
 
@@ -174,7 +170,7 @@ class TopicReporter:
         if self._unreachable_since(upstream, row) is None:
             return False
         topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
-        return not self._upstreams.of(topic).was_synced
+        return not self._upstreams.of(topic).health.was_synced
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
         """Return the last contact with the origin or holder of an entry, if it is unreachable."""
@@ -183,9 +179,9 @@ class TopicReporter:
     def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
         if row.status and (lost_at := overdue_since(row.value)):
             return lost_at
-        if row.holder == self._node:
-            return upstream.outdated_since(row)
-        return upstream.unreachable_since(row)
+        if row.holder == self._context.node:
+            return upstream.health.outdated_since(row)
+        return upstream.health.unreachable_since(row)
 
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]
@@ -200,12 +196,6 @@ class TopicReporter:
         upstream = self._upstream(view)
         both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())
         return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))
-
-
-# Keeps the watchers of each user, and sends them the changes of the user's status.
-#
-# Watchers share one status and one frame. A watcher stands *apart* while it may see another status:
-# because the user is hidden from it, or because it arrived between a change and its tick.
 
 
 def frame_of(view: UserView, status: Status) -> StatusFrame:
@@ -235,14 +225,18 @@ def set_apart(view: UserView, connection: ConnectionId, status: Status) -> None:
 
 
 class Audiences:
-    """Computes statuses for watchers. `blocks` has the current blocks of the connections."""
+    """Computes statuses for watchers. `blocks` has the current blocks of the connections.
+
+    Watchers share one status and one frame. A watcher stands *apart* while it may see another
+    status: because the user is hidden from it, or because it arrived between a change and its tick.
+    """
 
     def __init__(self, reporter: TopicReporter, blocks: Mapping[ConnectionId, Blocks]) -> None:
         self._reporter = reporter
         self._blocks = blocks
 
     def add(
-        self, connection: ConnectionId, views: Iterable[UserView], now: Now, *, is_sweeping: bool
+        self, connection: ConnectionId, views: Iterable[UserView], *, is_sweeping: bool
     ) -> list[Status]:
         """Make a connection a watcher of these users, and return their present statuses.
 
@@ -253,7 +247,7 @@ class Audiences:
         for view in views:
             status, is_apart = view.status, bool(hidden) and view.user in hidden
             if is_apart or is_sweeping or view.is_outdated or not view.watchers:
-                status = self._reporter.brief_status(view, now, hidden)
+                status = self._reporter.brief_status(view, hidden)
                 is_apart = is_apart or (bool(view.watchers) and status != view.status)
             if is_apart:
                 set_apart(view, connection, status)
@@ -263,7 +257,7 @@ class Audiences:
             statuses.append(status)
         return statuses
 
-    def publish(self, view: UserView, now: Now, *, is_early: bool) -> list[Deliver]:
+    def publish(self, view: UserView, *, is_early: bool) -> list[Deliver]:
         """Return the frames for the watchers that see a change of the user's status.
 
         A tick `is_early` if the user gets it ahead of others for having entries. It does not turn
@@ -273,7 +267,7 @@ class Audiences:
         frames: list[Deliver] = []
         if not (view.watchers or view.apart):
             return frames
-        before, status = view.status, self._reporter.brief_status(view, now)
+        before, status = view.status, self._reporter.brief_status(view)
         if is_early and view.watchers and _is_absent(before) and _is_absent(status):
             status = before
         if view.watchers and status != before:
@@ -282,7 +276,7 @@ class Audiences:
         for connection, sent in apart.items() if apart else ():
             own, hidden = status, self._blocks.get(connection, NO_BLOCKS).hidden
             if view.user in hidden:
-                own = sent if is_early else self._reporter.brief_status(view, now, hidden)
+                own = sent if is_early else self._reporter.brief_status(view, hidden)
                 set_apart(view, connection, own)
             else:
                 insort(view.watchers, connection)

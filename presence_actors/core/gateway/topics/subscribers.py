@@ -1,4 +1,4 @@
-"""The subscribers of one room."""
+"""The subscribers of one room, by what each of them receives."""
 
 from __future__ import annotations
 
@@ -28,8 +28,6 @@ __all__ = [
     "keep_pending",
     "take_pending",
 ]
-
-# The subscribers of one room, by what each of them receives.
 
 
 class PendingSubscriber:
@@ -171,18 +169,18 @@ def keep_pending(
     return {one: pending.pop(one) for one in new}
 
 
-# Tracks subscribers that resumed from a cursor and may be ahead of this gateway.
-#
-# Such a subscriber may have received rows at another gateway that have not arrived here yet. It
-# must not receive them twice, and it needs the leaves of entries that this gateway never published.
-
 _NEVER: Final = WallMs(0)
 _LAST: Final = Stamp(STAMP_MAX)
 _NOTHING: Final = VersionVector()
 
 
 class ResumedSubscribers:
-    """The subscribers of one topic that may be ahead."""
+    """The subscribers of one room that resumed from a cursor, and may be ahead of this gateway.
+
+    Such a subscriber may have received rows at another gateway that have not arrived here yet. It
+    must not receive them twice, and it needs the leaves of entries that this gateway never
+    published.
+    """
 
     __slots__ = (
         "_ahead",

@@ -1,4 +1,9 @@
-"""Merges the changes from replicas into views, and publishes them."""
+"""Merges the changes from replicas into topic views, and publishes them to subscribers.
+
+Changes accumulate until a tick on which their topic is due (`schedule`). That tick produces at most
+one frame of each kind, encoded once for all subscribers. A change that concerns many topics, such
+as a silence, reaches them in slices (`Sweeps`).
+"""
 
 from __future__ import annotations
 
@@ -8,10 +13,9 @@ from functools import partial, reduce
 import msgspec
 
 from crdt import Row, VersionVector
-from presence_actors.config import Knobs
 from presence_actors.core import limits
 from presence_actors.core.effects import Deliver, Mark
-from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.room_frames import (
     COUNT_INTERVAL_MS,
     MaskedTick,
@@ -19,7 +23,6 @@ from presence_actors.core.gateway.topics.room_frames import (
     diffs_by_cursor,
     filter_diff,
     first_counts,
-    frames_for_resumed,
     is_warned,
     leaves_for_waiting,
     mask_subscriber,
@@ -47,7 +50,6 @@ from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
-    NodeId,
     ShardId,
     Topic,
     UserId,
@@ -55,23 +57,18 @@ from presence_actors.core.ids import (
     user_topic,
     zone_of,
 )
-from presence_actors.core.instants import Instant, Now, WallClock, WallMs
+from presence_actors.core.instants import Instant, WallClock, WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_cursor, write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
-from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.values import FOR_ALL, LAST_SEEN_KEY
 from presence_actors.core.vocabulary import Diff, KeyRange, Quality, ViewFrame
 
-__all__ = ["StreamCursors", "Subscriptions", "cursor_of", "mark_for"]
+__all__ = ["StreamCursors", "Subscriptions"]
 
-# Merges the changes from replicas into topic views, and publishes them to subscribers.
-#
-# Changes accumulate until a tick on which their topic is due (`publish_schedule`). That tick
-# produces at most one frame of each kind, encoded once for all subscribers. A change that concerns
-# many topics, such as a silence, reaches them in slices (`sweeps`).
 
 #: Changes are the most urgent work, so they get this many shares of a tick.
 _PUBLISH_SHARES = 4
@@ -80,8 +77,8 @@ _PUBLISH_SHARES = 4
 class Subscriptions(TopicTable):
     """Keeps the views of the table up to date, and their subscribers."""
 
-    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
-        super().__init__(node, upstreams, knobs, agenda)
+    def __init__(self, context: Context, upstreams: Upstreams) -> None:
+        super().__init__(context, upstreams)
         #: Sweeps over the topics with entries, and after those, over all users.
         self._sweeps, self._later_sweeps = Sweeps(), Sweeps()
         #: The users that wait for a tick only because the first kind of sweep has visited them.
@@ -89,26 +86,26 @@ class Subscriptions(TopicTable):
         self._clock = WallClock()
         #: The users with sessions here whose records may apply differently since the last tick.
         self._reviewed: list[UserView] = []
-        self.schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
+        self.schedule = PublishSchedule(context)
         #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
         self._withheld: dict[ShardId, dict[Topic, bool]] = {}
         #: Topics that have ticked since the last `take_ticked`.
         self._ticked: dict[Topic, None] = {}
         #: The forgotten users. `ForgottenUsers` keeps their rows out of the views.
         self.markers = Markers()
-        self._resumed = ResumedTopics(upstreams, knobs, agenda)
+        self._resumed = ResumedTopics(context, upstreams)
         #: Topics that published a count less than a second ago.
-        self._counting: LeaseTable[Topic] = LeaseTable(agenda)
+        self._counting: LeaseTable[Topic] = LeaseTable(context.agenda)
         #: Topics with a count that waits for one masked subscriber.
-        self._masked_counts: LeaseTable[Topic] = LeaseTable(agenda)
+        self._masked_counts: LeaseTable[Topic] = LeaseTable(context.agenda)
         #: Topics with subscribers that wait for them to load.
-        self._loading: LeaseTable[Topic] = LeaseTable(agenda)
+        self._loading: LeaseTable[Topic] = LeaseTable(context.agenda)
         #: The blocks of all and only the connections of users that ever had one.
         self.blocks: dict[ConnectionId, Blocks] = {}
         self.audiences = Audiences(self.reporter, self.blocks)
         self.deliveries = 0
         self.frames = 0
-        self.delays = ChangeDelays(zone_of(node))
+        self.delays = ChangeDelays(zone_of(context.node))
 
     @property
     def is_sweeping(self) -> bool:
@@ -137,7 +134,6 @@ class Subscriptions(TopicTable):
         topic: Topic,
         connection: ConnectionId,
         cursor: VersionVector | None,
-        now: Now,
         *,
         counts: bool = False,
         once: bool = False,
@@ -150,15 +146,12 @@ class Subscriptions(TopicTable):
         subscriber is paused after it has been sent the state.
         """
         view = self.want_room(topic)
-        until = Instant(now.instant + self._knobs.snapshot_wait_ms)
+        until = self._context.after(self._context.knobs.snapshot_wait_ms)
+        now = self._context.now
         if cursor:
-            upstream, grace = self._upstream(view), self._upstreams.restart_grace
+            health, grace = self._upstream(view).health, self._upstreams.restart_grace
             grace.note_start(WallMs(min(map(started_wall, cursor.origins()))))
-            if (
-                upstream.cut_off
-                or not upstream.reach.ready
-                or grace.are_expected(upstream.began, now)
-            ):
+            if health.cut_off or not health.reach.ready or grace.are_expected(health.began):
                 until = now.instant  # The client takes its room as complete until it is warned.
         pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         pending.warned = is_warned(view, connection)
@@ -173,23 +166,27 @@ class Subscriptions(TopicTable):
             self._loading.renew(topic, until)
         view.reach_changed |= self.is_sweeping
         if view.loaded:
-            self._touch(view, now)
+            self._touch(view)
 
     def set_blocks(
-        self, connection_id: ConnectionId, connection: Connection, blocks: Blocks, now: Now
+        self,
+        connection: ConnectionId,
+        blocks: Blocks,
+        users: Iterable[UserView],
+        rooms: Iterable[Topic],
     ) -> None:
         """Hide users from a client in the topics that it has subscribed to, from the next tick."""
-        self.blocks.pop(connection_id, None)
+        self.blocks.pop(connection, None)
         if blocks is not NO_BLOCKS:
-            self.blocks[connection_id] = blocks
-        for user in connection.friends.views.values():
-            is_affected = user.user in blocks.hidden or connection_id in (user.apart or ())
-            if is_affected and (sent := remove_watcher(user, connection_id)) is not None:
-                set_apart(user, connection_id, sent)
-                self._touch(user, now)
-        for room in map(self.want_room, connection.rooms):
-            if mask_subscriber(room, connection_id, blocks.hidden):
-                self._touch(room, now)
+            self.blocks[connection] = blocks
+        for user in users:
+            is_affected = user.user in blocks.hidden or connection in (user.apart or ())
+            if is_affected and (sent := remove_watcher(user, connection)) is not None:
+                set_apart(user, connection, sent)
+                self._touch(user)
+        for room in map(self.want_room, rooms):
+            if mask_subscriber(room, connection, blocks.hidden):
+                self._touch(room)
 
     def pause(self, topic: Topic, connection: ConnectionId) -> None:
         """Stop sending a topic to a client until it subscribes again."""
@@ -200,7 +197,7 @@ class Subscriptions(TopicTable):
         if warned:
             view.subscribers.warned[connection] = None
 
-    def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+    def refresh_paused(self, topic: Topic, connection: ConnectionId) -> None:
         """Send a paused subscriber a snapshot, if the topic has changed since its last one.
 
         One with blocks always gets it. Otherwise it would learn that a hidden user has changed.
@@ -210,18 +207,18 @@ class Subscriptions(TopicTable):
             view.subscribers.paused[connection] != view.published.version
             or self.blocks.get(connection, NO_BLOCKS).hidden
         ):
-            self.subscribe(topic, connection, None, now, once=True)
+            self.subscribe(topic, connection, None, once=True)
 
-    def unsubscribe(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+    def unsubscribe(self, topic: Topic, connection: ConnectionId) -> None:
         """Remove a subscriber from a room."""
         view = self.room(topic)
         if view is not None:
             view.drop(connection)
-            self.settle(view, now)
+            self.settle(view)
 
     # Changes from replicas.
 
-    def merge(self, upstream: Upstream, changed: Changed, now: Now) -> list[UserView]:
+    def merge(self, upstream: Upstream, changed: Changed) -> list[UserView]:
         """Merge rows. Return the users that got records or end requests, or loaded while pinned.
 
         A batch is published only after its last part, because no cursor covers it until then.
@@ -229,11 +226,11 @@ class Subscriptions(TopicTable):
         """
         user_views: dict[Topic, UserView] = {}
         if changed.gone or changed.full_resync or upstream.progress.has_lapsed:
-            self._take_gone(upstream, changed, now)
+            self._take_gone(upstream, changed)
         for row in changed.durable:
-            self._invisible.merge(row, now)
+            self._invisible.merge(row)
         if any(row.holder == FOR_ALL for row in changed.durable):
-            self._update_visibility(now)
+            self._update_visibility()
         #: {changed topic: whether it had only joins and updates}.
         dirty = self._withheld.pop(upstream.shard, None) or {}
         for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
@@ -242,27 +239,27 @@ class Subscriptions(TopicTable):
                 if view is None or not view.merge(which, row):
                     continue
                 self._hold_back(upstream, view, dirty, is_live=row.status > 0)
-                if upstream.reach.ready:  # A replica that is syncing sends old rows.
+                if upstream.health.reach.ready:  # A replica that is syncing sends old rows.
                     self.delays.note_merged(view, row)
-                if isinstance(view, UserView) and self._note_user_row(view, which, row, now):
+                if isinstance(view, UserView) and self._note_user_row(view, which, row):
                     user_views[view.topic] = view
         for view in self._take_loaded(upstream, changed) if changed.loaded else ():
             self._hold_back(upstream, view, dirty, is_live=False)
             if isinstance(view, UserView) and view.pins:
                 user_views[view.topic] = view
-        self._schedule_all(upstream.shard, dirty, now, is_complete=not changed.more)
+        self._schedule_all(upstream.shard, dirty, is_complete=not changed.more)
         if changed.reach is not None:
             self._take_reach(upstream, changed.reach)
         return list(user_views.values())
 
-    def _note_user_row(self, view: UserView, which: int, row: Row, now: Now) -> bool:
+    def _note_user_row(self, view: UserView, which: int, row: Row) -> bool:
         """Record a new row of a user, and return whether it may concern the user's sessions."""
         if which == PRESENCE:
             self._shards[view.shard].with_entries[view.topic] = view
             return is_end_request(row)
         if row.key[2] == LAST_SEEN_KEY:
             return False
-        self._intent_expiry.note(view, now)
+        self._intent_expiry.note(view)
         return True
 
     def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[View]:
@@ -278,40 +275,38 @@ class Subscriptions(TopicTable):
             elif view.pins or (not incremental and (view.watchers or view.apart)):
                 yield view
 
-    def _schedule_all(
-        self, shard: ShardId, dirty: dict[Topic, bool], now: Now, *, is_complete: bool
-    ) -> None:
+    def _schedule_all(self, shard: ShardId, dirty: dict[Topic, bool], *, is_complete: bool) -> None:
         if not is_complete:
             self._withheld[shard] = dirty
         for topic, all_live in dirty.items() if is_complete else ():
             if topic in self._views:
-                self.schedule.add(self._views[topic], now.instant, soon=all_live)
-        self._resumed.note_vectors(shard, now)
+                self.schedule.add(self._views[topic], soon=all_live)
+        self._resumed.note_vectors(shard)
 
     def _take_reach(self, upstream: Upstream, reach: Reach) -> None:
-        before = upstream.reach
-        if reach.ready and not upstream.was_synced:
+        before = upstream.health.reach
+        if reach.ready and not upstream.health.was_synced:
             self.review_rooms()  # Their entries of this shard's users may have been withheld.
         upstream.note_reach(reach)
         # Subscribers see nothing of the members, and a move changes them in all shards at once.
         if reach != msgspec.structs.replace(before, members=reach.members):
             self.review_shard(upstream.shard, absent_too=before.ready != reach.ready)
 
-    def _update_visibility(self, now: Now) -> None:
+    def _update_visibility(self) -> None:
         """Schedule the topics of users that became visible or invisible.
 
         All these topics wait as long for their tick as they would after a real leave.
         """
-        for namespace, users in self._invisible.take_changed(now).items():
+        for namespace, users in self._invisible.take_changed().items():
             own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
-            self.review(own, now)
+            self.review(own)
             visit = partial(self._mark_users, f"{namespace}/", users)
             for shard, views in enumerate(self._shards):
                 self._sweeps.add((visit, shard), views.rooms.values(), visit)
 
-    def _mark_users(self, prefix: str, users: Collection[str], view: RoomView, now: Now) -> int:
+    def _mark_users(self, prefix: str, users: Collection[str], view: RoomView) -> int:
         if view.topic.startswith(prefix) and view.mark_users(users):
-            self._touch(view, now)
+            self._touch(view)
         return 1 + len(view.rows[PRESENCE]) // ROWS_PER_WORK
 
     def _hold_back(
@@ -326,9 +321,10 @@ class Subscriptions(TopicTable):
             view.published.vector = upstream.progress.before
         dirty[view.topic] = is_live and dirty.get(view.topic, True)
 
-    def _take_gone(self, upstream: Upstream, changed: Changed, now: Now) -> None:
+    def _take_gone(self, upstream: Upstream, changed: Changed) -> None:
         """Remove the rows that are gone without a tombstone."""
-        forgotten = upstream.progress.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
+        horizon = WallMs(self._context.now.wall - self._context.knobs.horizon_ms)
+        forgotten = upstream.progress.take_forgotten(horizon)
         candidates = self._shards[upstream.shard].with_entries.values() if forgotten else ()
         affected = [view for view in candidates if view.forget_origins(forgotten)]
         for row in changed.gone:
@@ -342,25 +338,25 @@ class Subscriptions(TopicTable):
                 )
                 affected.append(self._views[topic])
         for view in affected:
-            self._touch(view, now, upstream.progress.before)
+            self._touch(view, upstream.progress.before)
 
-    def merge_late(self, row: Row, now: Now) -> None:
+    def merge_late(self, row: Row) -> None:
         """Merge a row of the presence map that was held back, and publish the result."""
         view = self._views.get(Topic(row.key[0]))
         if view is not None and view.merge(PRESENCE, row):
-            self._touch(view, now)
+            self._touch(view)
 
-    def drop_rows(self, view: View, which: int, rows: list[Row], now: Now) -> None:
+    def drop_rows(self, view: View, which: int, rows: list[Row]) -> None:
         """Remove stored rows of a topic without tombstones, and publish the result."""
         for row in rows:
             view.forget(row, which)
         if rows:
-            self._touch(view, now)
+            self._touch(view)
 
-    def drop_erased_intents(self, now: Now) -> None:
+    def drop_erased_intents(self) -> None:
         """Stop treating forgotten users as invisible."""
         for row in [*filter(self.markers.erases, self._invisible.intents)]:
-            self._invisible.drop(row, now)
+            self._invisible.drop(row)
 
     # Changes of reach.
 
@@ -376,22 +372,22 @@ class Subscriptions(TopicTable):
         for shard, views in enumerate(self._shards):
             self._sweeps.add(("rooms", shard), views.rooms.values(), self._review)
 
-    def review(self, topics: Iterable[Topic], now: Now) -> None:
+    def review(self, topics: Iterable[Topic]) -> None:
         """Publish those of these topics again that are in use."""
         for view in self._existing(topics):
-            self._review(view, now)
+            self._review(view)
 
-    def _review(self, view: View, now: Now) -> int:
-        self._touch(view, now)
+    def _review(self, view: View) -> int:
+        self._touch(view)
         if isinstance(view, RoomView):
             view.reach_changed = True
         return TOPIC_WORK + len(view.rows[PRESENCE]) // ROWS_PER_WORK
 
-    def _review_early(self, view: View, now: Now) -> int:
+    def _review_early(self, view: View) -> int:
         if view.topic in self._early:
             return 1
         is_early = isinstance(view, UserView) and not view.is_outdated
-        work = self._review(view, now)
+        work = self._review(view)
         if is_early and self._views.get(view.topic) is view:
             self._early.add(view.topic)
         return work
@@ -402,71 +398,73 @@ class Subscriptions(TopicTable):
             self._early.remove(view.topic)
             self.schedule.drop(view.topic)  # It takes its turn like any other user.
 
-    def _review_user(self, view: UserView, now: Now) -> int:
-        self._touch(view, now)
+    def _review_user(self, view: UserView) -> int:
+        self._touch(view)
         if not view.pins:
             return TOPIC_WORK
-        self._intent_expiry.note(view, now)
+        self._intent_expiry.note(view)
         self._reviewed.append(view)
         return 2 * TOPIC_WORK
 
-    def _touch(self, view: View, now: Now, vector: VersionVector | None = None) -> None:
+    def _touch(self, view: View, vector: VersionVector | None = None) -> None:
         if self._views.get(view.topic) is not view:
             return  # It was closed after a sweep began.
         if isinstance(view, UserView):
             self._note_outdated(view)
         elif not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector
-        self.schedule.add(view, now.instant)
+        self.schedule.add(view)
 
-    # Ticks.
+    # Timers.
 
-    def deadline(self, now: Instant) -> Instant | None:
+    def deadline(self) -> Instant | None:
         """Return the time of the next sweep or timer. `schedule` has that of the next changes."""
         if self.is_sweeping or self._chores.is_due:
-            return now
+            return self._context.now.instant
         tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
         return earliest_deadline(*tables, self._masked_counts, self._resumed, self._invisible)
 
-    def run_due(self, now: Now) -> None:
+    def run_due(self) -> None:
         """Handle the deadlines that are due."""
-        self._update_visibility(now)
+        self._update_visibility()
+        now = self._context.now
         for upstream in self._upstreams if self._clock.was_set(now) else ():
-            self.review_shard(
-                upstream.shard, absent_too=True
-            )  # Intents may expire, or apply again.
-        for topic in self._intent_expiry.take(now):
-            self._review_user(self.want_user(topic), now)
-        for topic in self._tidy(now):
+            # Intents may expire, or apply again.
+            self.review_shard(upstream.shard, absent_too=True)
+        for topic in self._intent_expiry.take():
+            self._review_user(self.want_user(topic))
+        for topic in self._tidy():
             self.delays.drop(topic)
             self._early.discard(topic)
             self.schedule.drop(topic)
             self._loading.release(topic)
-        for shard, rooms in self._resumed.take_due(now):
+        for shard, rooms in self._resumed.take_due():
             self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
         for counts in (self._counting, self._masked_counts):
             for view in self._existing(counts.take_expired(now.instant)):
-                self._touch(view, now)
+                self._touch(view)
         for topic in self._loading.take_expired(now.instant):
-            self.schedule.hurry(topic, now.instant)
+            self.schedule.hurry(topic)
 
-    def _look_at_resumed(self, view: RoomView, now: Now) -> int:
+    def _look_at_resumed(self, view: RoomView) -> int:
         if self._resumed.is_still_ahead(view):
-            self._touch(view, now)
+            self._touch(view)
         return 4 * TOPIC_WORK
 
-    def sweep(self, now: Now) -> list[UserView]:
+    def sweep(self) -> list[UserView]:
         """Advance the sweeps. Return the pinned users whose records may now apply differently."""
         if self._sweeps.is_due:
-            self._sweeps.run(now)
+            self._sweeps.run()
         if self._later_sweeps.is_due and not self._sweeps.is_due:
-            self._later_sweeps.run(now)
+            self._later_sweeps.run()
         if self._chores.is_due:
-            self._chores.run(now)
+            self._chores.run()
         reviewed, self._reviewed = self._reviewed, []
         return reviewed
 
-    def publish(self, now: Now) -> list[Deliver]:
+    # Publishing.
+
+    def publish(self) -> list[Deliver]:
         """Run the ticks of the topics that are due, and return the frames for subscribers.
 
         Statuses go first. Otherwise the order would tell a user who hides from one who leaves.
@@ -474,13 +472,13 @@ class Subscriptions(TopicTable):
         statuses: list[Deliver] = []
         others: list[Deliver] = []
         left = _PUBLISH_SHARES * limits.WORK_PER_TICK
-        for topic in self.schedule.take(now.instant):
+        for topic in self.schedule.take():
             view, self._ticked[topic] = self._views[topic], None
-            for frame in self._tick(view, now):
+            for frame in self._tick(view):
                 (statuses if isinstance(view, UserView) else others).append(frame)
                 self.deliveries += len(frame.connections)
                 left -= TOPIC_WORK + len(frame.connections)
-            self.delays.note_ticked(view, now.wall)
+            self.delays.note_ticked(view, self._context.now.wall)
             if left <= 0:
                 break
         self.frames += len(statuses) + len(others)
@@ -491,29 +489,30 @@ class Subscriptions(TopicTable):
         ticked, self._ticked = self._ticked, {}
         return list(ticked)
 
-    def _tick(self, view: View, now: Now) -> Iterable[Deliver]:
+    def _tick(self, view: View) -> Iterable[Deliver]:
         if isinstance(view, UserView):
             is_early = view.topic in self._early
             self._early.discard(view.topic)
-            return self.audiences.publish(view, now, is_early=is_early)
+            return self.audiences.publish(view, is_early=is_early)
         if not view.subscribers.masks:
-            return self._tick_room(view, now)
-        may_count, floor = view.topic not in self._counting, self.cursor_floor(now)
+            return self._tick_room(view)
+        may_count, floor = view.topic not in self._counting, self.cursor_floor()
+        now = self._context.now
         tick = MaskedTick(view, self.reporter, now.instant, floor, may_count=may_count)
-        frames = tick.apply(self._tick_room(view, now))
+        frames = tick.apply(self._tick_room(view))
         if tick.waiting_counts:
             self._masked_counts.renew(view.topic, min(tick.waiting_counts.values()))
         return frames
 
-    def _tick_room(self, view: RoomView, now: Now) -> Iterator[Deliver]:
+    def _tick_room(self, view: RoomView) -> Iterator[Deliver]:
         live, upstream = list(view.subscribers.live), self._upstream(view)
         diff = view.take_diff()
         if live and diff is not None:
-            self.schedule.note_published(view, diff, now.instant)
+            self.schedule.note_published(view, diff)
         # Every diff carries a cursor. With an older cursor, a client that resumes would receive
         # entries again, and from a lagging replica in an older state.
         ours = upstream.progress.vectors[PRESENCE]
-        if diff is not None and view.has_only_diffs and not upstream.has_unreachable:
+        if diff is not None and view.has_only_diffs and not upstream.health.has_unreachable:
             if live:
                 cursor = write_shard_cursor(view.shard, ours)
                 yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
@@ -521,8 +520,7 @@ class Subscriptions(TopicTable):
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        caught_up = self._resumed.caught_up(view, ours)
-        yield from frames_for_resumed(view, upstream, caught_up, now, *self._resumed.waits_ms())
+        yield from self._resumed.frames(view, upstream)
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:
@@ -530,22 +528,22 @@ class Subscriptions(TopicTable):
                 yield from view_frames_for_counts(view, frame, before=view.published.view)
             view.published.view = frame
             view.reach_changed = False
-        yield from self._counts(view, now)
-        yield from self._first_frames(view, view.published.view, now)
+        yield from self._counts(view)
+        yield from self._first_frames(view, view.published.view)
         if view.subscribers.pending and self.is_authoritative(view):
             yield from leaves_for_waiting(view, diff)
 
-    def _counts(self, view: RoomView, now: Now) -> Iterator[Deliver]:
+    def _counts(self, view: RoomView) -> Iterator[Deliver]:
         """Yield a changed count for counts-only subscribers, at most once per second."""
         if not view.subscribers.counts_only or view.topic in self._counting:
             return
         count = view.count()
         if count != view.published.count:
             view.published.count = count
-            self._counting.renew(view.topic, Instant(now.instant + COUNT_INTERVAL_MS))
+            self._counting.renew(view.topic, self._context.after(COUNT_INTERVAL_MS))
             yield Deliver(list(view.subscribers.counts_only), count)
 
-    def _first_frames(self, view: RoomView, frame: ViewFrame, now: Now) -> Iterator[Deliver]:
+    def _first_frames(self, view: RoomView, frame: ViewFrame) -> Iterator[Deliver]:
         """Yield the first frames for pending subscribers.
 
         A client that resumes treats an entry that a snapshot lacks as gone. Until the upstream is
@@ -553,7 +551,7 @@ class Subscriptions(TopicTable):
         lose, and gets those that are present so far.
         """
         is_starting = frame.quality == Quality.STARTING
-        fresh = self._take_pending(view, all_of_them=not is_starting, now=now)
+        fresh = self._take_pending(view, all_of_them=not is_starting)
         if is_starting:
             if fresh:
                 yield Deliver(list(fresh), frame)
@@ -561,43 +559,46 @@ class Subscriptions(TopicTable):
                 view.subscribers.pending, fresh, is_synced=self.is_authoritative(view)
             )
         if view.defer_excess_ranges(fresh):
-            self._touch(view, now)
+            self._touch(view)
         if not fresh:
             return
         is_partial = frame.quality != Quality.COMPLETE
         recipients = [one for one, pending in fresh.items() if is_partial or pending.warned]
         yield from view_frames(view, recipients, frame)
-        newest = WallMs(now.wall + self._knobs.drift_ms_max)
         yield from first_counts(view, fresh)
         need_snapshot: list[ConnectionId] = []
         for connection, pending in fresh.items():
-            theirs, keys = pending.cursor, view.subscribers.ranges.get(connection)
-            blocks = self.blocks.get(connection, NO_BLOCKS)
-            resumed = self.resumption(view, theirs, now, blocks.hidden, checked=True)
-            if resumed is None or not blocks.may_resume(theirs or VersionVector()):
+            diff = self._resume(view, connection, pending)
+            if diff is None:
                 need_snapshot.append(connection)
             else:
-                diff, advanced = resumed
-                diff = msgspec.structs.replace(
-                    diff, leaves=[*diff.leaves, *view.invisible_leaves()]
-                )
-                view.resumed.add(
-                    connection, advanced, newest, diff.leaves, covered=theirs or advanced
-                )
-                self._resumed.note(view, now)
-                after = self.reporter.cursor(view, advanced, keys)
-                diff = msgspec.structs.replace(filter_diff(diff, keys), cursor=after)
                 yield Deliver([connection], diff)
         for group, keys in view.subscribers.by_range(need_snapshot):
             for part in view.snapshot(self.reporter.cursor(view, None, keys), keys):
                 yield Deliver(group, part)
         view.enter(fresh)
 
+    def _resume(
+        self, view: RoomView, connection: ConnectionId, pending: PendingSubscriber
+    ) -> Diff | None:
+        """Resume a subscriber from its cursor and return its diff, unless it needs a snapshot."""
+        theirs, keys = pending.cursor, view.subscribers.ranges.get(connection)
+        blocks = self.blocks.get(connection, NO_BLOCKS)
+        resumed = self.resumption(view, theirs, blocks.hidden, checked=True)
+        if resumed is None or not blocks.may_resume(theirs or VersionVector()):
+            return None
+        diff, advanced = resumed
+        diff = msgspec.structs.replace(diff, leaves=[*diff.leaves, *view.invisible_leaves()])
+        newest = WallMs(self._context.now.wall + self._context.knobs.drift_ms_max)
+        view.resumed.add(connection, advanced, newest, diff.leaves, covered=theirs or advanced)
+        self._resumed.note(view)
+        after = self.reporter.cursor(view, advanced, keys)
+        return msgspec.structs.replace(filter_diff(diff, keys), cursor=after)
+
     def resumption(
         self,
         view: RoomView,
         theirs: VersionVector | None,
-        now: Now,
         hidden: Collection[str],
         *,
         checked: bool,
@@ -607,13 +608,14 @@ class Subscriptions(TopicTable):
         Return None if the client has no cursor, or the cursor is too old.
         """
         ours = self.published_vector(view)
-        theirs = self._resumed.usable(theirs, ours, now, checked=checked)
+        theirs = self._resumed.usable(theirs, ours, checked=checked)
         return None if theirs is None else view.resumption(theirs, ours=ours, hidden=hidden)
 
     def _take_pending(
-        self, view: RoomView, *, all_of_them: bool, now: Now
+        self, view: RoomView, *, all_of_them: bool
     ) -> dict[ConnectionId, PendingSubscriber]:
         """Remove and return pending subscribers: all, or those that have waited long enough."""
+        now = self._context.now
         taken = take_pending(view.subscribers.pending, None if all_of_them else now.instant)
         ends = [one.until for one in view.subscribers.pending.values() if one.until is not None]
         if ends:
@@ -623,64 +625,23 @@ class Subscriptions(TopicTable):
         return taken
 
 
-# Computes marks: the cursors from which event streams resume.
-#
-# A stream carries many topics, but its client remembers only one event id. A mark therefore covers
-# all of the stream's topics, and is sent after the frames of a tick, never between them.
-
 #: The minimum time between two marks on a stream. Resuming from an older mark repeats more changes.
 MARK_INTERVAL_MS = 1_000
 
 
-def cursor_of(
-    topics: Iterable[Topic],
-    connection: ConnectionId,
-    now: Now,
-    *,
-    subscriptions: Subscriptions,
-    upstreams: Upstreams,
-) -> str:
-    """Return a cursor for all that a subscriber has been sent, including this tick's frames.
-
-    A shard with a topic that is still pending keeps the vector that the subscriber arrived with.
-    """
-    sent: dict[ShardId, VersionVector] = {}
-    beyond: dict[ShardId, VersionVector] = {}
-    initial: dict[ShardId, VersionVector] = {}
-    rooms: dict[ShardId, list[RoomView]] = {}
-    for topic in topics:
-        upstream, view = upstreams.of(topic), subscriptions.room(topic)
-        if view is None or connection not in view.subscribers.live:
-            pending = None if view is None else view.subscribers.pending.get(connection)
-            cursor = None if pending is None else pending.cursor
-            if cursor is None or upstream.shard not in initial:
-                initial[upstream.shard] = cursor or VersionVector()
-            continue
-        rooms.setdefault(upstream.shard, []).append(view)
-        ((_, elsewhere),) = view.resumed.by_cursor([connection])
-        vector, before = subscriptions.published_vector(view), sent.get(upstream.shard)
-        sent[upstream.shard] = vector if before is None or before is vector else before.meet(vector)
-        if elsewhere is not None:
-            beyond[upstream.shard] = beyond.get(upstream.shard, elsewhere).merge(elsewhere)
-    sent.update({shard: sent[shard].merge(vector) for shard, vector in beyond.items()})
-    if hidden := subscriptions.blocks.get(connection, NO_BLOCKS).hidden:
-        floor = subscriptions.cursor_floor(now)
-        for shard, views in rooms.items():
-            masked = [view.masked(sent[shard], hidden, floor) for view in views]
-            sent[shard] = reduce(VersionVector.merge, masked)
-    vectors = {shard: vector for shard, vector in (sent | initial).items() if vector}
-    return write_cursor(vectors)
-
-
-def mark_for(connection: ConnectionId, cursor: str) -> Mark | None:
-    """Return the mark, or None if the cursor is too long for an event id."""
-    return Mark(connection, cursor) if len(cursor) <= EVENT_ID_CHARACTERS_MAX else None
-
-
 class StreamCursors:
-    """Tracks when each event stream was last sent a mark."""
+    """Sends marks: the cursors from which event streams resume.
 
-    def __init__(self) -> None:
+    A stream carries many topics, but its client remembers only one event id. A mark therefore
+    covers all of the stream's topics, and is sent after the frames of a tick, never between them.
+    """
+
+    def __init__(
+        self, context: Context, upstreams: Upstreams, subscriptions: Subscriptions
+    ) -> None:
+        self._context = context
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
         self._sent_at: dict[ConnectionId, Instant | None] = {}
 
     def add_stream(self, connection: ConnectionId) -> None:
@@ -691,11 +652,12 @@ class StreamCursors:
         """Remove a connection, if it is an event stream."""
         self._sent_at.pop(connection, None)
 
-    def take_due(self, frames: Iterable[Deliver], now: Now) -> list[ConnectionId]:
+    def take_due(self, frames: Iterable[Deliver]) -> list[ConnectionId]:
         """Return the streams that need a mark after these frames, and record it as sent."""
         if not self._sent_at:
             return []
         due: dict[ConnectionId, None] = {}
+        now = self._context.now
         for frame in frames:
             for connection in frame.connections:
                 if connection not in self._sent_at:
@@ -705,3 +667,41 @@ class StreamCursors:
                     due[connection] = None
         self._sent_at.update(dict.fromkeys(due, now.instant))
         return list(due)
+
+    def send_mark(self, connection: ConnectionId, topics: Iterable[Topic]) -> None:
+        """Send a stream the cursor of its topics, unless that is too long for an event id."""
+        cursor = self._cursor(connection, topics)
+        if len(cursor) <= EVENT_ID_CHARACTERS_MAX:
+            self._context.effects.append(Mark(connection, cursor))
+
+    def _cursor(self, connection: ConnectionId, topics: Iterable[Topic]) -> str:
+        """Return a cursor for all that a subscriber has been sent, including this tick's frames.
+
+        A shard with a pending topic keeps the vector that the subscriber arrived with.
+        """
+        sent: dict[ShardId, VersionVector] = {}
+        beyond: dict[ShardId, VersionVector] = {}
+        initial: dict[ShardId, VersionVector] = {}
+        rooms: dict[ShardId, list[RoomView]] = {}
+        for topic in topics:
+            shard, view = self._upstreams.of(topic).shard, self._subscriptions.room(topic)
+            if view is None or connection not in view.subscribers.live:
+                pending = None if view is None else view.subscribers.pending.get(connection)
+                cursor = None if pending is None else pending.cursor
+                if cursor is None or shard not in initial:
+                    initial[shard] = cursor or VersionVector()
+                continue
+            rooms.setdefault(shard, []).append(view)
+            ((_, elsewhere),) = view.resumed.by_cursor([connection])
+            vector, before = self._subscriptions.published_vector(view), sent.get(shard)
+            sent[shard] = vector if before is None or before is vector else before.meet(vector)
+            if elsewhere is not None:
+                beyond[shard] = beyond.get(shard, elsewhere).merge(elsewhere)
+        sent.update({shard: sent[shard].merge(vector) for shard, vector in beyond.items()})
+        if hidden := self._subscriptions.blocks.get(connection, NO_BLOCKS).hidden:
+            floor = self._subscriptions.cursor_floor()
+            for shard, views in rooms.items():
+                masked = [view.masked(sent[shard], hidden, floor) for view in views]
+                sent[shard] = reduce(VersionVector.merge, masked)
+        vectors = {shard: vector for shard, vector in (sent | initial).items() if vector}
+        return write_cursor(vectors)

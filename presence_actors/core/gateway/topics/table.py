@@ -1,4 +1,7 @@
-"""Opens a view for each topic that a gateway needs."""
+"""Opens a view for each topic that a gateway needs, and gives its memory back.
+
+An unused topic is kept for `interest_linger_ms`, and a tombstone for as long as replicas keep it.
+"""
 
 from __future__ import annotations
 
@@ -8,43 +11,39 @@ from typing import Final, cast
 
 from crdt import REMOVED, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
-from presence_actors.config import Knobs
 from presence_actors.core import limits
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView, floor_at, refresh_ms
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK, Sweeps
 from presence_actors.core.gateway.topics.statuses import IntentExpiry, TopicReporter
 from presence_actors.core.gateway.topics.views import TopicView, UserView, is_of_user
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
-from presence_actors.core.ids import (
-    NodeId,
-    ShardId,
-    Topic,
-)
-from presence_actors.core.instants import Instant, Now, WallClock
+from presence_actors.core.ids import ShardId, Topic
+from presence_actors.core.instants import Instant, WallClock
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.lease import Agenda, LeaseTable
+from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye, IntentStatus
 
-__all__ = ["ROWS_PER_WORK", "InvisibleUsers", "TopicTable", "View"]
+__all__ = ["ROWS_PER_WORK", "TopicTable", "View"]
 
-# Tracks which users are invisible.
-#
-# Replicas send the intents of invisible users to every attached gateway, whatever it watches. Only
-# the holder ends an entry, and a dead or partitioned holder never receives the intent. Each gateway
-# therefore filters invisible users out of its rooms, whichever gateway holds their entries.
 
 #: The minimum time between two scans for the entries of users. Each scan visits all entries.
 _SCAN_INTERVAL_MS: Final = 250
 
 
 class InvisibleUsers:
-    """Tracks the invisible users of each namespace."""
+    """Tracks the invisible users of each namespace.
 
-    __slots__ = ("_changed", "_clock", "_expiries", "_intents", "_next_scan_at", "_users")
+    Replicas send the intents of invisible users to every attached gateway, whatever it watches.
+    Only the holder ends an entry, and a dead or partitioned holder never receives the intent. Each
+    gateway therefore filters invisible users out of its rooms, whichever gateway holds their
+    entries.
+    """
 
-    def __init__(self) -> None:
+    def __init__(self, context: Context) -> None:
+        self._context = context
         #: The newest intent of each user that is or was invisible, by the user's topic.
         self._intents: dict[str, Row] = {}
         self._users: dict[str, dict[str, int]] = {}
@@ -59,18 +58,18 @@ class InvisibleUsers:
         """Return the invisible users of a namespace with their last seen. It stays up to date."""
         return self._users.setdefault(namespace, {})
 
-    def merge(self, row: Row, now: Now) -> None:
+    def merge(self, row: Row) -> None:
         """Store a durable record, if it affects visibility and is newer than the stored one."""
         stored = self._intents.get(row.key[0])
         is_intent = row.holder == FOR_ALL and row.key[2] == INTENT_KEY
         if is_intent and (stored is None or stored.order < row.order):
             self._intents[row.key[0]] = row
-            self._update_visibility(row, now)
+            self._update_visibility(row)
 
-    def drop(self, intent: Row, now: Now) -> None:
+    def drop(self, intent: Row) -> None:
         """Remove a stored intent, as if the user had never had one."""
         del self._intents[intent.key[0]]
-        self._update_visibility(intent._replace(status=REMOVED), now)
+        self._update_visibility(intent._replace(status=REMOVED))
 
     @property
     def intents(self) -> Iterable[Row]:
@@ -84,21 +83,23 @@ class InvisibleUsers:
             return expiry
         return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
 
-    def take_changed(self, now: Now) -> dict[str, dict[str, None]]:
+    def take_changed(self) -> dict[str, dict[str, None]]:
         """Return the users of each namespace that changed visibility, if a scan is due."""
+        now = self._context.now
         expired = self._expiries.take_expired(now.instant)
         for topic in self._intents if self._clock.was_set(now) else expired:
-            self._update_visibility(self._intents[topic], now)
+            self._update_visibility(self._intents[topic])
         if not self._changed or now.instant < self._next_scan_at:
             return {}
-        self._next_scan_at = Instant(now.instant + _SCAN_INTERVAL_MS)
+        self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
         changed, self._changed = self._changed, {}
         return changed
 
-    def _update_visibility(self, row: Row, now: Now) -> None:
+    def _update_visibility(self, row: Row) -> None:
         topic, user, _ = row.key
         namespace = topic.partition("/")[0]
         users = self._users.setdefault(namespace, {})
+        now = self._context.now
         intent = intent_of([row], now.wall)
         if intent.until is None:
             self._expiries.release(topic)
@@ -111,10 +112,6 @@ class InvisibleUsers:
         if is_invisible != was_invisible:
             self._changed.setdefault(namespace, {})[user] = None
 
-
-# Opens a view for each topic that a gateway needs, and gives its memory back.
-#
-# An unused topic is kept for `interest_linger_ms`, and a tombstone for as long as replicas keep it.
 
 #: Old tombstones are dropped this often in each horizon.
 _CLEANUPS_PER_HORIZON = 16
@@ -142,18 +139,16 @@ class _ShardViews:
 class TopicTable:
     """The views of all topics that this gateway follows."""
 
-    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs, agenda: Agenda) -> None:
-        self._node = node
+    def __init__(self, context: Context, upstreams: Upstreams) -> None:
+        self._context = context
         self._upstreams = upstreams
-        self._knobs = knobs
         self._views: dict[Topic, View] = {}
         self._shards = [_ShardViews() for _ in upstreams]
-        self.agenda = agenda
         #: When each topic is dropped, unless it is in use again by then.
-        self._unwanted: LeaseTable[Topic] = LeaseTable(agenda)
-        self._intent_expiry = IntentExpiry(agenda, knobs.last_seen_ms)
-        self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
-        self._invisible = InvisibleUsers()
+        self._unwanted: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self._intent_expiry = IntentExpiry(context)
+        self.reporter = TopicReporter(context, upstreams, self._intent_expiry)
+        self._invisible = InvisibleUsers(context)
         self._next_cleanup = self._next_refresh = Instant(0)
         #: The sweeps for housekeeping.
         self._chores = Sweeps()
@@ -183,7 +178,7 @@ class TopicTable:
         topics: tuple[list[Topic], list[Topic]] = ([], [])
         for view in self._shards[shard].all():
             # A replica that was unsynced or behind may not have sent all rows.
-            if not upstream.reach.ready or upstream.progress.is_partial(view.topic):
+            if not upstream.health.reach.ready or upstream.progress.is_partial(view.topic):
                 view.loaded = False
             topics[not view.loaded].append(view.topic)
         for room in self._shards[shard].rooms.values():
@@ -192,18 +187,19 @@ class TopicTable:
 
     def load_soon(self, views: Iterable[TopicView]) -> bool:
         """Return whether each of these topics has a synced replica to load from."""
-        return all(self._upstreams.by_shard[one].is_current for one in {v.shard for v in views})
+        by_shard = self._upstreams.by_shard
+        return all(by_shard[one].health.is_current for one in {v.shard for v in views})
 
     def is_authoritative(self, view: TopicView) -> bool:
         """Return whether the view is loaded and its replica synced.
 
-        Unlike `Upstream.is_synced`, this ignores the restart grace period.
+        Unlike `ShardHealth.is_synced`, this ignores the restart grace period.
         """
-        return view.loaded and self._upstream(view).reach.ready
+        return view.loaded and self._upstream(view).health.reach.ready
 
-    def cursor_floor(self, now: Now) -> Stamp:
+    def cursor_floor(self) -> Stamp:
         """Return the floor for the cursors of watchers with blocks."""
-        return floor_at(now.wall, self._knobs)
+        return floor_at(self._context.now.wall, self._context.knobs)
 
     def rows_beyond(
         self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
@@ -212,7 +208,7 @@ class TopicTable:
 
         Skips this gateway's own live entries, which are announced anyway.
         """
-        mine, views = self._node, self._shards[shard]
+        mine, views = self._context.node, self._shards[shard]
         for view in views.with_entries.values() if which == PRESENCE else views.all():
             for row in view.rows[which].values():
                 if not theirs.covers(row.origin, row.stamp) and not (
@@ -244,9 +240,21 @@ class TopicTable:
         get = self._views.get
         return cast("list[UserView]", [get(topic) or self._open(topic) for topic in topics])
 
+    def pin(self, topic: Topic) -> View:
+        """Return `want`, and keep the topic until `unpin`."""
+        view = self.want(topic)
+        view.pins += 1
+        return view
+
+    def unpin(self, topic: Topic) -> None:
+        """Undo one `pin`."""
+        view = self._views[topic]
+        view.pins -= 1
+        self.settle(view)
+
     def _open(self, topic: Topic) -> View:
         upstream = self._upstreams.of(topic)
-        upstream.watch(topic)
+        upstream.queue.watch(topic)
         views = self._shards[upstream.shard]
         if is_of_user(topic):
             user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
@@ -254,7 +262,7 @@ class TopicTable:
         room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
             topic,
             upstream.shard,
-            outlasts_ms=self._knobs.outlasts_ms,
+            outlasts_ms=self._context.knobs.outlasts_ms,
             invisible=self._invisible.of(topic.partition("/")[0]),
         )
         room.withholds = partial(self.reporter.withholds, upstream)
@@ -265,44 +273,49 @@ class TopicTable:
         for table in (self._views, views.rooms, views.users, views.with_entries):
             table.pop(topic, None)
         self._intent_expiry.release(topic)
-        self._upstream(view).unwatch(topic)
+        self._upstream(view).queue.unwatch(topic)
 
-    def settle(self, view: TopicView, now: Now) -> None:
+    def settle(self, view: TopicView) -> None:
         """Schedule the topic to be dropped, if it is unused."""
         if not view.is_wanted:
-            self._unwanted.renew(view.topic, Instant(now.instant + self._knobs.interest_linger_ms))
+            linger_ms = self._context.knobs.interest_linger_ms
+            self._unwanted.renew(view.topic, self._context.after(linger_ms))
 
-    def _tidy(self, now: Now) -> list[Topic]:
+    def _tidy(self) -> list[Topic]:
         """Begin a cleanup if one is due. Close the next unused topics, and return them."""
+        now = self._context.now
         if now.instant >= self._next_cleanup:
-            self._begin_cleanup(now)
+            self._begin_cleanup()
         if now.instant >= self._next_refresh:
-            self._refresh_vectors(now)
+            self._refresh_vectors()
         due = self._unwanted.take_expired(now.instant, at_most=limits.WORK_PER_TICK // TOPIC_WORK)
         closed = [topic for topic in due if not self._views[topic].is_wanted]
         for topic in closed:
             self._close(self._views[topic])
         return closed
 
-    def _refresh_vectors(self, now: Now) -> None:
+    def _refresh_vectors(self) -> None:
         """Keep the vectors of quiet shards above `cursor_floor`."""
-        interval_ms = refresh_ms(self._knobs)
-        self._next_refresh = Instant(now.instant + interval_ms)
+        interval_ms = refresh_ms(self._context.knobs)
+        self._next_refresh = self._context.after(interval_ms)
+        now = self._context.now
         for upstream, views in zip(self._upstreams, self._shards, strict=True):
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
-            if views.rooms and upstream.is_current and now.wall - stamp_wall(newest) > interval_ms:
-                upstream.request_vectors()
+            is_quiet = now.wall - stamp_wall(newest) > interval_ms
+            if views.rooms and upstream.health.is_current and is_quiet:
+                upstream.queue.request_vectors()
 
-    def _begin_cleanup(self, now: Now) -> None:
+    def _begin_cleanup(self) -> None:
         """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""
-        self._next_cleanup = Instant(now.instant + self._knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
+        now, knobs = self._context.now, self._context.knobs
+        self._next_cleanup = Instant(now.instant + knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
         for upstream, views in zip(self._upstreams, self._shards, strict=True):
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
-            before = self._knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
+            before = knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
             visit = partial(self._clean, before)
             self._chores.add(("cleanup", upstream.shard), views.with_entries.values(), visit)
 
-    def _clean(self, before: Stamp, view: View, _now: Now) -> int:
+    def _clean(self, before: Stamp, view: View) -> int:
         work, table = 2 + len(view.rows[PRESENCE]) // ROWS_PER_WORK, self._shards[view.shard]
         view.drop_tombstones(before)
         if table.users.get(view.topic) is view and not view.rows[PRESENCE]:

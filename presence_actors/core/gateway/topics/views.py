@@ -1,4 +1,8 @@
-"""Stores a gateway's copy of the rows of one topic."""
+"""Stores a gateway's copy of the rows of one topic. `rooms` adds what only rooms need.
+
+Rows merge in the same order as in the map, so it does not matter which replica sent them or how
+often.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,6 @@ __all__ = [
     "is_of_user",
 ]
 
-# Reads the blocks of one watcher from the durable records of the watcher's own topic.
 
 #: {hidden user: what the watcher sees instead}.
 Hidden = Mapping[str, Goodbye]
@@ -38,7 +41,7 @@ _SPREAD_MS: Final = 5_000
 
 
 class Blocks(NamedTuple):
-    """The users that are hidden from one watcher."""
+    """The users that are hidden from one watcher, by the records of the watcher's own topic."""
 
     hidden: Hidden
     #: When a block was last set or lifted; 0 if the watcher never had one.
@@ -69,11 +72,6 @@ def blocks_in(records: Iterable[Row]) -> Blocks:
         version=sum(row.epoch for row in rows if is_on(row)),
     )
 
-
-# Stores a gateway's copy of the rows of one topic. `room_view` adds what only rooms need.
-#
-# Rows merge in the same order as in the map, so it does not matter which replica sent them or how
-# often.
 
 _USER: Final = "user:"
 #: Shared by all views that have no row, and never written.

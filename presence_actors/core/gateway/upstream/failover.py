@@ -1,4 +1,18 @@
-"""Chooses a replica for each shard, and fails over."""
+"""Chooses a replica for each shard, keeps one stream to each worker in use, and fails over.
+
+Beats go to every worker, attached or not, so that live candidates are known in advance. The gateway
+leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
+a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
+
+After a failure, the gateway ends the stream and attaches all its shards again. Shards whose replica
+still serves move in waves instead, and the stream goes on for the others. It may then carry changes
+and acknowledgements of an earlier attachment, which the gateway ignores.
+
+Synced replicas are preferred, then the worker in the same process, then those on the same host.
+Among equals, each gateway starts at a different worker and uses it for as many shards as possible.
+This spreads the load, and packs the traffic into few frames. A leaving or resting replica comes
+last, and the gateway changes over as soon as another one is synced.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +20,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from crdt import VersionVector
-from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import (
     NodeId,
@@ -19,7 +33,7 @@ from presence_actors.core.ids import (
     is_newer,
     name_of,
 )
-from presence_actors.core.instants import JITTER_MS, Instant, Now, WallMs
+from presence_actors.core.instants import JITTER_MS, Instant, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
@@ -27,108 +41,8 @@ from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.silence import Silence
 from presence_actors.core.views import AttachmentView, ZoneView
 
-__all__ = ["ClusterClock", "RestartGrace", "Upstreams"]
+__all__ = ["Upstreams"]
 
-# Corrects a gateway's wall clock by the clocks of the workers.
-#
-# Intents are ordered by their time. Replicas stop writing when their clock is wrong, and gateways
-# do not. Without the correction, every intent through a gateway with a slow clock would lose.
-
-
-class ClusterClock:
-    """Bounds each worker's clock by the round trip of a beat. A delay only widens the bounds."""
-
-    __slots__ = ("_offsets",)
-
-    def __init__(self) -> None:
-        #: Per worker that can write, the least and greatest offset of its clock from our instants.
-        self._offsets: dict[NodeName, tuple[int, int]] = {}
-
-    def note(self, ack: BeatAck, now: Now) -> None:
-        """Record the time in a worker's answer to a beat."""
-        if ack.ready and ack.wall is not None and ack.beat_sent <= now.instant:
-            self._offsets[name_of(ack.worker)] = (ack.wall - now.instant, ack.wall - ack.beat_sent)
-
-    def wall(self, now: Now) -> WallMs:
-        """Return our wall time, clamped between the slowest and the fastest worker's."""
-        if not self._offsets:
-            return now.wall
-        earliest = now.instant + min(least for least, _ in self._offsets.values())
-        latest = now.instant + max(greatest for _, greatest in self._offsets.values())
-        return WallMs(max(earliest, min(now.wall, latest)))
-
-
-# Gives clients time to reconnect after a restart of the whole cluster.
-#
-# Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
-# reconnect, a missing entry does not prove that a user is offline (`Upstream.is_synced`).
-#
-# A gateway expects such clients if its driver reports a previous run, or once a client resumes a
-# session or a cursor that is older than the state of the replicas. Neither happens in a new
-# cluster, so an empty room is reported as empty at once.
-
-
-class RestartGrace:
-    """Tracks whether clients that predate the replicas may still reconnect.
-
-    Args:
-        now: When the gateway starts.
-        knobs: The settings that determine how long clients take to reconnect.
-        ended: When the previous run of the cluster ended, or None if there was none.
-    """
-
-    __slots__ = ("_drift_ms", "_oldest", "_since", "_until")
-
-    def __init__(self, now: Now, knobs: Knobs, *, ended: WallMs | None) -> None:
-        longest_ms = knobs.returns_ms(knobs.reconnect_ms_max)
-        span_ms = longest_ms if ended is None else knobs.returns_ms(max(0, now.wall - ended))
-        self._until = Instant(now.instant + span_ms)
-        #: If the replicas started before this time, older clients have had time to reconnect.
-        self._since = WallMs(now.wall - longest_ms)
-        self._drift_ms = knobs.drift_ms_max
-        #: The start of the oldest session that is known to have existed.
-        self._oldest = None if ended is None else WallMs(0)
-
-    def note_start(self, started: WallMs | None) -> None:
-        """Record the start of a session that a client resumes, or of a replica in its cursor."""
-        if started is not None and (self._oldest is None or started < self._oldest):
-            self._oldest = started
-
-    def ends_at(self, now: Now) -> WallMs:
-        """Return when all clients have had time to reconnect."""
-        return WallMs(now.wall + self._until - now.instant)
-
-    def is_possible(self, now: Now) -> bool:
-        """Return whether `are_expected` can be true for any replica."""
-        return self._oldest is not None and now.instant < self._until
-
-    def are_expected(self, began: WallMs, now: Now) -> bool:
-        """Return whether clients that predate the replicas may still reconnect.
-
-        Args:
-            began: How far back the state of the replicas reaches.
-            now: The current time.
-        """
-        if self._oldest is None or now.instant >= self._until:
-            return False
-        return began > max(self._since, self._oldest + self._drift_ms)
-
-
-# Chooses a replica for each shard, keeps one stream to each worker in use, and fails over.
-#
-# Beats go to every worker, attached or not, so that live candidates are known in advance. The
-# gateway leaves a worker that is silent for `peer_silence_ms` only after a second check a moment
-# later: after a stall, all workers look silent until the input is read. It leaves a restarted
-# worker at once.
-#
-# After a failure, the gateway ends the stream and attaches all its shards again. Shards whose
-# replica still serves move in waves instead, and the stream goes on for the others. It may then
-# carry changes and acknowledgements of an earlier attachment, which the gateway ignores.
-#
-# Synced replicas are preferred, then the worker in the same process, then those on the same host.
-# Among equals, each gateway starts at a different worker and uses it for as many shards as
-# possible. This spreads the load, and packs the traffic into few frames. A leaving or resting
-# replica comes last, and the gateway changes over as soon as another one is synced.
 
 #: A silent worker is checked again after the beat interval divided by this.
 _CHECKS_PER_BEAT: Final = 4
@@ -138,20 +52,6 @@ _WAVES: Final = 16
 
 class _WorkerState:
     """The last reported state of a worker, and the stream to it."""
-
-    __slots__ = (
-        "lag_ms",
-        "last_message_at",
-        "layout",
-        "left",
-        "marks_openings",
-        "node",
-        "ready",
-        "silent_before",
-        "since",
-        "stream",
-        "zones",
-    )
 
     def __init__(self) -> None:
         self.node: NodeId | None = None
@@ -178,28 +78,26 @@ class Upstreams:
 
     def __init__(
         self,
-        node: NodeId,
+        context: Context,
         *,
         host: str,
         shards: int,
         replicas: int,
-        knobs: Knobs,
-        now: Now,
         ended: WallMs | None = None,
         own_worker: NodeName | None = None,
     ) -> None:
-        self._node = node
+        now = context.now
+        self._context = context
         self._own_worker = own_worker
         self._host = host
         self._replicas = replicas
-        self._knobs = knobs
-        self.clock = ClusterClock()
+        self.clock = ClusterClock(context)
         #: The clients that this gateway has turned away, and those that any gateway has.
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
-        self.silence = Silence(linger_ms=knobs.peer_silence_ms)
-        #: The upstreams with operations to send, in the order in which they take turns.
-        self._queued: dict[ShardId, Upstream] = {}
+        self.silence = Silence(linger_ms=context.knobs.peer_silence_ms)
+        #: The shards with operations to send, in the order in which they take turns.
+        self._queued: dict[ShardId, None] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
         #: The version of our layout.
         self._layout = 0
@@ -211,7 +109,7 @@ class Upstreams:
         self._workers: dict[NodeName, _WorkerState] = {}
         #: When the next beats are due.
         self.next_beat = now.instant
-        self.restart_grace = RestartGrace(now, knobs, ended=ended)
+        self.restart_grace = RestartGrace(context, ended=ended)
         #: Until this time, wait for the preferred replica. Otherwise all gateways would attach to
         #: the first one that answers.
         self._await_preferred_until = now.instant
@@ -230,8 +128,8 @@ class Upstreams:
     @property
     def is_ready(self) -> bool:
         """Whether every shard has a synced replica. Those that await their records do not count."""
-        serving = [one for one in self.by_shard if not one.reach.awaits_records]
-        return bool(serving) and all(upstream.is_current for upstream in serving)
+        serving = [one for one in self.by_shard if not one.health.reach.awaits_records]
+        return bool(serving) and all(upstream.health.is_current for upstream in serving)
 
     def inspect(self) -> list[AttachmentView]:
         """Return a summary of each attachment for operators and metrics."""
@@ -242,51 +140,56 @@ class Upstreams:
                 node=upstream.node,
                 number=upstream.number,
                 attached=upstream.attached,
-                ready=upstream.reach.ready,
+                ready=upstream.health.reach.ready,
                 since=upstream.reach_received_at,
             )
             for upstream in self.by_shard
         ]
 
-    def awaits_clients_until(self, now: Now, topic: Topic | None = None) -> WallMs | None:
+    def awaits_clients_until(self, topic: Topic | None = None) -> WallMs | None:
         """Return the end of the restart's grace, if it holds up a topic's shard, or any shard."""
         upstreams, grace = self.by_shard if topic is None else [self.of(topic)], self.restart_grace
-        waits = any(one.reach.ready and grace.are_expected(one.began, now) for one in upstreams)
-        return grace.ends_at(now) if waits else None
+        waits = any(
+            one.health.reach.ready and grace.are_expected(one.health.began) for one in upstreams
+        )
+        return grace.ends_at() if waits else None
 
-    def zones(self, now: Now) -> list[ZoneView]:
+    def zones(self) -> list[ZoneView]:
         """Return the other zones, each with the worst lag that a live worker reports."""
         oldest: dict[ZoneId, Instant | None] = {}
         for name, state in self._workers.items():
-            if self._is_silent(name, now):
+            if self._is_silent(name):
                 continue
             for zone, contact in state.zones.items():
                 before = oldest.get(zone, contact)
                 oldest[zone] = None if contact is None or before is None else min(contact, before)
-        return [self._zone_view(zone, contact, now) for zone, contact in sorted(oldest.items())]
+        return [self._zone_view(zone, contact) for zone, contact in sorted(oldest.items())]
 
-    def _zone_view(self, zone: ZoneId, contact: Instant | None, now: Now) -> ZoneView:
+    def _zone_view(self, zone: ZoneId, contact: Instant | None) -> ZoneView:
         if contact is None:
             return ZoneView(zone, lag_ms=None, heard=None, silent=True)
+        now = self._context.now
         lag_ms = now.instant - contact
         return ZoneView(
             zone,
             lag_ms=lag_ms,
             heard=WallMs(now.wall - lag_ms),
-            silent=lag_ms >= self._knobs.unreachable_after_ms,
+            silent=lag_ms >= self._context.knobs.unreachable_after_ms,
         )
 
     # Input.
 
-    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+    def note_cluster(self, event: ClusterChanged) -> None:
         """Update the workers, and the candidates of each shard."""
         hosts = {worker.name: worker.host for worker in event.workers}
         ranks = self._rank_workers(event)
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         self._layout = layout.version
+        now = self._context.now
         for upstream in self.by_shard:
             if not upstream.number and not upstream.candidates:
-                upstream.lost_at = upstream.news_at = now.instant  # No worker was silent so far.
+                # No worker was silent so far.
+                upstream.health.lost_at = upstream.health.news_at = now.instant
             names = [name for name in members_of(upstream.shard, layout) if name in hosts]
             upstream.retiring = retiring_from(upstream.shard, layout)
             upstream.candidates = sorted(
@@ -299,26 +202,28 @@ class Upstreams:
                 ),
             )
             if upstream.worker is not None and upstream.worker not in names:
-                self._leave(upstream.worker, now)
+                self._leave(upstream.worker)
         self._workers = {name: self._workers.get(name) or _WorkerState() for name in sorted(hosts)}
         self.next_beat = now.instant
-        self._await_preferred_until = Instant(now.instant + self._knobs.peer_silence_ms)
+        self._await_preferred_until = self._context.after(self._context.knobs.peer_silence_ms)
 
     def _rank_workers(self, event: ClusterChanged) -> dict[NodeName, int]:
         """Rank the workers; lower is better. Each gateway starts at a different worker."""
         names = sorted(worker.name for worker in event.workers)
         gateways = sorted(event.gateways)
-        mine = name_of(self._node)
+        mine = name_of(self._context.node)
         start = gateways.index(mine) if mine in gateways else 0
         return {name: (place - start) % len(names) for place, name in enumerate(names)}
 
-    def note_turned_away(self, retry_after_ms: int, now: Now) -> None:
+    def note_turned_away(self, retry_after_ms: int) -> None:
         """Await a refused client for its retry delay, its longest backoff and a grace period."""
-        within_ms = retry_after_ms + self._knobs.reconnect_ms_max + self._knobs.grace_connection_ms
+        knobs = self._context.knobs
+        within_ms = retry_after_ms + knobs.reconnect_ms_max + knobs.grace_connection_ms
+        now = self._context.now
         self._turned_away.note(within_ms, now.instant)
         self.awaited.note(within_ms, now.instant)
 
-    def note_beat_ack(self, message: BeatAck, now: Now) -> None:
+    def note_beat_ack(self, message: BeatAck) -> None:
         """Record a worker's answer to a beat."""
         name = name_of(message.worker)
         state = self._workers.get(name)
@@ -327,16 +232,18 @@ class Upstreams:
         late = state.node is not None and is_newer(state.node, message.worker)
         # If the incarnation with the newer id is silent, this is not a delayed message: the worker
         # has restarted on a host with a slow clock.
-        if late and not self._is_silent(name, now):
+        if late and not self._is_silent(name):
             return
-        is_lost = state.stream is not None and message.lost == (self._node, state.stream.number)
+        ours = self._context.node
+        is_lost = state.stream is not None and message.lost == (ours, state.stream.number)
         if is_lost or state.node != message.worker:
-            self._leave(name, now)
+            self._leave(name)
+        now = self._context.now
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
-        self.clock.note(message, now)
+        self.clock.note(message)
         self.awaited.note(message.awaits_ms, now.instant)
         for shard, relayed in message.relayed.items():
             self.by_shard[shard].relay(message.worker, *relayed)
@@ -346,20 +253,22 @@ class Upstreams:
         }
 
     def receive(
-        self, sender: NodeId, segment: Segment, now: Now
+        self, sender: NodeId, segment: Segment
     ) -> tuple[list[tuple[Upstream, Changed]], list[RequestId]]:
         """Return a segment's changes, in order and only once, and the requests it acknowledges."""
         state = self._workers.get(name_of(sender))
         if state is None or state.node != sender:
             return [], []
+        now = self._context.now
         state.last_message_at, stream = now.instant, state.stream
-        if stream is None or segment.stream != stream.number or segment.receiver != self._node:
+        ours = self._context.node
+        if stream is None or segment.stream != stream.number or segment.receiver != ours:
             return [], []
         done = [
             request
             for body in stream.take_acknowledged(segment.ack, now.instant)
-            if self.by_shard[body.shard].awaits(body)
-            for request in self.by_shard[body.shard].take_acknowledged()
+            if self.by_shard[body.shard].queue.awaits(body)
+            for request in self.by_shard[body.shard].queue.take_acknowledged()
         ]
         bodies = stream.receive(segment, now.instant)
         changes = [
@@ -368,7 +277,8 @@ class Upstreams:
             if isinstance(one, Changed) and self._is_current(state, one)
         ]
         for upstream, changed in changes:
-            if upstream.lost_at is not None and changed.reach is not None and changed.reach.origins:
+            reach = changed.reach
+            if upstream.health.lost_at is not None and reach is not None and reach.origins:
                 self.next_beat = now.instant  # This replica may lack rules, so relay them at once.
         return changes, done
 
@@ -389,68 +299,69 @@ class Upstreams:
             earliest = min(earliest, (state.stream and state.stream.deadline()) or earliest)
         return earliest
 
-    def is_settled(self, now: Now) -> bool:
+    def is_settled(self) -> bool:
         """Return whether no beat is due, and no shard's reach can change without a message."""
-        is_moving = self._is_unsettled or self.silence.since or self.restart_grace.is_possible(now)
-        return now.instant < self.next_beat and not is_moving
+        is_moving = self._is_unsettled or self.silence.since or self.restart_grace.is_possible()
+        return self._context.now.instant < self.next_beat and not is_moving
 
-    def take_beats(self, now: Now, *, may_leave: bool) -> dict[NodeName, list[PeerMessage]]:
+    def take_beats(self, *, may_leave: bool) -> dict[NodeName, list[PeerMessage]]:
         """Return the beats that are due. If `may_leave`, first leave silent or worse workers."""
+        now = self._context.now
         if now.instant < self.next_beat:
             return {}
-        silent, recheck = self._check_silence(now) if may_leave else (set(), False)
-        recheck |= may_leave and self._move_shards(silent, now)
-        beat_ms = self._knobs.gateway_beat_ms
+        silent, recheck = self._check_silence() if may_leave else (set(), False)
+        recheck |= may_leave and self._move_shards(silent)
+        beat_ms = self._context.knobs.gateway_beat_ms
         self.next_beat = (
             Instant(now.instant + beat_ms // _CHECKS_PER_BEAT)
             if recheck
             else now.next_multiple(beat_ms, after_ms=JITTER_MS)
         )
-        return {
-            name: [
-                Beat(
-                    0 if state.stream is None else state.stream.number,
-                    [one.shard for one in self.by_shard if one.worker == name and one.attached],
-                    now.instant,
-                    {} if state.node is None else self._relay_requests(state.node, now),
-                    self._turned_away.left_ms(now.instant),
-                )
-            ]
-            for name, state in self._workers.items()
-        }
+        return {name: [self._beat(name, state)] for name, state in self._workers.items()}
 
-    def _move_shards(self, silent: set[NodeName], now: Now) -> bool:
+    def _beat(self, name: NodeName, state: _WorkerState) -> Beat:
+        now = self._context.now
+        return Beat(
+            0 if state.stream is None else state.stream.number,
+            [one.shard for one in self.by_shard if one.worker == name and one.attached],
+            now.instant,
+            {} if state.node is None else self._relay_requests(state.node),
+            self._turned_away.left_ms(now.instant),
+        )
+
+    def _move_shards(self, silent: set[NodeName]) -> bool:
         """Leave failed workers, and the next wave of worse ones. Return whether more follow."""
         planned: list[Upstream] = []
         for upstream in self.by_shard:
             name = upstream.worker
-            if name is not None and (name in silent or self._is_worse(upstream, name, now)):
+            if name is not None and (name in silent or self._is_worse(upstream, name)):
                 state = self._workers[name]
                 if name not in silent and state.marks_openings and upstream.shard in state.ready:
                     planned.append(upstream)
                 else:
-                    self._leave(name, now)
+                    self._leave(name)
         attaching = sum(bool(one.worker) and one.reach_received_at is None for one in self.by_shard)
         room = max(0, max(1, len(self.by_shard) // _WAVES) - attaching)
         for upstream in planned[:room]:
             if (name := upstream.worker) is not None:
                 self._workers[name].left.add(upstream.shard)
-                self._detach(upstream, self._workers[name], now)
+                self._detach(upstream, self._workers[name])
                 if all(one.worker != name for one in self.by_shard):
-                    self._leave(name, now)
+                    self._leave(name)
         return len(planned) > room
 
-    def _relay_requests(self, worker: NodeId, now: Now) -> dict[ShardId, tuple[VersionVector, int]]:
-        oldest = now.instant - self._knobs.unreachable_after_ms - 2 * self._knobs.gossip_idle_ms
+    def _relay_requests(self, worker: NodeId) -> dict[ShardId, tuple[VersionVector, int]]:
+        now, knobs = self._context.now, self._context.knobs
+        oldest = now.instant - knobs.unreachable_after_ms - 2 * knobs.gossip_idle_ms
         new = [name for name, state in self._workers.items() if state.since > oldest]
         requests = (
             (one.shard, one.relay_request(worker, is_new=one.worker in new))
             for one in self.by_shard
-            if one.reach.origins or one.worker in new
+            if one.health.reach.origins or one.worker in new
         )
         return {shard: request for shard, request in requests if request is not None}
 
-    def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
+    def _check_silence(self) -> tuple[set[NodeName], bool]:
         """Return the workers in use that were silent twice in a row, and whether to recheck."""
         silent: set[NodeName] = set()
         recheck = False
@@ -458,53 +369,51 @@ class Upstreams:
             upstream.worker: None for upstream in self.by_shard if upstream.worker is not None
         }:
             state = self._workers[name]
-            was_silent, state.silent_before = state.silent_before, self._is_silent(name, now)
+            was_silent, state.silent_before = state.silent_before, self._is_silent(name)
             if state.silent_before and was_silent:
                 silent.add(name)
             recheck = recheck or (state.silent_before and not was_silent)
         return silent, recheck
 
-    def take_lost(self, now: Now) -> Iterator[Upstream]:
+    def take_lost(self) -> Iterator[Upstream]:
         """Choose a replica for one upstream after the other, and yield those that got one."""
         for upstream in self.by_shard if self._is_unsettled else ():
             if upstream.worker is not None:
                 continue
-            name = self._best(upstream, now)
+            name = self._best(upstream)
             node = None if name is None else self._workers[name].node
             if name is not None and node is not None:
                 upstream.choose(name, node)
                 self._workers[name].silent_before = False
                 yield upstream
 
-    def take_reach_changes(self, now: Now) -> list[Upstream]:
+    def take_reach_changes(self) -> list[Upstream]:
         """Update `cut_off` and `in_restart_grace`, and return the upstreams that changed."""
         changed: list[Upstream] = []
-        if not (self._is_unsettled or self.restart_grace.is_possible(now)):
+        if not (self._is_unsettled or self.restart_grace.is_possible()):
             return changed
         self._is_unsettled = False
         for upstream in self.by_shard:
-            # The replica may have been about to report a silence that began earlier.
-            lost = upstream.lost_at is not None and (
-                now.instant - min(upstream.lost_at, upstream.news_at + self._knobs.peer_silence_ms)
-                >= self._knobs.unreachable_after_ms
-            )
-            in_grace = self.restart_grace.are_expected(upstream.began, now)
-            self._is_unsettled |= in_grace or upstream.lost_at is not None
-            if (lost, in_grace) != (upstream.cut_off, upstream.in_restart_grace):
-                upstream.cut_off, upstream.in_restart_grace = lost, in_grace
+            health = upstream.health
+            lost = health.is_lost_for_long(self._context.now.instant, self._context.knobs)
+            in_grace = self.restart_grace.are_expected(health.began)
+            self._is_unsettled |= in_grace or health.lost_at is not None
+            if (lost, in_grace) != (health.cut_off, health.in_restart_grace):
+                health.cut_off, health.in_restart_grace = lost, in_grace
                 changed.append(upstream)
                 if lost:
-                    upstream.note_cut_off()
-            self._is_unsettled |= bool(upstream.delayed.statuses)
+                    upstream.queue.note_cut_off()
+            self._is_unsettled |= bool(health.delayed.statuses)
         return changed
 
-    def note_silences(self, now: Now, *, may_end: bool = True) -> None:
+    def note_silences(self, *, may_end: bool = True) -> None:
         """Update `silence`. It does not end while any shard lacks a synced replica."""
-        silences = [one for upstream in self.by_shard for one in upstream.reach.silences()]
+        silences = [one for upstream in self.by_shard for one in upstream.health.reach.silences()]
         for upstream in self.by_shard:
-            if upstream.cut_off or (self.silence.since and not upstream.is_current):
-                silences += [(name, upstream.last_contact_wall) for name in upstream.candidates]
-        self.silence.note(silences, now.instant, may_end=may_end)
+            health = upstream.health
+            if health.cut_off or (self.silence.since and not health.is_current):
+                silences += [(name, health.last_contact_wall) for name in upstream.candidates]
+        self.silence.note(silences, self._context.now.instant, may_end=may_end)
 
     def take_outdated(self) -> Iterator[Topic]:
         """Yield the topics in which our own rows have become outdated, or current again."""
@@ -520,24 +429,25 @@ class Upstreams:
             state.stream = Stream(
                 upstream.node,
                 self._streams,
-                resend_ms=self._knobs.resend_ms,
+                resend_ms=self._context.knobs.resend_ms,
                 is_local=upstream.worker == self._own_worker,
             )
         state.stream.queue(attach, is_part=attach.more)
 
-    def take_segments(self, now: Now) -> Iterator[tuple[NodeName, list[Segment]]]:
+    def take_segments(self) -> Iterator[tuple[NodeName, list[Segment]]]:
         """Yield the segments of this tick for each worker."""
         if self._queued:
-            waiting = [one for one in self._queued.values() if self._send(one, now)]
+            waiting = [shard for shard in self._queued if self._send(self.by_shard[shard])]
             self._queued.clear()
             # The upstreams take turns at going first, so that a large update starves no other.
-            for upstream in (*waiting[1:], *waiting[:1]):
-                self._queued[upstream.shard] = upstream
+            for shard in (*waiting[1:], *waiting[:1]):
+                self._queued[shard] = None
+        now = self._context.now
         for name, state in self._workers.items():
             if state.stream is not None and (segments := state.stream.take_segments(now.instant)):
                 yield name, segments
 
-    def _send(self, upstream: Upstream, now: Now) -> bool:
+    def _send(self, upstream: Upstream) -> bool:
         """Send an upstream's next operations, and return whether it must try again.
 
         An intent needs the turn of its predecessor, so it waits while its replica has just started
@@ -546,11 +456,12 @@ class Upstreams:
         state = None if upstream.worker is None else self._workers[upstream.worker]
         if state is None or state.stream is None:
             return False  # The next announcement queues the upstream again.
-        is_synced = upstream.shard in state.ready or upstream.is_current
-        is_young = now.instant - state.since < self._knobs.startup_grace_ms
-        return upstream.send(state.stream, holds_intents=is_young and not is_synced)
+        is_synced = upstream.shard in state.ready or upstream.health.is_current
+        is_young = self._context.now.instant - state.since < self._context.knobs.startup_grace_ms
+        return upstream.queue.send(state.stream, holds_intents=is_young and not is_synced)
 
-    def _best(self, upstream: Upstream, now: Now) -> NodeName | None:
+    def _best(self, upstream: Upstream) -> NodeName | None:
+        now = self._context.now
         if (
             upstream.candidates
             and not upstream.number
@@ -558,7 +469,7 @@ class Upstreams:
             and self._workers[upstream.candidates[0]].last_message_at is None
         ):
             return None
-        alive = [name for name in upstream.candidates if not self._is_silent(name, now)]
+        alive = [name for name in upstream.candidates if not self._is_silent(name)]
         ready = [name for name in alive if upstream.shard in self._workers[name].ready]
         # Other workers may refuse the shard, which would end the stream for all shards.
         willing = (
@@ -568,37 +479,118 @@ class Upstreams:
         )
         return next(iter(ready or willing), None)
 
-    def _is_worse(self, upstream: Upstream, current: NodeName, now: Now) -> bool:
+    def _is_worse(self, upstream: Upstream, current: NodeName) -> bool:
         """Return whether another replica is synced, and is our own, or ours is not to be used."""
         is_synced = upstream.shard in self._workers[current].ready
         if current in upstream.retiring:
-            best = self._best(upstream, now)
+            best = self._best(upstream)
             is_better = not is_synced or best not in upstream.retiring
             return best is not None and is_better and upstream.shard in self._workers[best].ready
         if is_synced and (
             current == self._own_worker or self._own_worker not in upstream.candidates
         ):
             return False
-        best = self._best(upstream, now)
+        best = self._best(upstream)
         is_better = not is_synced or best == self._own_worker
         return best is not None and is_better and upstream.shard in self._workers[best].ready
 
-    def _is_silent(self, name: NodeName, now: Now) -> bool:
+    def _is_silent(self, name: NodeName) -> bool:
         contact = self._workers[name].last_message_at
-        return contact is None or now.instant - contact >= self._knobs.peer_silence_ms
+        now = self._context.now
+        return contact is None or now.instant - contact >= self._context.knobs.peer_silence_ms
 
-    def _leave(self, name: NodeName, now: Now) -> None:
+    def _leave(self, name: NodeName) -> None:
         """End the stream to a worker, and with it all attachments there."""
         state = self._workers[name]
         state.stream, self._is_unsettled = None, True
         state.left, state.marks_openings = set(), False
         for upstream in self.by_shard:
             if upstream.worker == name:
-                self._detach(upstream, state, now)
+                self._detach(upstream, state)
 
-    def _detach(self, upstream: Upstream, state: _WorkerState, now: Now) -> None:
-        if upstream.is_current and state.last_message_at is not None:
-            upstream.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
-            upstream.news_at = Instant(state.last_message_at - state.lag_ms)
+    def _detach(self, upstream: Upstream, state: _WorkerState) -> None:
+        now = self._context.now
+        health = upstream.health
+        if health.is_current and state.last_message_at is not None:
+            health.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
+            health.news_at = Instant(state.last_message_at - state.lag_ms)
         upstream.detach(now)
         self._is_unsettled = True
+
+
+class ClusterClock:
+    """Corrects the gateway's wall clock by the clocks of the workers.
+
+    The round trip of a beat bounds each worker's clock. A delay only widens the bounds.
+
+    Intents are ordered by their time. Replicas stop writing when their clock is wrong, and gateways
+    do not. Without the correction, every intent through a gateway with a slow clock would lose.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        #: Per worker that can write, the least and greatest offset of its clock from our instants.
+        self._offsets: dict[NodeName, tuple[int, int]] = {}
+
+    def note(self, ack: BeatAck) -> None:
+        """Record the time in a worker's answer to a beat."""
+        now = self._context.now
+        if ack.ready and ack.wall is not None and ack.beat_sent <= now.instant:
+            self._offsets[name_of(ack.worker)] = (ack.wall - now.instant, ack.wall - ack.beat_sent)
+
+    def wall(self) -> WallMs:
+        """Return our wall time, clamped between the slowest and the fastest worker's."""
+        now = self._context.now
+        if not self._offsets:
+            return now.wall
+        earliest = now.instant + min(least for least, _ in self._offsets.values())
+        latest = now.instant + max(greatest for _, greatest in self._offsets.values())
+        return WallMs(max(earliest, min(now.wall, latest)))
+
+
+class RestartGrace:
+    """Gives clients time to reconnect after a restart of the whole cluster.
+
+    Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
+    reconnect, a missing entry does not prove that a user is offline (`ShardHealth.is_synced`).
+
+    A gateway expects such clients if its driver reports a previous run, or once a client resumes a
+    session or a cursor that is older than the state of the replicas. Neither happens in a new
+    cluster, so an empty room is reported as empty at once.
+
+    `ended` is when the previous run of the cluster ended, or None if there was none.
+    """
+
+    def __init__(self, context: Context, *, ended: WallMs | None) -> None:
+        self._context = context
+        now, knobs = context.now, context.knobs
+        longest_ms = knobs.returns_ms(knobs.reconnect_ms_max)
+        span_ms = longest_ms if ended is None else knobs.returns_ms(max(0, now.wall - ended))
+        self._until = Instant(now.instant + span_ms)
+        #: If the replicas started before this time, older clients have had time to reconnect.
+        self._since = WallMs(now.wall - longest_ms)
+        #: The start of the oldest session that is known to have existed.
+        self._oldest = None if ended is None else WallMs(0)
+
+    def note_start(self, started: WallMs | None) -> None:
+        """Record the start of a session that a client resumes, or of a replica in its cursor."""
+        if started is not None and (self._oldest is None or started < self._oldest):
+            self._oldest = started
+
+    def ends_at(self) -> WallMs:
+        """Return when all clients have had time to reconnect."""
+        now = self._context.now
+        return WallMs(now.wall + self._until - now.instant)
+
+    def is_possible(self) -> bool:
+        """Return whether `are_expected` can be true for any replica."""
+        return self._oldest is not None and self._context.now.instant < self._until
+
+    def are_expected(self, began: WallMs) -> bool:
+        """Return whether clients that predate the replicas may still reconnect.
+
+        `began` is how far back the state of the replicas reaches.
+        """
+        if self._oldest is None or self._context.now.instant >= self._until:
+            return False
+        return began > max(self._since, self._oldest + self._context.knobs.drift_ms_max)

@@ -1,9 +1,13 @@
-"""A gateway's attachment to one shard, at one replica at a time."""
+"""A gateway's attachment to one shard, at one replica at a time.
+
+An `Upstream` names the current replica. Its three parts outlast a change of replica: what goes out
+(`ShardQueue`), what has arrived (`ShardProgress`), and how far that can be trusted (`ShardHealth`).
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -11,9 +15,10 @@ import msgspec
 
 from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
+from presence_actors.config import Knobs
 from presence_actors.core.epochs import attachment_of, entry_epoch
-from presence_actors.core.gateway.upstream.queue import DelayedWrites
 from presence_actors.core.ids import (
+    ConnectionId,
     NodeId,
     NodeName,
     RequestId,
@@ -37,29 +42,488 @@ from presence_actors.core.messages import (
 from presence_actors.core.shared.cursors import replaced_origins, without_dead
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
 
-__all__ = ["ShardProgress", "Upstream"]
+__all__ = ["PendingAcks", "Upstream"]
 
-# Tracks how much of a shard a gateway has received, over all replicas that it has attached to.
-#
-# The vectors are the join of those replicas' vectors. A topic loaded from a replica that is behind
-# may lack rows that the join covers, so such topics are marked as partial.
+
+#: How many superseding rows are kept per shard. Without such a row, a replica that lacks it may end
+#: an entry that has moved to another gateway. The entry returns once the replica receives the row.
+_SUPERSEDED_MAX: Final = 4_096
+_NOT_READY = Reach(ready=False, origins={}, holders={}, zones={})
+
+
+class Upstream:
+    """One shard's attachment, which goes through `choose`, `attach` and `detach` per replica."""
+
+    def __init__(self, shard: ShardId, now: Now, queued: dict[ShardId, None]) -> None:
+        self.shard = shard
+        #: Workers with a replica of the shard, in order of preference.
+        self.candidates: list[NodeName] = []
+        #: The candidates that are leaving or resting. They come last.
+        self.retiring: list[NodeName] = []
+        self.worker: NodeName | None = None
+        self.node: NodeId | None = None
+        #: Counts the attempts to attach. Part of the epoch of each entry written under it.
+        self.number = 0
+        #: The greatest attachment number in an epoch that this gateway has had to refute.
+        self._number_refuted = 0
+        #: Set by the first changes from the current replica. Cleared by `detach`.
+        self.attached = False
+        #: When the current replica first sent its `Reach`. Until then, the previous one applies.
+        self.reach_received_at: Instant | None = None
+        self.progress = ShardProgress()
+        self.health = ShardHealth(now)
+        self.queue = ShardQueue(shard, self.health, queued)
+        #: {another replica: the position in its log up to which its rules were relayed}.
+        self._relayed: dict[NodeId, int] = {}
+
+    def choose(self, worker: NodeName, node: NodeId) -> None:
+        """Start an attempt to attach to this replica, under a new number.
+
+        The number exceeds those in our epochs. Otherwise the replica would conclude from our own
+        rows that we have attached elsewhere since.
+        """
+        self.worker, self.node = worker, node
+        self.number = max(self.number, self._number_refuted) + 1
+        self._relayed = {}
+        self.queue.drop_forwarded()
+        self.progress.begin(self.number)
+
+    def attach(
+        self, gateway: NodeId, entries: Iterable[Row], topics: list[Topic], unloaded: list[Topic]
+    ) -> Attach:
+        """Return the announcement: all live entries, and the unacknowledged tombstones.
+
+        The rows that superseded our entries are included. Otherwise a replica that lacks them would
+        treat those entries as left.
+        """
+        rows, more = self.queue.take_first_part(entries, self.number)
+        announcement = Attach(
+            shard=self.shard,
+            gateway=gateway,
+            number=self.number,
+            rows=Rows.of(rows.values()),
+            topics=topics,
+            cursors=self.progress.vectors,
+            beaten=Rows.of(row for key, row in self.queue.superseded.items() if key not in rows),
+            more=more,
+        )
+        self.queue.note_announcement(announcement, unloaded)
+        return announcement
+
+    def detach(self, now: Now) -> None:
+        """Leave the replica, and requeue what it has not acknowledged."""
+        if self.health.lost_at is None:
+            self.health.lost_at = now.instant
+        self.worker = self.node = self.reach_received_at = None
+        self.attached = False
+        self.queue.requeue()
+
+    # News from the replica.
+
+    def note_reach(self, reach: Reach) -> None:
+        """Record the replica's reach, and the start of the oldest incarnation that it knows."""
+        incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
+        self.health.note_reach(reach, WallMs(min(map(started_wall, incarnations))))
+
+    def note_superseded(self, row: Row) -> None:
+        """Record a stamped row that superseded one of ours."""
+        self._number_refuted = max(self._number_refuted, attachment_of(row.epoch))
+        self.queue.note_superseded(row)
+
+    def given_up(self, before: WallMs) -> list[Origin]:
+        """Return the origins to stop waiting for, because they have been silent since `before`.
+
+        These are replicas of our zone, and replaced incarnations of any zone, which lost their
+        unreplicated rows. Other remote replicas do not count: silence between zones ends no entry.
+        """
+        if self.worker is None:
+            return []
+        zone = zone_of(self.worker)
+        return replaced_origins(self.progress.vectors[PRESENCE], before) + [
+            Origin(origin)
+            for origin, since in self.health.reach.origins.items()
+            if since <= before and zone_of(origin) == zone
+        ]
+
+    def take_outdated(self) -> list[Topic]:
+        """Return the topics for which `outdated_since` may have changed since the last call."""
+        if self.queue.is_announced and not self.health.cut_off:
+            self.health.delayed.clear()
+        return self.health.delayed.take_topics()
+
+    # Relaying. A rule applies here even if only a replica that ours cannot reach has it.
+
+    def relay_request(self, other: NodeId, *, is_new: bool) -> tuple[VersionVector, int] | None:
+        """Return what to ask another replica of the shard for, if ours may not reach it.
+
+        A replica that `is_new` has not had the time to notice that.
+        """
+        name = name_of(other)
+        if self.health.lost_at is not None or name == self.worker or name not in self.candidates:
+            return None
+        if not is_new and all(name_of(origin) != name for origin in self.health.reach.origins):
+            return None
+        return self.progress.records_of_replica, self._relayed.get(other, 0)
+
+    def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
+        """Forward another replica's answer to ours, unless it is repeated or out of order."""
+        if self.health.lost_at is None and start == self._relayed.get(other, 0):
+            self._relayed[other] = end
+            self.queue.forward(DURABLE, records)
+
+
+class ShardQueue:
+    """Keeps the operations for one shard until a replica has acknowledged them.
+
+    Rows, intents and topic requests are queued here, only the newest of each, and go out on the
+    next tick in the stream to the replica's worker. When that stream ends, unacknowledged writes
+    return to the queue, and the gateway announces all its entries to the next replica. Nothing is
+    lost, and nothing depends on the old replica. A large announcement is sent in parts, so both
+    sides can do other work in between.
+    """
+
+    def __init__(self, shard: ShardId, health: ShardHealth, queued: dict[ShardId, None]) -> None:
+        self._shard = shard
+        self._health = health
+        #: The shards with operations to send, shared by all queues of the gateway.
+        self._queued = queued
+        self._rows = Outbox()
+        #: The rest of the announcement, or None once all of it is sent.
+        self._unannounced: Iterator[Row] | None = None
+        #: Whether the last `Operations` had no room for all that was due.
+        self._has_more = False
+        self._durable: dict[Key, Row] = {}
+        self._end_requests: dict[Key, Row] = {}
+        #: Rows that superseded entries that we gave up. The next replica may lack them.
+        self.superseded: dict[Key, Row] = {}
+        #: Stamped rows that the current replica lacks.
+        self._forwarded = (Outbox(), Outbox())
+        self._wants_vectors = False
+        self._watch: dict[Topic, None] = {}
+        self._unwatch: dict[Topic, None] = {}
+        #: Requests that wait for the acknowledgement of all writes queued so far.
+        self._requests: list[RequestId] = []
+        #: The unacknowledged bodies in order, each with the requests that wait for it.
+        self._sent: deque[tuple[Attach | Operations, list[RequestId]]] = deque()
+        #: Whether the current replica has acknowledged the last part of the announcement.
+        self.is_announced = False
+
+    # Queueing.
+
+    def write(self, row: Row) -> None:
+        """Queue a changed entry."""
+        self._rows.put(row)
+        self.superseded.pop(row.key, None)
+        self._queued[self._shard] = None
+        delayed = self._health.delayed
+        if self._health.cut_off or (delayed.statuses and row.key in delayed.statuses):
+            delayed.add([row])
+
+    def write_durable(self, row: Row) -> None:
+        """Queue an intent or a rule, in place of an unsent one with the same key."""
+        self._durable[row.key] = row
+        self._queued[self._shard] = None
+
+    def request_end(self, row: Row, request: RequestId) -> None:
+        """Queue an end request, and answer `request` once it is acknowledged."""
+        self._end_requests[row.key] = row
+        self.confirm(request)
+
+    def confirm(self, request: RequestId) -> None:
+        """Answer `request` once a replica has acknowledged all writes so far."""
+        self._requests.append(request)
+        self._queued[self._shard] = None
+
+    def forward(self, which: int, rows: Iterable[Row]) -> None:
+        """Queue stamped rows from another replica that the current replica lacks."""
+        for row in rows:
+            self._forwarded[which].put(row)
+        if self._forwarded[which]:
+            self._queued[self._shard] = None
+
+    def watch(self, topic: Topic) -> None:
+        """Queue a request to watch a topic."""
+        self._unwatch.pop(topic, None)
+        self._watch[topic] = None
+        self._queued[self._shard] = None
+
+    def unwatch(self, topic: Topic) -> None:
+        """Queue a request to stop watching a topic."""
+        self._watch.pop(topic, None)
+        self._unwatch[topic] = None
+        self._queued[self._shard] = None
+
+    def request_vectors(self) -> None:
+        """Request the replica's vectors, even if no watched topic has changed."""
+        self._wants_vectors = True
+        self._queued[self._shard] = None
+
+    # Sending.
+
+    def send(self, stream: Stream, *, holds_intents: bool) -> bool:
+        """Put the next operations into the stream if it has room. Return whether any are left.
+
+        With `holds_intents`, nothing is sent while an intent is queued.
+        """
+        if not stream.has_room(for_part=self._has_more) or (holds_intents and self._durable):
+            return True
+        body = self._take_part()
+        self._has_more = bool(
+            self._rows or self._watch or any(self._forwarded) or self._unannounced is not None
+        )
+        requests: list[RequestId] = []
+        if self._requests and not self._rows and self._unannounced is None:
+            requests, self._requests = self._requests, requests
+        self._sent.append((body, requests))
+        stream.queue(body, is_part=self._has_more, urgent=bool(requests))
+        return self._has_more
+
+    def _take_part(self) -> Operations:
+        """Return the next operations, within the limits on rows and topics."""
+        announcing = self._unannounced is not None
+        rows = self._take_rows()
+        watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
+        forwarded, forwarded_durable = self._forwarded
+        body = Operations(
+            shard=self._shard,
+            rows=rows,
+            durable=[*self._durable.values()],
+            watch=watch,
+            unwatch=[*self._unwatch],
+            forwarded=forwarded.take(ROWS_PER_SEGMENT_MAX) if forwarded else [],
+            forwarded_durable=(
+                forwarded_durable.take(ROWS_PER_SEGMENT_MAX) if forwarded_durable else []
+            ),
+            end_requests=[*self._end_requests.values()],
+            wants_vectors=self._wants_vectors,
+            whole=announcing and self._unannounced is None,
+        )
+        for topic in watch:
+            del self._watch[topic]
+        self._durable, self._unwatch, self._end_requests = {}, {}, {}
+        self._wants_vectors = False
+        return body
+
+    def _take_rows(self) -> list[Row]:
+        """Return the next rows: live changes, then unannounced entries, then tombstones."""
+        if self._unannounced is None:
+            return self._rows.take(ROWS_PER_SEGMENT_MAX)
+        rows = self._rows.take_live(ROWS_PER_SEGMENT_MAX)
+        for row in islice(self._unannounced, ROWS_PER_SEGMENT_MAX - len(rows)):
+            self._rows.discard(row.key)
+            rows.append(row)
+        if len(rows) < ROWS_PER_SEGMENT_MAX:
+            rows += self._rows.take(ROWS_PER_SEGMENT_MAX - len(rows))
+            if not self._rows:
+                self._unannounced = None
+        return rows
+
+    # Acknowledgements.
+
+    def awaits(self, body: Body) -> bool:
+        """Return whether this is the oldest unacknowledged body of the current attachment."""
+        return bool(self._sent) and self._sent[0][0] is body
+
+    def take_acknowledged(self) -> list[RequestId]:
+        """Record that the oldest unacknowledged body has arrived, and return its requests."""
+        body, requests = self._sent.popleft()
+        if not self.is_announced:
+            self.is_announced = not body.more if isinstance(body, Attach) else body.whole
+        return requests
+
+    def unacknowledged(self, key: Key) -> Row | None:
+        """Return the newest unacknowledged version of a durable record, if any."""
+        if key in self._durable:
+            return self._durable[key]
+        for body, _ in reversed(self._sent):
+            for row in body.durable if isinstance(body, Operations) else ():
+                if row.key == key:
+                    return row
+        return None
+
+    @property
+    def unacknowledged_rows(self) -> int:
+        """The number of entries that are queued, or sent and not yet acknowledged."""
+        return len(self._rows) + sum(len(body.rows) for body, _ in self._sent)
+
+    def note_cut_off(self) -> None:
+        """Count all unacknowledged writes as delayed."""
+        sent = (row for body, _ in self._sent for row in body.rows)
+        self._health.delayed.add([*sent, *self._rows])
+
+    # Changing the replica.
+
+    def note_superseded(self, row: Row) -> None:
+        """Keep a stamped row that superseded one of ours, for the next announcement."""
+        self.superseded.pop(row.key, None)
+        self.superseded[row.key] = row
+        if len(self.superseded) > _SUPERSEDED_MAX:
+            del self.superseded[next(iter(self.superseded))]
+
+    def requeue(self) -> None:
+        """Take back all that the replica has not acknowledged."""
+        self._unannounced, self.is_announced = None, False
+        while self._sent:
+            body, requests = self._sent.pop()
+            self._requests[:0] = requests
+            for row in body.rows:
+                self._rows.put_back(row)
+            if isinstance(body, Operations):
+                for row in body.durable:
+                    self._durable.setdefault(row.key, row)
+                for row in body.end_requests:
+                    self._end_requests.setdefault(row.key, row)
+
+    def drop_forwarded(self) -> None:
+        """Drop the rows that were queued because the previous replica lacked them."""
+        self._forwarded = (Outbox(), Outbox())
+
+    def take_first_part(self, entries: Iterable[Row], number: int) -> tuple[dict[Key, Row], bool]:
+        """Return the first rows of an announcement, and whether more parts follow.
+
+        The remaining entries are read when their part is sent, and the tombstones go last.
+        """
+        remaining = iter(entries)
+        rows = {row.key: row for row in islice(remaining, ROWS_PER_SEGMENT_MAX)}
+        more = len(rows) == ROWS_PER_SEGMENT_MAX
+        self._keep_tombstones(number, announced=rows)
+        self._unannounced = remaining if more else None
+        if not more:
+            rows.update((row.key, row) for row in self._rows.take(len(self._rows)))
+        return rows, more
+
+    def _keep_tombstones(self, number: int, *, announced: Collection[Key]) -> None:
+        """Keep only the queued tombstones, and give them the new attachment number.
+
+        Otherwise an entry that the lost replica stamped with a fast clock would supersede them when
+        that replica returns.
+        """
+        queued, self._rows = self._rows, Outbox()
+        for row in queued:
+            if not row.live and row.key not in announced:
+                moved = entry_epoch(resume=epoch_resume(row.epoch), attachment=number)
+                self._rows.put(row._replace(epoch=max(row.epoch, moved)))
+
+    def note_announcement(self, announcement: Attach, unloaded: list[Topic]) -> None:
+        """Await the acknowledgement of an announcement, and request these topics behind it."""
+        self._sent.append((announcement, []))
+        self._has_more = announcement.more
+        self._watch, self._unwatch = dict.fromkeys(unloaded), {}
+        self._queued[self._shard] = None
+
+
+class ShardHealth:
+    """Whether a shard has a synced replica, and which of its rows count as unreachable."""
+
+    def __init__(self, now: Now) -> None:
+        self.reach = _NOT_READY
+        #: Set once a synced replica has sent all records that go to every gateway.
+        self.was_synced = False
+        #: Since when no synced replica is attached, and the time of the last contact with one.
+        self.lost_at: Instant | None = now.instant
+        self.last_contact_wall: WallMs = now.wall
+        #: How far the last replica's news of the other gateways reached.
+        self.news_at = now.instant
+        #: Whether the upstream has been lost for so long that its rows count as unreachable.
+        self.cut_off = False
+        self.delayed = DelayedWrites()
+        #: How far back the shard's state reaches, and whether older clients may still reconnect.
+        self.began = WallMs(0)
+        self.in_restart_grace = False
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether a missing entry proves that a user is absent."""
+        return self.reach.ready and not self.in_restart_grace
+
+    @property
+    def knows_absence(self) -> bool:
+        """Whether a user without entries is `offline`, and not `unknown`."""
+        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the replica that is attached now has reported that it is synced."""
+        return self.lost_at is None
+
+    @property
+    def has_unreachable(self) -> bool:
+        """Whether any origin or holder is unreachable."""
+        return (
+            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
+        )
+
+    def unreachable_since(self, row: Row) -> WallMs | None:
+        """Return the last contact with a row's origin or holder, if either is unreachable."""
+        if self.cut_off or not (reach := self.reach).ready:
+            return self.last_contact_wall  # An unsynced replica may have old rows of any gateway.
+        return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
+
+    def outdated_since(self, row: Row) -> WallMs | None:
+        """Return the last contact, if a partition has delayed a new status of our own row."""
+        return self.last_contact_wall if self.delayed.outdates(row) else None
+
+    def note_reach(self, reach: Reach, began: WallMs) -> None:
+        """Record which nodes the replica cannot reach, and whether it is synced.
+
+        Only a synced replica ends a doubt. Another one may have restarted with no state.
+        """
+        if reach.ready:
+            self.was_synced, self.lost_at = True, None
+        else:
+            origins = self.reach.origins | reach.origins
+            holders = self.reach.holders | reach.holders
+            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
+        self.reach = reach
+        self.began = began
+
+    def is_lost_for_long(self, now: Instant, knobs: Knobs) -> bool:
+        """Return whether the shard has lacked a replica for so long that it is cut off."""
+        if self.lost_at is None:
+            return False
+        # The replica may have been about to report a silence that began earlier.
+        since = min(self.lost_at, self.news_at + knobs.peer_silence_ms)
+        return now - since >= knobs.unreachable_after_ms
+
+
+class DelayedWrites:
+    """Tracks our own entries whose stored rows are outdated, since no replica was reachable.
+
+    Keeps the newest status of each, until a replica has the announcement.
+    """
+
+    def __init__(self) -> None:
+        #: {key: the status byte of its newest write}.
+        self.statuses: dict[Key, int] = {}
+        self._topics: dict[Topic, None] = {}
+
+    def add(self, rows: Iterable[Row]) -> None:
+        """Record writes, oldest first."""
+        for row in rows:
+            self.statuses[row.key] = row.status
+            self._topics[Topic(row.key[0])] = None
+
+    def clear(self) -> None:
+        """Record that a replica has all writes."""
+        self._topics.update(dict.fromkeys(Topic(key[0]) for key in self.statuses))
+        self.statuses = {}
+
+    def outdates(self, row: Row) -> bool:
+        """Return whether a delayed write has another status than the stored row."""
+        return self.statuses.get(row.key, row.status) != row.status
+
+    def take_topics(self) -> list[Topic]:
+        """Return the topics for which `outdates` may have changed since the last call."""
+        topics, self._topics = self._topics, {}
+        return list(topics)
 
 
 class ShardProgress:
-    """The version vectors of both maps, and the topics for which they cover too much."""
+    """How much of a shard the gateway has received, over all replicas that it has attached to.
 
-    __slots__ = (
-        "_behind",
-        "_lapsed",
-        "_more",
-        "_number",
-        "_partial",
-        "before",
-        "members",
-        "received_keys",
-        "records_of_replica",
-        "vectors",
-    )
+    The vectors are the join of those replicas' vectors. A topic loaded from a replica that is
+    behind may lack rows that the join covers, so such topics are marked as partial.
+    """
 
     def __init__(self) -> None:
         self.vectors: tuple[VersionVector, VersionVector] = (VersionVector(), VersionVector())
@@ -163,383 +627,38 @@ class ShardProgress:
         return topic in self._partial
 
 
-# Manages a gateway's attachment to one shard, at one replica at a time.
-#
-# Rows, intents and topic requests are queued here, only the newest of each, and go out on the next
-# tick in the stream to the replica's worker. When that stream ends, unacknowledged writes return to
-# the queue, and the gateway announces all its entries to the next replica. Nothing is lost, and
-# nothing depends on the old replica. A large announcement is sent in parts, so both sides can do
-# other work in between.
+class PendingAcks:
+    """Maps the acknowledgements of replicas to the requests and commands that wait for them.
 
-#: How many superseding rows are kept per shard. Without such a row, a replica that lacks it may end
-#: an entry that has moved to another gateway. The entry returns once the replica receives the row.
-_SUPERSEDED_MAX: Final = 4_096
-_NOT_READY = Reach(ready=False, origins={}, holders={}, zones={})
+    Each is removed when it is answered or its client disconnects.
+    """
 
+    def __init__(self) -> None:
+        self._waiters: dict[RequestId, tuple[ConnectionId, int | str] | RequestId] = {}
+        self._last = 0
 
-class Upstream:
-    """The state of one attachment, and its queued operations."""
+    def add_command(self, command: RequestId) -> RequestId:
+        """Return a new id for one acknowledgement that a command needs."""
+        self._last += 1
+        self._waiters[RequestId(self._last)] = command
+        return RequestId(self._last)
 
-    def __init__(self, shard: ShardId, now: Now, queued: dict[ShardId, Upstream]) -> None:
-        self.shard = shard
-        #: The upstreams with operations to send, shared by all upstreams of the gateway.
-        self._queued = queued
-        #: Workers with a replica of the shard, in order of preference.
-        self.candidates: list[NodeName] = []
-        #: The candidates that are leaving or resting. They come last.
-        self.retiring: list[NodeName] = []
-        self.worker: NodeName | None = None
-        self.node: NodeId | None = None
-        #: Counts the attempts to attach. Part of the epoch of each entry written under it.
-        self.number = 0
-        #: The greatest attachment number in an epoch that this gateway has had to refute.
-        self._number_refuted = 0
-        #: Set by the first changes from the current replica. Cleared by `detach`.
-        self.attached = False
-        #: When the current replica first sent its `Reach`. Until then, the previous one applies.
-        self.reach_received_at: Instant | None = None
-        self.progress = ShardProgress()
-        self.reach = _NOT_READY
-        #: Set once a synced replica has sent all records that go to every gateway.
-        self.was_synced = False
-        #: Since when no synced replica is attached, and the time of the last contact with one.
-        self.lost_at: Instant | None = now.instant
-        self.last_contact_wall: WallMs = now.wall
-        #: How far the last replica's news of the other gateways reached.
-        self.news_at = now.instant
-        #: Whether the upstream has been lost for so long that its rows count as unreachable.
-        self.cut_off = False
-        self.delayed = DelayedWrites()
-        #: Set when the replica acknowledges the last part of the announcement. Cleared by `detach`.
-        self._is_announced = False
-        #: How far back the shard's state reaches, and whether older clients may still reconnect.
-        self.began = WallMs(0)
-        self.in_restart_grace = False
-        self._rows = Outbox()
-        #: The rest of the announcement, or None once all of it is sent.
-        self._unannounced: Iterator[Row] | None = None
-        #: Whether the last `Operations` had no room for all that was due.
-        self._has_more = False
-        self._durable: dict[Key, Row] = {}
-        self._end_requests: dict[Key, Row] = {}
-        #: Rows that superseded entries that we gave up. The next replica may lack them.
-        self._superseded: dict[Key, Row] = {}
-        #: Stamped rows that the current replica lacks.
-        self._forwarded = (Outbox(), Outbox())
-        #: {another replica: the position in its log up to which its rules were relayed}.
-        self._relayed: dict[NodeId, int] = {}
-        self._wants_vectors = False
-        self._watch: dict[Topic, None] = {}
-        self._unwatch: dict[Topic, None] = {}
-        #: Requests that wait for the acknowledgement of all writes queued so far.
-        self._requests: list[RequestId] = []
-        #: The unacknowledged bodies in order, each with the requests that wait for it.
-        self._sent: deque[tuple[Attach | Operations, list[RequestId]]] = deque()
-
-    @property
-    def is_synced(self) -> bool:
-        """Whether a missing entry proves that a user is absent."""
-        return self.reach.ready and not self.in_restart_grace
-
-    @property
-    def knows_absence(self) -> bool:
-        """Whether a user without entries is `offline`, and not `unknown`."""
-        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the replica that is attached now has reported that it is synced."""
-        return self.lost_at is None
-
-    def given_up(self, before: WallMs) -> list[Origin]:
-        """Return the origins to stop waiting for, because they have been silent since `before`.
-
-        These are replicas of our zone, and replaced incarnations of any zone, which lost their
-        unreplicated rows. Other remote replicas do not count: silence between zones ends no entry.
-        """
-        if self.worker is None:
-            return []
-        zone = zone_of(self.worker)
-        return replaced_origins(self.progress.vectors[PRESENCE], before) + [
-            Origin(origin)
-            for origin, since in self.reach.origins.items()
-            if since <= before and zone_of(origin) == zone
-        ]
-
-    @property
-    def has_unreachable(self) -> bool:
-        """Whether any origin or holder is unreachable."""
-        return (
-            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
-        )
-
-    def unreachable_since(self, row: Row) -> WallMs | None:
-        """Return the last contact with a row's origin or holder, if either is unreachable."""
-        if self.cut_off or not (reach := self.reach).ready:
-            return self.last_contact_wall  # An unsynced replica may have old rows of any gateway.
-        return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
-
-    def outdated_since(self, row: Row) -> WallMs | None:
-        """Return the last contact, if a partition has delayed a new status of our own row."""
-        return self.last_contact_wall if self.delayed.outdates(row) else None
-
-    def note_cut_off(self) -> None:
-        """Count all unacknowledged writes as delayed."""
-        self.delayed.add([*(row for body, _ in self._sent for row in body.rows), *self._rows])
-
-    def take_outdated(self) -> list[Topic]:
-        """Return the topics for which `outdated_since` may have changed since the last call."""
-        if self._is_announced and not self.cut_off:
-            self.delayed.clear()
-        return self.delayed.take_topics()
-
-    @property
-    def unacknowledged_rows(self) -> int:
-        """The number of entries that are queued, or sent and not yet acknowledged."""
-        return len(self._rows) + sum(len(body.rows) for body, _ in self._sent)
-
-    # Queueing.
-
-    def write(self, row: Row) -> None:
-        """Queue a changed entry."""
-        self._rows.put(row)
-        self._superseded.pop(row.key, None)
-        self._queued[self.shard] = self
-        if self.cut_off or (self.delayed.statuses and row.key in self.delayed.statuses):
-            self.delayed.add([row])
-
-    def write_durable(self, row: Row) -> None:
-        """Queue an intent or a rule, in place of an unsent one with the same key."""
-        self._durable[row.key] = row
-        self._queued[self.shard] = self
-
-    def request_end(self, row: Row, request: RequestId) -> None:
-        """Queue an end request, and answer `request` once it is acknowledged."""
-        self._end_requests[row.key] = row
-        self.confirm(request)
-
-    def confirm(self, request: RequestId) -> None:
-        """Answer `request` once a replica has acknowledged all writes so far."""
-        self._requests.append(request)
-        self._queued[self.shard] = self
-
-    def forward(self, which: int, rows: Iterable[Row]) -> None:
-        """Queue stamped rows from another replica that the current replica lacks."""
-        for row in rows:
-            self._forwarded[which].put(row)
-        if self._forwarded[which]:
-            self._queued[self.shard] = self
-
-    def note_superseded(self, row: Row) -> None:
-        """Keep a stamped row that superseded one of ours, for the next announcement."""
-        self._number_refuted = max(self._number_refuted, attachment_of(row.epoch))
-        self._superseded.pop(row.key, None)
-        self._superseded[row.key] = row
-        if len(self._superseded) > _SUPERSEDED_MAX:
-            del self._superseded[next(iter(self._superseded))]
-
-    def unacknowledged(self, key: Key) -> Row | None:
-        """Return the newest unacknowledged version of a durable record, if any."""
-        if key in self._durable:
-            return self._durable[key]
-        for body, _ in reversed(self._sent):
-            for row in body.durable if isinstance(body, Operations) else ():
-                if row.key == key:
-                    return row
-        return None
-
-    def watch(self, topic: Topic) -> None:
-        """Queue a request to watch a topic."""
-        self._unwatch.pop(topic, None)
-        self._watch[topic] = None
-        self._queued[self.shard] = self
-
-    def unwatch(self, topic: Topic) -> None:
-        """Queue a request to stop watching a topic."""
-        self._watch.pop(topic, None)
-        self._unwatch[topic] = None
-        self._queued[self.shard] = self
-
-    def request_vectors(self) -> None:
-        """Request the replica's vectors, even if no watched topic has changed."""
-        self._wants_vectors = True
-        self._queued[self.shard] = self
-
-    # Relaying. A rule applies here even if only a replica that ours cannot reach has it.
-
-    def relay_request(self, other: NodeId, *, is_new: bool) -> tuple[VersionVector, int] | None:
-        """Return what to ask another replica of the shard for, if ours may not reach it.
-
-        A replica that `is_new` has not had the time to notice that.
-        """
-        name = name_of(other)
-        if self.lost_at is not None or name == self.worker or name not in self.candidates:
+    def add_request(self, connection: ConnectionId, request: int | str | None) -> RequestId | None:
+        """Return a new id for a client's request, or None if the client wants no answer."""
+        if request is None:
             return None
-        if not is_new and all(name_of(origin) != name for origin in self.reach.origins):
-            return None
-        return self.progress.records_of_replica, self._relayed.get(other, 0)
+        self._last += 1
+        self._waiters[RequestId(self._last)] = (connection, request)
+        return RequestId(self._last)
 
-    def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
-        """Forward another replica's answer to ours, unless it is repeated or out of order."""
-        if self.lost_at is None and start == self._relayed.get(other, 0):
-            self._relayed[other] = end
-            self.forward(DURABLE, records)
+    def take(self, request: RequestId) -> tuple[ConnectionId, int | str] | RequestId | None:
+        """Remove and return the waiter: a connection with its request id, or a command's id."""
+        return self._waiters.pop(request, None)
 
-    # Attaching.
-
-    def detach(self, now: Now) -> None:
-        """Leave the replica, and requeue what it has not acknowledged."""
-        if self.lost_at is None:
-            self.lost_at = now.instant
-        self.worker = self.node = self.reach_received_at = self._unannounced = None
-        self.attached = self._is_announced = False
-        while self._sent:
-            body, requests = self._sent.pop()
-            self._requests[:0] = requests
-            for row in body.rows:
-                self._rows.put_back(row)
-            if isinstance(body, Operations):
-                for row in body.durable:
-                    self._durable.setdefault(row.key, row)
-                for row in body.end_requests:
-                    self._end_requests.setdefault(row.key, row)
-
-    def choose(self, worker: NodeName, node: NodeId) -> None:
-        """Start an attempt to attach to this replica, under a new number.
-
-        The number exceeds those in our epochs. Otherwise the replica would conclude from our own
-        rows that we have attached elsewhere since.
-        """
-        self.worker, self.node = worker, node
-        self.number = max(self.number, self._number_refuted) + 1
-        self._forwarded, self._relayed = (Outbox(), Outbox()), {}
-        self.progress.begin(self.number)
-
-    def attach(
-        self, gateway: NodeId, entries: Iterable[Row], topics: list[Topic], unloaded: list[Topic]
-    ) -> Attach:
-        """Return the announcement: all live entries, and the unacknowledged tombstones.
-
-        Tombstones get the new attachment number, like live entries. Otherwise an entry that the
-        lost replica stamped with a fast clock would supersede them when that replica returns.
-
-        The rows that superseded our entries are included. Otherwise a replica that lacks them would
-        treat those entries as left.
-
-        For a large announcement, this is only the first part. The remaining entries are read when
-        their part is sent, and the tombstones go last.
-        """
-        remaining = iter(entries)
-        rows = {row.key: row for row in islice(remaining, ROWS_PER_SEGMENT_MAX)}
-        more = len(rows) == ROWS_PER_SEGMENT_MAX
-        queued, self._rows = self._rows, Outbox()
-        for row in queued:
-            if not row.live and row.key not in rows:
-                resume = epoch_resume(row.epoch)
-                moved = entry_epoch(resume=resume, attachment=self.number)
-                self._rows.put(row._replace(epoch=max(row.epoch, moved)))
-        self._unannounced = remaining if more else None
-        if not more:
-            rows.update((row.key, row) for row in self._rows.take(len(self._rows)))
-        self._watch = dict.fromkeys(unloaded)
-        self._unwatch = {}
-        self._has_more = more
-        self._queued[self.shard] = self
-        announcement = Attach(
-            shard=self.shard,
-            gateway=gateway,
-            number=self.number,
-            rows=Rows.of(rows.values()),
-            topics=topics,
-            cursors=self.progress.vectors,
-            beaten=Rows.of(row for key, row in self._superseded.items() if key not in rows),
-            more=more,
-        )
-        self._sent.append((announcement, []))
-        return announcement
-
-    def note_reach(self, reach: Reach) -> None:
-        """Record which nodes the replica cannot reach, and whether it is synced.
-
-        Only a synced replica ends a doubt. Another one may have restarted with no state.
-        """
-        if reach.ready:
-            self.was_synced, self.lost_at = True, None
-        else:
-            origins = self.reach.origins | reach.origins
-            holders = self.reach.holders | reach.holders
-            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
-        self.reach = reach
-        incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
-        self.began = WallMs(min(map(started_wall, incarnations)))
-
-    # The stream.
-
-    def awaits(self, body: Body) -> bool:
-        """Return whether this is the oldest unacknowledged body of the current attachment."""
-        return bool(self._sent) and self._sent[0][0] is body
-
-    def take_acknowledged(self) -> list[RequestId]:
-        """Record that the oldest unacknowledged body has arrived, and return its requests."""
-        body, requests = self._sent.popleft()
-        if not self._is_announced:
-            self._is_announced = not body.more if isinstance(body, Attach) else body.whole
-        return requests
-
-    def send(self, stream: Stream, *, holds_intents: bool) -> bool:
-        """Put the next operations into the stream if it has room. Return whether any are left.
-
-        With `holds_intents`, nothing is sent while an intent is queued.
-        """
-        if not stream.has_room(for_part=self._has_more) or (holds_intents and self._durable):
-            return True
-        body = self._take_part()
-        self._has_more = bool(
-            self._rows or self._watch or any(self._forwarded) or self._unannounced is not None
-        )
-        requests: list[RequestId] = []
-        if self._requests and not self._rows and self._unannounced is None:
-            requests, self._requests = self._requests, requests
-        self._sent.append((body, requests))
-        stream.queue(body, is_part=self._has_more, urgent=bool(requests))
-        return self._has_more
-
-    def _take_part(self) -> Operations:
-        """Return the next operations, within the limits on rows and topics."""
-        announcing = self._unannounced is not None
-        rows = self._take_rows()
-        watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
-        forwarded, forwarded_durable = self._forwarded
-        body = Operations(
-            shard=self.shard,
-            rows=rows,
-            durable=[*self._durable.values()],
-            watch=watch,
-            unwatch=[*self._unwatch],
-            forwarded=forwarded.take(ROWS_PER_SEGMENT_MAX) if forwarded else [],
-            forwarded_durable=(
-                forwarded_durable.take(ROWS_PER_SEGMENT_MAX) if forwarded_durable else []
-            ),
-            end_requests=[*self._end_requests.values()],
-            wants_vectors=self._wants_vectors,
-            whole=announcing and self._unannounced is None,
-        )
-        for topic in watch:
-            del self._watch[topic]
-        self._durable, self._unwatch, self._end_requests = {}, {}, {}
-        self._wants_vectors = False
-        return body
-
-    def _take_rows(self) -> list[Row]:
-        """Return the next rows: live changes, then unannounced entries, then tombstones."""
-        if self._unannounced is None:
-            return self._rows.take(ROWS_PER_SEGMENT_MAX)
-        rows = self._rows.take_live(ROWS_PER_SEGMENT_MAX)
-        for row in islice(self._unannounced, ROWS_PER_SEGMENT_MAX - len(rows)):
-            self._rows.discard(row.key)
-            rows.append(row)
-        if len(rows) < ROWS_PER_SEGMENT_MAX:
-            rows += self._rows.take(ROWS_PER_SEGMENT_MAX - len(rows))
-            if not self._rows:
-                self._unannounced = None
-        return rows
+    def forget(self, connection: ConnectionId) -> None:
+        """Remove the requests of a closed connection."""
+        self._waiters = {
+            request: waiter
+            for request, waiter in self._waiters.items()
+            if not isinstance(waiter, tuple) or waiter[0] != connection
+        }

@@ -551,7 +551,7 @@ def test_contradictions_between_the_parts_are_found() -> None:
     """A connection lacks its lease, or its session."""
     stage = Stage()
     alice = stage.enters()
-    stage.machine._heartbeats.leases.release(alice)
+    stage.machine._connections.heartbeats.leases.release(alice)
     with pytest.raises(InvariantBroken, match="without a lease"):
         stage.machine.check()
     stage = Stage()

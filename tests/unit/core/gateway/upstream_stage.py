@@ -8,6 +8,7 @@ from typing import Final
 from crdt import Origin, Row, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import ClusterChanged, Worker
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import NodeId, NodeName, RequestId, ShardId, Topic
@@ -41,14 +42,12 @@ class Trial:
         own_worker: NodeId | None = None,
     ) -> None:
         self.gateway = gateway
-        self.at = 0
+        self.context = Context(gateway, KNOBS, at(0))
         self.upstreams = Upstreams(
-            gateway,
+            self.context,
             host=host,
             shards=shards,
             replicas=2,
-            knobs=KNOBS,
-            now=at(0),
             own_worker=own_worker and name(own_worker),
         )
         #: What each announcement contains: live entries, loaded topics and unloaded topics.
@@ -57,6 +56,20 @@ class Trial:
         #: The newest segment that each worker was sent.
         self.newest: dict[NodeId, Segment] = {}
         self.cluster({"a/w0": "h0", "a/w1": "h1"})
+
+    @property
+    def at(self) -> int:
+        """The instant of the gateway's clock."""
+        return self.context.now.instant
+
+    @at.setter
+    def at(self, instant: int) -> None:
+        self.context.now = at(instant)
+
+    def when(self, instant: int) -> Upstreams:
+        """Set the clock, and return the upstreams."""
+        self.at = instant
+        return self.upstreams
 
     @property
     def upstream(self) -> Upstream:
@@ -71,15 +84,15 @@ class Trial:
         """Set the cluster to these workers and hosts, with the gateways g0 and g1."""
         workers = [Worker(NodeName(worker), host) for worker, host in hosts.items()]
         gateways = {name(G0): "ws://g0", name(G1): "ws://g1"}
-        self.upstreams.note_cluster(ClusterChanged(workers, gateways), at(self.at))
+        self.upstreams.note_cluster(ClusterChanged(workers, gateways))
 
     # The gateway's ticks.
 
     def runs(self, instant: int, *, may_leave: bool = True) -> dict[NodeName, list[PeerMessage]]:
         """Return the due beats, and queue an announcement for each lost upstream."""
         self.at = instant
-        beats = self.upstreams.take_beats(at(instant), may_leave=may_leave)
-        for upstream in self.upstreams.take_lost(at(instant)):
+        beats = self.upstreams.take_beats(may_leave=may_leave)
+        for upstream in self.upstreams.take_lost():
             attach = upstream.attach(self.gateway, self.entries, *self.topics)
             self.upstreams.announce(upstream, attach)
         return beats
@@ -92,7 +105,7 @@ class Trial:
     def segments(self, instant: int | None = None) -> list[Segment]:
         """Return the segments of a tick, for all workers."""
         self.at = self.at if instant is None else instant
-        found = [one for _, some in self.upstreams.take_segments(at(self.at)) for one in some]
+        found = [one for _, some in self.upstreams.take_segments() for one in some]
         self.newest.update((one.receiver, one) for one in found)
         return found
 
@@ -106,7 +119,7 @@ class Trial:
         """Deliver a `BeatAck` from each worker. Those in `ready` are synced in all shards."""
         for node in nodes:
             shards = [upstream.shard for upstream in self.upstreams] if node in ready else []
-            self.upstreams.note_beat_ack(BeatAck(node, shards), at(self.at))
+            self.upstreams.note_beat_ack(BeatAck(node, shards))
 
     def receives(
         self, *bodies: Changed, sequence: int = 0, ack: int = 0, sender: NodeId | None = None
@@ -114,7 +127,7 @@ class Trial:
         """Deliver a segment. Return the accepted changes and the finished requests."""
         newest = self.newest[sender or self.chosen()]
         segment = Segment(self.gateway, newest.stream, sequence, ack, list(bodies))
-        changes, done = self.upstreams.receive(newest.receiver, segment, at(self.at))
+        changes, done = self.upstreams.receive(newest.receiver, segment)
         for upstream, _ in changes:
             upstream.attached = True
         return [one for _, one in changes], done
@@ -134,7 +147,7 @@ class Trial:
         """Let the chosen worker report the stream as lost. Those in `ready` are synced."""
         node = self.chosen()
         lost = (self.gateway, self.newest[node].stream)
-        self.upstreams.note_beat_ack(BeatAck(node, [], lost=lost), at(self.at))
+        self.upstreams.note_beat_ack(BeatAck(node, [], lost=lost))
         self.acks(W0, W1, ready=ready)
 
     def moves(self, *entries: Row, to: NodeId = W1) -> tuple[Attach, Operations]:

@@ -43,7 +43,7 @@ def parts(link: Upstream) -> list[Operations]:
     found: list[Operations] = []
     more = True
     while more:
-        more = link.send(stream, holds_intents=False)
+        more = link.queue.send(stream, holds_intents=False)
         (segment,) = stream.take_segments(Instant(0))
         found += [body for body in segment.bodies if isinstance(body, Operations)]
         stream.take_acknowledged(segment.sequence, Instant(0))
@@ -72,9 +72,9 @@ def test_changes_precede_the_rest_of_an_announcement_and_tombstones_follow_it() 
     link = Upstream(SHARD, at(0), {})
     people = crowd(2 * ROWS_PER_SEGMENT_MAX)
     left = end(unstamped(entry("alice")), written=0)
-    link.write(left)
+    link.queue.write(left)
     assert all(row.live for row in announce(link, people).rows)
-    link.write(BOB)
+    link.queue.write(BOB)
     first, second = parts(link)
     assert (first.rows[0], first.whole) == (BOB, False)
     assert (second.rows, second.whole) == ([people[-1], moved(left, 1)], True)
@@ -84,11 +84,11 @@ def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
     """The replica can do other work between two parts."""
     link, stream = Upstream(SHARD, at(0), {}), Stream(W0, 1, resend_ms=KNOBS.resend_ms)
     for row in crowd((PARTS_UNACKNOWLEDGED_MAX + 2) * ROWS_PER_SEGMENT_MAX):
-        link.write(row)
+        link.queue.write(row)
 
     def sent() -> list[tuple[int, int]]:
         """Return the acknowledgement and the number of bodies of each segment of a tick."""
-        link.send(stream, holds_intents=False)
+        link.queue.send(stream, holds_intents=False)
         return [(one.ack, len(one.bodies)) for one in stream.take_segments(Instant(5))]
 
     for _ in range(PARTS_UNACKNOWLEDGED_MAX):
@@ -106,7 +106,7 @@ def test_an_interrupted_announcement_starts_again_at_the_next_replica() -> None:
     """That replica may have none of the entries. Buffered tombstones are kept."""
     link = Upstream(SHARD, at(0), {})
     left = end(unstamped(entry("alice")), written=0)
-    link.write(left)
+    link.queue.write(left)
     people = crowd(ROWS_PER_SEGMENT_MAX + 1)
     announce(link, people)
     link.detach(at(5))

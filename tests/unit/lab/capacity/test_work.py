@@ -82,7 +82,9 @@ def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
         friends = rng.sample(names[:45], 2) + rng.sample(names[45:], 150)
         world.client(name, gateways=[place % nodes]).ask(Sub(users=friends))
     world.run(2_000)
-    views = [view for node in range(nodes) for view in world.gateway(node)._subscriptions.views()]
+    views = [
+        view for node in range(nodes) for view in world.gateway(node)._gateway.subscriptions.views()
+    ]
 
     workload = Workload(users=45, watched=2, offline_watched=150, offline_users=5_955)
     work = count_work(replace(workload, stored_users=3_000, session_s=1), size)

@@ -4,12 +4,7 @@ import pytest
 
 from presence_actors.config import AbuseLimits, load_limits
 from presence_actors.core.effects import Answer, GatewayEffect, LimitReached
-from presence_actors.core.events import (
-    ClientConnected,
-    GuestConnected,
-    QueryDropped,
-    QueryReceived,
-)
+from presence_actors.core.events import ClientConnected, GuestConnected, QueryDropped, QueryReceived
 from presence_actors.core.gateway.access.quotas import DAY_MS
 from presence_actors.core.grants import Grants, Scope
 from presence_actors.core.ids import ConnectionId, Namespace, RequestId, UserId
@@ -76,7 +71,7 @@ def test_s_rate_a_user_has_a_number_of_connections_and_others_are_unaffected() -
     assert connect(stage) is None
     for connection in range(stage.connections):
         stage.loses(ConnectionId(connection + 1))
-    assert len(stage.machine._quotas) == 0
+    assert len(stage.machine._gateway.quotas) == 0
 
 
 def test_s_rate_a_waiting_query_counts_as_a_connection() -> None:

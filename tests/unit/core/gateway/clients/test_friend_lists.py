@@ -178,7 +178,7 @@ def test_tombstones_are_dropped_once_they_are_old_by_both_clocks(is_old_at_repli
     stage.replica.clock = pack_stamp(WALL + (stage.at if is_old_at_replica else 1_000), 0)
     stage.hears(stage.replica.says())
     stage.ticks()
-    user, room = map(stage.machine._subscriptions.get, (BOB, LOBBY))
+    user, room = map(stage.machine._gateway.subscriptions.get, (BOB, LOBBY))
     assert (user.rows is NO_ROWS, not room.rows[PRESENCE]) == (is_old_at_replica,) * 2
 
 

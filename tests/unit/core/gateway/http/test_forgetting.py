@@ -63,7 +63,7 @@ def test_a_marker_ends_the_sessions_and_drops_the_records_and_a_new_token_works(
         (alice, CloseCode.UNAUTHORIZED)
     ]
     assert decode_end(stage.replica.heard[ALICE].value).reason == "erased"
-    assert (len(stage.replica.chosen), [*stage.machine._revocations.rows]) == (1, [])
+    assert (len(stage.replica.chosen), [*stage.machine._gateway.revocations.rows]) == (1, [])
     stage.enters("alice", resume=1)
     assert stage.replica.heard[ALICE].status & RETURNED
     answer = stage.says(bob, Sub(users=["alice"]))

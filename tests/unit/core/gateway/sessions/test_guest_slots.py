@@ -22,14 +22,7 @@ from presence_actors.core.gateway.sessions.guest_slots import (
 )
 from presence_actors.core.gateway.sessions.session import VACANT, Session, State, session_start
 from presence_actors.core.gateway.topics.rooms import RoomView
-from presence_actors.core.ids import (
-    ConnectionId,
-    Namespace,
-    SessionId,
-    ShardId,
-    Topic,
-    UserId,
-)
+from presence_actors.core.ids import ConnectionId, Namespace, SessionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN, RESUME_MAX, ROOMS_PER_SESSION_MAX
 from presence_actors.core.messages import PRESENCE
@@ -42,16 +35,7 @@ from presence_actors.core.values import (
     encode_value,
     entry_status,
 )
-from presence_actors.core.vocabulary import (
-    CloseCode,
-    Err,
-    Identity,
-    Ok,
-    Ping,
-    Set,
-    Sub,
-    Unset,
-)
+from presence_actors.core.vocabulary import CloseCode, Err, Identity, Ok, Ping, Set, Sub, Unset
 from tests.unit.core.builders import G0, G1, LOBBY, WALL, end, entry
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed, only, told
 
@@ -352,7 +336,7 @@ def test_unconfirmed_rooms_end_early_at_the_room_limit() -> None:
     stage.loses(first)
     second = stage.comes()
     assert told(stage.says(second, Set(id=7, topic="room:more", meta={})), second) == [
-        Ok(id=7, since=WallMs(stage.machine._context.now.wall))
+        Ok(id=7, since=WallMs(stage.machine._gateway.now.wall))
     ]
     stage.ticks()
     assert stage.live(Topic("default/room:1")) == {}

@@ -6,7 +6,7 @@ import pytest
 
 from crdt import Row, Rows
 from presence_actors.core.gateway.sessions.intents import intent_error, intent_row
-from presence_actors.core.gateway.upstream.queue import PendingAcks
+from presence_actors.core.gateway.upstream.shard import PendingAcks
 from presence_actors.core.ids import ConnectionId, RequestId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import IntentValue, decode_intent

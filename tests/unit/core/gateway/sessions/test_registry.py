@@ -10,14 +10,14 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.events import DeadlineReached
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
-from presence_actors.core.gateway.sessions.session import Deadline, mint_session
+from presence_actors.core.gateway.sessions.session import Deadline, SessionTable, mint_session
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.shared.lease import Agenda
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import (
     UNSURE,
@@ -540,20 +540,23 @@ def test_a_session_without_connection_and_without_grace_is_a_contradiction() -> 
     """It would live for ever."""
     stage = Stage(Knobs(grace_connection_ms=10))
     stage.loses(stage.enters())
-    (session,) = stage.machine._registry
-    stage.machine._registry._table.cancel(session, Deadline.GRACE)
+    (session,) = stage.machine._gateway.sessions
+    stage.machine._gateway.sessions.cancel(session, Deadline.GRACE)
     with pytest.raises(InvariantBroken, match="have a grace period"):
         stage.machine.check()
 
 
 def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
     """The user's topic and the room are in different shards."""
-    upstreams = Upstreams(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
-    registry = SessionRegistry(G0, upstreams, Subscriptions(G0, upstreams, KNOBS, Agenda()), KNOBS)
+    context = Context(G0, KNOBS, at(0))
+    upstreams = Upstreams(context, host="", shards=8, replicas=1)
+    subscriptions = Subscriptions(context, upstreams)
+    registry = SessionRegistry(context, SessionTable(G0), upstreams, subscriptions)
     identity = Identity(Namespace("default"), UserId("alice"))
-    session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
+    session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE)
     registry.set_entry(session, LOBBY, WallMs(WALL), {})
-    registry.run_due(at(KNOBS.snapshot_wait_ms))
+    context.now = at(KNOBS.snapshot_wait_ms)
+    registry.run_due()
     found = {
         row.key[0]: upstream.shard for upstream in upstreams for row in registry.rows_of(upstream)
     }

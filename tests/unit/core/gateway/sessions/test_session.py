@@ -59,7 +59,7 @@ def alice(resume: int = 0) -> Session:
 )
 def test_a_set_with_a_distant_since_is_a_restatement(since: int | None, *, again: bool) -> None:
     """Our clock may have been set since the `hello`, and another gateway's may be ahead."""
-    connection = Connection(Identity(Namespace("default"), user("alice")), lease_ms=None)
+    connection = Connection(1, Identity(Namespace("default"), user("alice")), lease_ms=None)
     message = Set(topic="room:lobby", since=None if since is None else WallMs(since))
     assert not connection.is_restatement(message, at(0), drift_ms_max=20)
     connection.hello_at = Now(Instant(7), WallMs(1_000))

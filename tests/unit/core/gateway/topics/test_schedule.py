@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from crdt import Row
+from presence_actors.config import Knobs
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
 from presence_actors.core.ids import ConnectionId, Topic
-from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.vocabulary import Diff, Leave, Snap, Sub
-from tests.unit.core.builders import G1, LOBBY, entry
+from tests.unit.core.builders import G0, G1, LOBBY, at, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
 OFFICE = Topic("default/room:office")
@@ -22,8 +23,12 @@ class Schedule(PublishSchedule):
     """A schedule with the default settings, and the views of two rooms."""
 
     def __init__(self) -> None:
-        super().__init__(delay_ms=DELAY_MS)
+        super().__init__(Context(G0, Knobs(gateway_tick_ms=DELAY_MS), at(0)))
         self.lobby, self.office = RoomView(LOBBY, 0), RoomView(OFFICE, 0)
+
+    def when(self, instant: int) -> Schedule:
+        self._context.now = at(instant)
+        return self
 
 
 def leaves(count: int) -> Diff:
@@ -34,20 +39,20 @@ def leaves(count: int) -> Diff:
 def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
     """Each topic appears once, in the order of its first change."""
     schedule = Schedule()
-    assert [*schedule.take(Instant(0))] == []
-    schedule.add(schedule.office, Instant(1), soon=True)
-    schedule.add(schedule.lobby, Instant(3), soon=True)
-    schedule.add(schedule.office, Instant(4), soon=True)
+    assert [*schedule.when(0).take()] == []
+    schedule.when(1).add(schedule.office, soon=True)
+    schedule.when(3).add(schedule.lobby, soon=True)
+    schedule.when(4).add(schedule.office, soon=True)
     assert (schedule.at, OFFICE in schedule) == (1, True)
-    assert ([*schedule.take(Instant(4))], schedule.at) == ([OFFICE, LOBBY], None)
+    assert ([*schedule.when(4).take()], schedule.at) == ([OFFICE, LOBBY], None)
     assert OFFICE not in schedule
 
 
 def test_a_delayed_topic_does_not_delay_another_one() -> None:
     schedule = Schedule()
-    schedule.add(schedule.lobby, Instant(1))
-    schedule.add(schedule.office, Instant(2), soon=True)
-    assert ([*schedule.take(Instant(2))], schedule.at) == ([OFFICE], 1 + DELAY_MS)
+    schedule.when(1).add(schedule.lobby)
+    schedule.when(2).add(schedule.office, soon=True)
+    assert ([*schedule.when(2).take()], schedule.at) == ([OFFICE], 1 + DELAY_MS)
 
 
 @pytest.mark.parametrize("join_at", [None, 1_000, 1_002])
@@ -55,9 +60,9 @@ def test_a_leave_waits_even_with_a_join_before_or_after_it(join_at: int | None) 
     """A change that undoes it may be in flight, and then neither is published."""
     schedule = Schedule()
     for instant in sorted({1_001, join_at or 1_001}):
-        schedule.add(schedule.lobby, Instant(instant), soon=instant == join_at)
-    assert [*schedule.take(Instant(1_000 + DELAY_MS))] == []
-    assert [*schedule.take(Instant(1_001 + DELAY_MS))] == [LOBBY]
+        schedule.when(instant).add(schedule.lobby, soon=instant == join_at)
+    assert [*schedule.when(1_000 + DELAY_MS).take()] == []
+    assert [*schedule.when(1_001 + DELAY_MS).take()] == [LOBBY]
 
 
 def test_a_room_with_constant_leaves_is_still_published() -> None:
@@ -65,8 +70,8 @@ def test_a_room_with_constant_leaves_is_still_published() -> None:
     schedule = Schedule()
     published: list[int] = []
     for now in range(3 * DELAY_MS + 1):
-        published += [now for _ in schedule.take(Instant(now))]
-        schedule.add(schedule.lobby, Instant(now))
+        published += [now for _ in schedule.when(now).take()]
+        schedule.when(now).add(schedule.lobby)
     assert published == [DELAY_MS, 2 * DELAY_MS, 3 * DELAY_MS]
 
 
@@ -83,27 +88,27 @@ def test_a_room_rests_after_a_diff_and_longer_after_a_burst(
     entries: int, changed_at: int, due: int
 ) -> None:
     schedule = Schedule()
-    schedule.note_published(schedule.lobby, leaves(entries), Instant(0))
-    schedule.add(schedule.lobby, Instant(changed_at), soon=True)
-    assert ([*schedule.take(Instant(due - 1))], [*schedule.take(Instant(due))]) == ([], [LOBBY])
+    schedule.when(0).note_published(schedule.lobby, leaves(entries))
+    schedule.when(changed_at).add(schedule.lobby, soon=True)
+    assert ([*schedule.when(due - 1).take()], [*schedule.when(due).take()]) == ([], [LOBBY])
 
 
 def test_a_dropped_topic_is_not_published_and_leaves_no_deadline() -> None:
     schedule = Schedule()
-    schedule.add(schedule.lobby, Instant(1))
+    schedule.when(1).add(schedule.lobby)
     schedule.drop(LOBBY)
-    assert ([*schedule.take(Instant(1 + DELAY_MS))], schedule.at) == ([], None)
+    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.at) == ([], None)
 
 
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     """Otherwise it would get no frame that explains the delay."""
     schedule = Schedule()
-    schedule.note_published(schedule.lobby, leaves(BURST_ENTRIES), Instant(0))
-    schedule.add(schedule.lobby, Instant(1))
-    assert ([*schedule.take(Instant(1 + DELAY_MS))], schedule.at) == ([], BURST_DELAY_MS)
-    schedule.hurry(LOBBY, Instant(50))
-    schedule.add(schedule.lobby, Instant(50))
-    assert [*schedule.take(Instant(50))] == [LOBBY]
+    schedule.when(0).note_published(schedule.lobby, leaves(BURST_ENTRIES))
+    schedule.when(1).add(schedule.lobby)
+    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.at) == ([], BURST_DELAY_MS)
+    schedule.when(50).hurry(LOBBY)
+    schedule.when(50).add(schedule.lobby)
+    assert [*schedule.when(50).take()] == [LOBBY]
 
 
 def watcher(stage: Stage, *rooms: str) -> ConnectionId:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdt import Origin, Stamp, VersionVector
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
-from presence_actors.core.gateway.topics.subscriptions import (
-    MARK_INTERVAL_MS,
-    StreamCursors,
-    mark_for,
-)
+from presence_actors.core.gateway.topics import subscriptions
+from presence_actors.core.gateway.topics.subscriptions import MARK_INTERVAL_MS
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
-from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.vocabulary import (
@@ -25,7 +24,7 @@ from presence_actors.core.vocabulary import (
     StatusFrame,
     Sub,
 )
-from tests.unit.core.builders import SHARD, WALL, at
+from tests.unit.core.builders import SHARD, WALL
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, told
 
 WATCHER = ConnectionId(900)
@@ -118,24 +117,25 @@ def test_marks_are_sent_at_most_once_per_second() -> None:
     assert len(marks(stage.ticks())) == 1
 
 
-def test_a_mark_too_long_for_a_header_is_not_sent() -> None:
+@pytest.mark.parametrize(("excess", "count"), [(0, 1), (1, 0)])
+def test_a_mark_too_long_for_a_header_is_not_sent(monkeypatch, excess: int, count: int) -> None:
     """A client that resumes without a mark gets everything again."""
-    assert mark_for(WATCHER, "x" * EVENT_ID_CHARACTERS_MAX) is not None
-    assert mark_for(WATCHER, "x" * (EVENT_ID_CHARACTERS_MAX + 1)) is None
+    cursor = "x" * (EVENT_ID_CHARACTERS_MAX + excess)
+    monkeypatch.setattr(subscriptions, "write_cursor", lambda _: cursor)
+    assert len(marks(watches(Stage(), Sub(topics=["room:lobby"])))) == count
 
 
 def test_only_streams_get_marks() -> None:
     """Native clients get cursors in their frames."""
-    marks_of = StreamCursors()
+    marks_of = Stage().machine._connections.stream_cursors
     frame = Deliver([ConnectionId(1)], Pong(t=None, server_ms=WallMs(WALL)))
-    assert marks_of.take_due([frame], at(0)) == []
+    assert marks_of.take_due([frame]) == []
     marks_of.add_stream(WATCHER)
-    assert marks_of.take_due([frame], at(0)) == []
+    assert marks_of.take_due([frame]) == []
     both = Deliver([ConnectionId(1), WATCHER], frame.message)
-    assert marks_of.take_due([both, both], at(0)) == [WATCHER]
+    assert marks_of.take_due([both, both]) == [WATCHER]
     marks_of.forget(WATCHER)
-    later = Now(at(0).instant, at(0).wall)
-    assert marks_of.take_due([both], later) == []
+    assert marks_of.take_due([both]) == []
 
 
 def test_a_stream_has_no_lease() -> None:

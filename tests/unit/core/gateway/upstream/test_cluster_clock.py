@@ -2,10 +2,12 @@
 
 import pytest
 
+from presence_actors.config import Knobs
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.failover import ClusterClock
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import BeatAck
-from tests.unit.core.builders import SHARD, W0, W1
+from tests.unit.core.builders import G0, SHARD, W0, W1
 
 
 @pytest.mark.parametrize(
@@ -22,7 +24,9 @@ from tests.unit.core.builders import SHARD, W0, W1
     ids=["no worker", "right", "slow", "fast", "late answer", "unready worker", "one fast worker"],
 )
 def test_only_a_clock_outside_the_range_of_the_workers_is_corrected(acks, own, expected):
-    clock = ClusterClock()
+    context = Context(G0, Knobs(), Now(100, 0))
+    clock = ClusterClock(context)
     for worker, ready, sent, wall in acks:
-        clock.note(BeatAck(worker, ready, {}, sent, wall), Now(100, 0))
-    assert clock.wall(Now(200, own)) == expected
+        clock.note(BeatAck(worker, ready, {}, sent, wall))
+    context.now = Now(200, own)
+    assert clock.wall() == expected

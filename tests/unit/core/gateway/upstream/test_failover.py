@@ -170,7 +170,7 @@ def test_any_message_from_a_worker_counts_as_contact() -> None:
     trial.looks_twice(SILENCE)
     assert trial.chosen() == W0
     for other in (incarnation("a/w0", 9), incarnation("a/w7")):
-        trial.upstreams.receive(other, Segment(G0, 1, 0, 0), at(2 * SILENCE - 1))
+        trial.when(2 * SILENCE - 1).receive(other, Segment(G0, 1, 0, 0))
     trial.looks_twice(2 * SILENCE)
     assert trial.chosen() is None
 
@@ -262,7 +262,7 @@ def streams_after(trial: Trial, beats: int, ready: dict[NodeId, list[int]]) -> s
     """Let workers with these synced shards answer some beats. Return the streams at the end."""
     for _ in range(beats):
         for node, shards in ready.items():
-            trial.upstreams.note_beat_ack(BeatAck(node, shards), at(trial.at))
+            trial.upstreams.note_beat_ack(BeatAck(node, shards))
         sent = trial.runs(trial.at + BEAT)
     return {beat.stream for (beat,) in sent.values()} - {0}
 
@@ -330,11 +330,11 @@ def test_an_answer_that_is_not_for_this_stream_is_ignored(
     """The worker, its incarnation, the gateway or the stream differs."""
     trial = Trial()
     trial.acks(W0, W1)
-    trial.upstream.confirm(7)
+    trial.upstream.queue.confirm(7)
     trial.runs(0)
     trial.segments()
     strange = Segment(receiver, stream, 1, 1, [changed()])
-    assert trial.upstreams.receive(sender, strange, at(0)) == ([], [])
+    assert trial.when(0).receive(sender, strange) == ([], [])
     assert trial.receives(changed(), sequence=1, ack=1) == ([changed()], [7])
 
 
@@ -344,13 +344,13 @@ def test_a_stream_ends_when_its_worker_has_lost_an_attachment(
 ) -> None:
     """The gateway attaches again. A report on another stream changes nothing."""
     trial = standing()
-    trial.upstreams.note_beat_ack(BeatAck(worker, [SHARD], lost=lost), at(1))
+    trial.when(1).note_beat_ack(BeatAck(worker, [SHARD], lost=lost))
     assert trial.upstream.attached
     report = BeatAck(W0, [SHARD], lost=(G0, 1))
-    trial.upstreams.note_beat_ack(report, at(1))
+    trial.when(1).note_beat_ack(report)
     assert trial.chosen() is None
     for _ in range(2):
-        trial.upstreams.note_beat_ack(report, at(2))
+        trial.when(2).note_beat_ack(report)
         trial.runs(2)
         assert (trial.chosen(), trial.upstream.number) == (W0, 2)
 
@@ -385,22 +385,22 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     lost = BEAT + SILENCE
     assert trial.chosen() is None
     after = KNOBS.unreachable_after_ms
-    assert trial.upstreams.take_reach_changes(at(lost + after - 1)) == []
-    assert trial.upstreams.take_reach_changes(at(lost + after)) == [trial.upstream]
-    assert trial.upstream.cut_off
-    assert trial.upstream.last_contact_wall <= WALL + BEAT
-    assert trial.upstreams.take_reach_changes(at(lost + after + 1)) == []
+    assert trial.when(lost + after - 1).take_reach_changes() == []
+    assert trial.when(lost + after).take_reach_changes() == [trial.upstream]
+    assert trial.upstream.health.cut_off
+    assert trial.upstream.health.last_contact_wall <= WALL + BEAT
+    assert trial.when(lost + after + 1).take_reach_changes() == []
     trial.at = lost + after + 2
     trial.acks(W0)
     trial.runs(trial.at)
-    assert trial.upstreams.take_reach_changes(at(trial.at)) == []
+    assert trial.upstreams.take_reach_changes() == []
     trial.attached()
-    assert trial.upstreams.take_reach_changes(at(trial.at)) == []
+    assert trial.upstreams.take_reach_changes() == []
     trial.upstream.note_reach(NOT_READY)
-    assert trial.upstreams.take_reach_changes(at(trial.at)) == []
+    assert trial.upstreams.take_reach_changes() == []
     trial.upstream.note_reach(ALL_REACHABLE)
-    assert trial.upstreams.take_reach_changes(at(trial.at)) == [trial.upstream]
-    assert not trial.upstream.cut_off
+    assert trial.upstreams.take_reach_changes() == [trial.upstream]
+    assert not trial.upstream.health.cut_off
 
 
 def test_a_silence_ends_only_when_every_shard_has_a_synced_replica() -> None:
@@ -408,12 +408,12 @@ def test_a_silence_ends_only_when_every_shard_has_a_synced_replica() -> None:
     trial, silent = standing(), WallMs(7)
     upstreams, origins = trial.upstreams, {NodeId("b/w0/1"): silent, NodeId("a/w9/1"): silent}
     trial.upstream.note_reach(Reach(True, origins, {}, {ZoneId("b"): silent}))
-    upstreams.note_silences(at(0))
+    trial.when(0).note_silences()
     assert upstreams.silence.names == ["a/w9", "b"]
     trial.upstream.note_reach(ALL_REACHABLE)
-    upstreams.note_silences(at(1))
+    trial.when(1).note_silences()
     trial.moves()
-    upstreams.note_silences(at(1 + KNOBS.peer_silence_ms))
+    trial.when(1 + KNOBS.peer_silence_ms).note_silences()
     assert (upstreams.silence.names, upstreams.silence.since) == (["a/w0", "a/w1"], silent)
 
 
@@ -425,7 +425,7 @@ def test_the_last_contact_with_a_replica_is_kept_in_wall_time() -> None:
     trial.acks(W0)
     trial.runs(BEAT)
     trial.looks_twice(BEAT + SILENCE)
-    assert trial.upstream.last_contact_wall == WALL + 300
+    assert trial.upstream.health.last_contact_wall == WALL + 300
 
 
 def test_a_topic_maps_to_the_upstream_of_its_shard() -> None:
@@ -461,7 +461,7 @@ def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_rea
 def test_the_deadline_is_the_next_beat_acknowledgement_or_retransmission() -> None:
     trial = standing()
     assert trial.upstreams.deadline() == RESEND // 5
-    trial.upstream.write(entry())
+    trial.upstream.queue.write(entry())
     trial.segments(7)
     assert trial.upstreams.deadline() == BEAT
     trial.runs(BEAT)
@@ -476,29 +476,29 @@ def test_the_lag_of_another_zone_is_that_of_the_worker_that_is_worst_off() -> No
     trial = standing()
     trial.at = 1_000
     for node, lag_ms in ((W0, 200), (W1, 700)):
-        trial.upstreams.note_beat_ack(BeatAck(node, [], {B: lag_ms}), at(1_000))
-    assert trial.upstreams.zones(at(1_100)) == [
+        trial.when(1_000).note_beat_ack(BeatAck(node, [], {B: lag_ms}))
+    assert trial.when(1_100).zones() == [
         ZoneView(B, lag_ms=800, heard=WallMs(at(300).wall), silent=False)
     ]
-    trial.upstreams.note_beat_ack(BeatAck(W0, [], {B: 2_600}), at(1_500))
-    (view,) = trial.upstreams.zones(at(1_500 + KNOBS.unreachable_after_ms - 2_600))
+    trial.when(1_500).note_beat_ack(BeatAck(W0, [], {B: 2_600}))
+    (view,) = trial.when(1_500 + KNOBS.unreachable_after_ms - 2_600).zones()
     assert (view.lag_ms, view.silent) == (KNOBS.unreachable_after_ms, True)
 
 
 def test_a_zone_that_a_worker_has_never_reached_is_silent() -> None:
     """There is no time of last contact."""
     trial = standing()
-    trial.upstreams.note_beat_ack(BeatAck(W0, [], {B: 200}), at(0))
-    trial.upstreams.note_beat_ack(BeatAck(W1, [], {B: None}), at(0))
-    assert trial.upstreams.zones(at(0)) == [ZoneView(B, lag_ms=None, heard=None, silent=True)]
+    trial.when(0).note_beat_ack(BeatAck(W0, [], {B: 200}))
+    trial.when(0).note_beat_ack(BeatAck(W1, [], {B: None}))
+    assert trial.when(0).zones() == [ZoneView(B, lag_ms=None, heard=None, silent=True)]
 
 
 def test_the_zone_lags_of_a_silent_worker_are_ignored() -> None:
     """Otherwise its last report would age, and the zone would seem silent."""
     trial = standing()
-    trial.upstreams.note_beat_ack(BeatAck(W0, [], {B: 100}), at(0))
-    trial.upstreams.note_beat_ack(BeatAck(W1, [], {B: 100}), at(5_000))
-    (view,) = trial.upstreams.zones(at(5_000))
+    trial.when(0).note_beat_ack(BeatAck(W0, [], {B: 100}))
+    trial.when(5_000).note_beat_ack(BeatAck(W1, [], {B: 100}))
+    (view,) = trial.when(5_000).zones()
     assert view.lag_ms == 100
 
 
@@ -508,7 +508,7 @@ def test_a_shard_that_left_a_stream_takes_nothing_of_its_earlier_attachment() ->
     trial.receives(replace(changed(), opens=1), sequence=2)
     for upstream in trial.upstreams:
         upstream.reach_received_at = 0
-    trial.upstream.confirm(7)
+    trial.upstream.queue.confirm(7)
     (old,) = trial.segments()
     trial.acks(W0, W1)
     trial.runs(BEAT)
@@ -518,6 +518,6 @@ def test_a_shard_that_left_a_stream_takes_nothing_of_its_earlier_attachment() ->
     trial.runs(BEAT)
     assert [one.stream for one in trial.segments()] == [old.stream]
     assert trial.receives(changed(entry()), sequence=3, ack=old.sequence) == ([], [])
-    assert trial.upstream.awaits(trial.newest[W0].bodies[0])
+    assert trial.upstream.queue.awaits(trial.newest[W0].bodies[0])
     new = [replace(changed(), opens=3), changed(entry())]
     assert trial.receives(*new, sequence=4, ack=old.sequence + 1) == (new, [7])

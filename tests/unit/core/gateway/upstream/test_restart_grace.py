@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import Knobs
+from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import session_start
 from presence_actors.core.gateway.upstream.failover import RestartGrace
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
+from tests.unit.core.builders import G0
 
 KNOBS = Knobs()
 START = 10**12
@@ -36,11 +38,8 @@ NEW = SessionId(f"{START + 1_000:012x}-00ff")
 def test_clients_are_expected_that_are_older_than_the_memory_of_replicas(
     ended, session, began, after_ms, expected
 ):
-    grace = RestartGrace(
-        Now(Instant(0), WallMs(START)),
-        KNOBS,
-        ended=None if ended is None else WallMs(START + ended),
-    )
+    context = Context(G0, KNOBS, Now(Instant(0), WallMs(START)))
+    grace = RestartGrace(context, ended=None if ended is None else WallMs(START + ended))
     grace.note_start(session_start(session or ""))
-    now = Now(Instant(after_ms), WallMs(START + after_ms))
-    assert grace.are_expected(WallMs(START + began), now) is expected
+    context.now = Now(Instant(after_ms), WallMs(START + after_ms))
+    assert grace.are_expected(WallMs(START + began)) is expected

@@ -48,7 +48,7 @@ def lost_upstream() -> Upstream:
 def fill_window(trial: Trial) -> None:
     """Send as many segments as may be unacknowledged."""
     for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
-        trial.upstream.write(ALICE._replace(value=b"%d" % number))
+        trial.upstream.queue.write(ALICE._replace(value=b"%d" % number))
         assert len(trial.sent()) == 1
 
 
@@ -59,34 +59,34 @@ def test_only_the_newest_version_of_each_row_goes_out_on_the_next_tick() -> None
     """Rows are ordered by their last change."""
     trial = standing()
     for row in (ALICE, BOB, ALICE._replace(status=3)):
-        trial.upstream.write(row)
+        trial.upstream.queue.write(row)
     assert trial.segments() == [Segment(W0, 1, 2, 1, [operations(BOB, ALICE._replace(status=3))])]
     assert trial.segments() == []
 
 
 def test_the_last_watch_or_unwatch_within_a_tick_wins() -> None:
     trial = standing()
-    trial.upstream.watch(LOBBY)
-    trial.upstream.unwatch(LOBBY)
-    trial.upstream.unwatch(OTHER)
-    trial.upstream.watch(OTHER)
+    trial.upstream.queue.watch(LOBBY)
+    trial.upstream.queue.unwatch(LOBBY)
+    trial.upstream.queue.unwatch(OTHER)
+    trial.upstream.queue.watch(OTHER)
     assert trial.sent() == [Operations(SHARD, watch=[OTHER], unwatch=[LOBBY])]
 
 
 def test_vectors_are_requested_once() -> None:
     """The request is sent even if nothing else is queued."""
     trial = standing()
-    trial.upstream.request_vectors()
+    trial.upstream.queue.request_vectors()
     assert trial.sent() == [Operations(SHARD, wants_vectors=True)]
-    trial.upstream.write(ALICE)
+    trial.upstream.queue.write(ALICE)
     assert trial.sent() == [operations(ALICE)]
 
 
 def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
     """It does not replace a row with the same key."""
     trial = standing()
-    trial.upstream.write(ALICE)
-    trial.upstream.request_end(GONE, RequestId(7))
+    trial.upstream.queue.write(ALICE)
+    trial.upstream.queue.request_end(GONE, RequestId(7))
     assert trial.sent() == [Operations(SHARD, rows=[ALICE], end_requests=[GONE])]
     assert trial.receives(ack=1)[1] == []
     assert trial.receives(ack=2)[1] == [7]
@@ -95,7 +95,7 @@ def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
 def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
     """Its answer waits for that replica."""
     trial = standing()
-    trial.upstream.request_end(GONE, RequestId(7))
+    trial.upstream.queue.request_end(GONE, RequestId(7))
     assert len(trial.sent()) == 1
     assert trial.moves()[1] == Operations(SHARD, end_requests=[GONE])
     assert trial.confirms(W0) == []
@@ -105,8 +105,8 @@ def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
 def test_what_is_only_in_the_announcement_is_confirmed_by_operations_behind_it() -> None:
     """Otherwise the answer would wait for an unrelated write."""
     trial = standing()
-    trial.upstream.write(ALICE)
-    trial.upstream.confirm(RequestId(7))
+    trial.upstream.queue.write(ALICE)
+    trial.upstream.queue.confirm(RequestId(7))
     assert len(trial.sent()) == 1
     attach, behind = trial.moves(ALICE)
     assert (attach.rows, behind) == (Rows.of([ALICE]), operations())
@@ -117,7 +117,7 @@ def test_what_is_only_in_the_announcement_is_confirmed_by_operations_behind_it()
 def test_nothing_goes_out_while_no_replica_is_chosen() -> None:
     """The writes stay queued for the first replica."""
     trial = Trial()
-    trial.upstream.write_durable(INTENT)
+    trial.upstream.queue.write_durable(INTENT)
     assert trial.segments() == []
     trial.acks(W0)
     trial.runs(100)
@@ -129,7 +129,7 @@ def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
     trial = standing()
     fill_window(trial)
     for value in (b"a", b"b"):
-        trial.upstream.write(ALICE._replace(value=value))
+        trial.upstream.queue.write(ALICE._replace(value=value))
         assert trial.segments(20) == []
     trial.receives(ack=3)
     assert trial.sent(21) == [operations(ALICE._replace(value=b"b"))]
@@ -142,7 +142,7 @@ def test_what_is_not_acknowledged_is_sent_again_under_its_number() -> None:
     """All such segments are resent, oldest first."""
     trial = standing()
     for instant, row in ((5, ALICE), (6, BOB)):
-        trial.upstream.write(row)
+        trial.upstream.queue.write(row)
         trial.segments(instant)
     assert trial.segments(4 + RESEND) == []
     assert [(one.sequence, one.bodies) for one in trial.segments(5 + RESEND)] == [
@@ -173,7 +173,7 @@ def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
 def test_an_acknowledgement_is_piggybacked_on_operations() -> None:
     """Traffic in both directions thus needs no extra frames."""
     trial = standing()
-    trial.upstream.write(ALICE)
+    trial.upstream.queue.write(ALICE)
     assert [segment.ack for segment in trial.segments(5)] == [1]
     assert trial.segments(RESEND // 5) == []
 
@@ -182,7 +182,7 @@ def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
     """It is sent alone, and the rows stay queued."""
     trial = standing()
     fill_window(trial)
-    trial.upstream.write(BOB)
+    trial.upstream.queue.write(BOB)
     trial.receives(changed(), sequence=2)
     assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1 + SEGMENTS_UNACKNOWLEDGED_MAX, 2)]
     trial.confirms()
@@ -196,15 +196,15 @@ def test_a_request_is_done_when_the_replica_has_its_record() -> None:
     """It is done once, on the acknowledgement rather than on sending."""
     trial = standing()
     upstream = trial.upstream
-    upstream.write_durable(INTENT)
-    upstream.confirm(RequestId(1))
-    upstream.write_durable(NEWER_INTENT)
-    upstream.confirm(RequestId(2))
+    upstream.queue.write_durable(INTENT)
+    upstream.queue.confirm(RequestId(1))
+    upstream.queue.write_durable(NEWER_INTENT)
+    upstream.queue.confirm(RequestId(2))
     assert trial.receives(ack=9) == ([], [])
     assert trial.sent() == [operations(durable=[NEWER_INTENT])]
-    upstream.write_durable(INTENT)
-    upstream.confirm(RequestId(3))
-    upstream.write_durable(INTENT)
+    upstream.queue.write_durable(INTENT)
+    upstream.queue.confirm(RequestId(3))
+    upstream.queue.write_durable(INTENT)
     trial.sent()
     assert [trial.receives(ack=ack)[1] for ack in (2, 2, 3)] == [[1, 2], [], [3]]
 
@@ -212,9 +212,9 @@ def test_a_request_is_done_when_the_replica_has_its_record() -> None:
 def test_only_a_segment_with_a_waiting_request_is_urgent() -> None:
     """Otherwise the answer would wait for a lazy acknowledgement."""
     trial = standing()
-    trial.upstream.write_durable(INTENT)
+    trial.upstream.queue.write_durable(INTENT)
     assert [segment.urgent for segment in trial.segments()] == [False]
-    trial.upstream.confirm(RequestId(1))
+    trial.upstream.queue.confirm(RequestId(1))
     assert [segment.urgent for segment in trial.segments()] == [True]
 
 
@@ -222,17 +222,17 @@ def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> N
     """The record may be queued or in flight, also behind an announcement."""
     trial = standing()
     upstream = trial.upstream
-    assert upstream.unacknowledged(INTENT.key) is None
+    assert upstream.queue.unacknowledged(INTENT.key) is None
     for record in (INTENT, NEWER_INTENT):
-        upstream.write_durable(record)
-        assert upstream.unacknowledged(INTENT.key) == record
+        upstream.queue.write_durable(record)
+        assert upstream.queue.unacknowledged(INTENT.key) == record
         trial.sent()
-        assert upstream.unacknowledged(INTENT.key) == record
+        assert upstream.queue.unacknowledged(INTENT.key) == record
     trial.moves()
-    assert upstream.unacknowledged(INTENT.key) == NEWER_INTENT
-    assert upstream.unacknowledged(intent("bob").key) is None
+    assert upstream.queue.unacknowledged(INTENT.key) == NEWER_INTENT
+    assert upstream.queue.unacknowledged(intent("bob").key) is None
     trial.confirms()
-    assert upstream.unacknowledged(INTENT.key) is None
+    assert upstream.queue.unacknowledged(INTENT.key) is None
 
 
 # ---------------------------------------------------------------------------------------- attaching
@@ -241,9 +241,9 @@ def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> N
 def test_an_announcement_has_all_entries_and_the_unacknowledged_tombstones() -> None:
     """A queued live row is replaced by the announced entry. An unloaded topic follows."""
     trial = Trial()
-    trial.upstream.write(BOB)
-    trial.upstream.write(GONE)
-    trial.upstream.watch(LOBBY)
+    trial.upstream.queue.write(BOB)
+    trial.upstream.queue.write(GONE)
+    trial.upstream.queue.watch(LOBBY)
     current = BOB._replace(epoch=99)
     trial.entries, trial.topics = [current], ([OTHER], [LOBBY])
     trial.acks(W0)
@@ -266,7 +266,7 @@ def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
     # Remembered for the next replica, too, until the entry is ours again.
     upstream.choose(name(W1), W1)
     assert list(upstream.attach(G0, [BOB], [], []).beaten) == [elsewhere]
-    upstream.write(ALICE)
+    upstream.queue.write(ALICE)
     upstream.choose(name(W0), W0)
     assert not list(upstream.attach(G0, [BOB], [], []).beaten)
 
@@ -285,7 +285,7 @@ def test_an_announcement_is_repeated_unchanged_until_it_is_acknowledged() -> Non
     """Later changes follow it, because the replica may have accepted the first copy."""
     trial = standing()
     first = trial.moves(ALICE)
-    trial.upstream.write(BOB)
+    trial.upstream.queue.write(BOB)
     assert trial.sent(5) == [operations(BOB)]
     assert trial.sent(RESEND) == [*first, operations(BOB)]
     trial.confirms()
@@ -316,15 +316,15 @@ def test_unacknowledged_writes_are_requeued_when_the_stream_ends() -> None:
     """The newest versions are kept. Tombstones go in the next announcement, records after it."""
     trial = standing()
     upstream = trial.upstream
-    upstream.write(ALICE)
-    upstream.write_durable(INTENT)
-    upstream.confirm(RequestId(1))
+    upstream.queue.write(ALICE)
+    upstream.queue.write_durable(INTENT)
+    upstream.queue.confirm(RequestId(1))
     trial.sent()
-    upstream.write(GONE)
-    upstream.confirm(RequestId(2))
+    upstream.queue.write(GONE)
+    upstream.queue.confirm(RequestId(2))
     trial.sent()
-    upstream.write_durable(NEWER_INTENT)
-    upstream.confirm(RequestId(3))
+    upstream.queue.write_durable(NEWER_INTENT)
+    upstream.queue.confirm(RequestId(3))
     attach, behind = trial.moves(BOB)
     assert attach.rows == Rows.of([BOB, moved(GONE, 2)])
     assert behind == operations(durable=[NEWER_INTENT])
@@ -334,7 +334,7 @@ def test_unacknowledged_writes_are_requeued_when_the_stream_ends() -> None:
 def test_a_requeued_tombstone_does_not_end_an_entry_that_has_returned() -> None:
     trial = standing()
     for row in (GONE, ALICE):
-        trial.upstream.write(row)
+        trial.upstream.queue.write(row)
         trial.sent()
     attach, behind = trial.moves(ALICE)
     assert (attach.rows, behind) == (Rows.of([ALICE]), operations())
@@ -343,7 +343,7 @@ def test_a_requeued_tombstone_does_not_end_an_entry_that_has_returned() -> None:
 def test_an_acknowledged_tombstone_is_not_announced_again() -> None:
     """A replica stored it, and the complete announcement implies it."""
     trial = standing()
-    trial.upstream.write(GONE)
+    trial.upstream.queue.write(GONE)
     trial.sent()
     trial.confirms()
     assert trial.moves(BOB)[0].rows == Rows.of([BOB])
@@ -352,7 +352,7 @@ def test_an_acknowledged_tombstone_is_not_announced_again() -> None:
 def test_the_tombstones_of_an_unacknowledged_announcement_go_into_the_next_one() -> None:
     """They may not have arrived. Its live rows are announced anyway, or have ended since."""
     trial = standing()
-    trial.upstream.write(GONE)
+    trial.upstream.queue.write(GONE)
     trial.moves(BOB)
     assert trial.moves(to=W0)[0].rows == Rows.of([moved(GONE, 3)])
 
@@ -368,7 +368,7 @@ def test_an_upstream_is_lost_since_its_first_failure() -> None:
         assert (upstream.worker, upstream.node, upstream.attached) == (None, None, False)
         trial.runs(instant)
         trial.segments()
-    assert upstream.lost_at == 10
+    assert upstream.health.lost_at == 10
 
 
 def test_only_a_synced_replica_ends_a_doubt() -> None:
@@ -380,27 +380,33 @@ def test_only_a_synced_replica_ends_a_doubt() -> None:
     trial.moves()
     trial.attached()
     upstream.note_reach(NOT_READY)
-    assert (upstream.reach.ready, upstream.reach.origins, upstream.lost_at) == (False, silent, 10)
+    assert (
+        upstream.health.reach.ready,
+        upstream.health.reach.origins,
+        upstream.health.lost_at,
+    ) == (False, silent, 10)
     upstream.note_reach(ALL_REACHABLE)
-    assert (upstream.reach, upstream.lost_at) == (ALL_REACHABLE, None)
+    assert (upstream.health.reach, upstream.health.lost_at) == (ALL_REACHABLE, None)
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
     upstream = standing().upstream
     row = entry("alice")
-    assert upstream.unreachable_since(row) == upstream.last_contact_wall, "not synced yet"
+    assert upstream.health.unreachable_since(row) == upstream.health.last_contact_wall, (
+        "not synced yet"
+    )
     upstream.note_reach(ALL_REACHABLE)
-    assert upstream.unreachable_since(row) is None
+    assert upstream.health.unreachable_since(row) is None
     upstream.note_reach(
         Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={})
     )
-    assert upstream.unreachable_since(row) == 5
+    assert upstream.health.unreachable_since(row) == 5
     upstream.note_reach(
         Reach(ready=True, origins={NodeId(row.origin): WallMs(6)}, holders={}, zones={})
     )
-    assert upstream.unreachable_since(row) == 6
-    upstream.cut_off, upstream.last_contact_wall = True, WallMs(9)
-    assert upstream.unreachable_since(row) == 9
+    assert upstream.health.unreachable_since(row) == 6
+    upstream.health.cut_off, upstream.health.last_contact_wall = True, WallMs(9)
+    assert upstream.health.unreachable_since(row) == 9
 
 
 def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> None:
@@ -408,8 +414,8 @@ def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> Non
     trial = standing()
     rows = crowd(ROWS_PER_SEGMENT_MAX + 1)
     for row in rows:
-        trial.upstream.write(row)
-    trial.upstream.confirm(RequestId(7))
+        trial.upstream.queue.write(row)
+    trial.upstream.queue.confirm(RequestId(7))
     assert (trial.sent(), trial.confirms()) == ([operations(*rows[:-1])], [])
     assert (trial.sent(), trial.confirms()) == ([operations(rows[-1])], [7])
 
@@ -417,8 +423,8 @@ def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> Non
 def test_a_request_waits_for_the_last_part_of_an_announcement() -> None:
     """Its requeued row may be in any part."""
     trial = standing()
-    trial.upstream.write(ALICE)
-    trial.upstream.confirm(RequestId(7))
+    trial.upstream.queue.write(ALICE)
+    trial.upstream.queue.confirm(RequestId(7))
     trial.moves(*crowd(2 * ROWS_PER_SEGMENT_MAX), ALICE)
     assert trial.confirms() == []
     assert (trial.sent()[0].rows, trial.confirms()) == ([ALICE], [7])
@@ -427,7 +433,7 @@ def test_a_request_waits_for_the_last_part_of_an_announcement() -> None:
 def test_a_large_announcement_goes_in_parts_with_its_tombstones_last() -> None:
     """Only the last part lets the replica end the entries that the announcement omits."""
     trial = standing()
-    trial.upstream.write(GONE)
+    trial.upstream.queue.write(GONE)
     rows = crowd(2 * ROWS_PER_SEGMENT_MAX + 1)
     attach, second = trial.moves(*rows)
     (last,) = trial.sent()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, ROWS_PER_SEGMENT_MAX
 from presence_actors.core.messages import Attach, BeatAck
-from tests.unit.core.builders import W0, W1, at, end, entry, incarnation, intent, unstamped
+from tests.unit.core.builders import W0, W1, end, entry, incarnation, intent, unstamped
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY
 from tests.unit.core.gateway.upstream_stage import (
     Trial,
@@ -24,8 +24,8 @@ INTENT = unstamped(intent("alice", status="dnd"))
 def split() -> Trial:
     """Return a gateway with shards 0 and 1 at W0, and shard 2 at W1."""
     trial = Trial(shards=3)
-    trial.upstreams.note_beat_ack(BeatAck(W0, [0, 1]), at(0))
-    trial.upstreams.note_beat_ack(BeatAck(W1, [2]), at(0))
+    trial.when(0).note_beat_ack(BeatAck(W0, [0, 1]))
+    trial.when(0).note_beat_ack(BeatAck(W1, [2]))
     trial.runs(0)
     for node in (W0, W1):
         trial.attached(node)
@@ -35,7 +35,7 @@ def split() -> Trial:
 def test_a_tick_sends_each_worker_one_segment_for_all_its_shards() -> None:
     trial = split()
     for upstream in trial.upstreams:
-        upstream.write(ALICE)
+        upstream.queue.write(ALICE)
     assert [(segment.receiver, segment.bodies) for segment in trial.segments()] == [
         (W0, [operations(ALICE, shard=0), operations(ALICE, shard=1)]),
         (W1, [operations(ALICE, shard=2)]),
@@ -45,7 +45,7 @@ def test_a_tick_sends_each_worker_one_segment_for_all_its_shards() -> None:
 def test_an_acknowledgement_answers_only_the_requests_of_its_segments() -> None:
     trial = split()
     for request, shard in enumerate((1, 2, 0, 1)):
-        trial.upstreams.at(shard).confirm(RequestId(request))
+        trial.upstreams.at(shard).queue.confirm(RequestId(request))
         trial.segments()
     assert [trial.receives(ack=ack, sender=W0)[1] for ack in (2, 4)] == [[0], [2, 3]]
     assert trial.confirms(W1) == [1]
@@ -63,9 +63,9 @@ def test_each_change_in_a_segment_goes_to_its_shard() -> None:
 def test_the_end_of_a_stream_requeues_the_writes_of_all_its_shards_and_of_no_other() -> None:
     trial = split()
     for upstream in trial.upstreams:
-        upstream.write(GONE)
-        upstream.write_durable(INTENT)
-        upstream.confirm(RequestId(upstream.shard))
+        upstream.queue.write(GONE)
+        upstream.queue.write_durable(INTENT)
+        upstream.queue.confirm(RequestId(upstream.shard))
     trial.segments()
     trial.ends_stream()
     trial.runs(0)
@@ -88,7 +88,7 @@ def with_large_updates(shards: int, *, parts: int) -> Trial:
     rows = crowd(parts * ROWS_PER_SEGMENT_MAX)
     for upstream in list(trial.upstreams)[:shards]:
         for row in rows:
-            upstream.write(row)
+            upstream.queue.write(row)
     return trial
 
 
@@ -108,7 +108,7 @@ def test_a_small_update_does_not_wait_for_a_large_one() -> None:
     trial = with_large_updates(1, parts=PARTS_UNACKNOWLEDGED_MAX + 2)
     counts = [len(trial.sent()) for _ in range(PARTS_UNACKNOWLEDGED_MAX + 1)]
     assert counts == [*PARTS_UNACKNOWLEDGED_MAX * [1], 0]
-    trial.upstreams.at(1).write(ALICE)
+    trial.upstreams.at(1).queue.write(ALICE)
     assert trial.sent() == [operations(ALICE, shard=1)]
 
 
@@ -120,8 +120,8 @@ def at_young_replica() -> Trial:
     trial = standing(shards=2)
     trial.upstream.note_reach(ALL_REACHABLE)
     trial.at = 10 * KNOBS.startup_grace_ms
-    trial.upstream.write_durable(INTENT)
-    trial.upstream.confirm(RequestId(7))
+    trial.upstream.queue.write_durable(INTENT)
+    trial.upstream.queue.confirm(RequestId(7))
     trial.acks(incarnation("a/w0", 2))
     trial.runs(trial.at)
     assert [type(body) for body in trial.sent() if body.shard == 0] == [Attach]
@@ -164,5 +164,5 @@ def test_a_waiting_intent_holds_back_the_rows_of_its_shard_only() -> None:
     """The rows may result from the intent, and must not reach the replica before it."""
     trial = at_young_replica()
     for upstream in trial.upstreams:
-        upstream.write(ALICE)
+        upstream.queue.write(ALICE)
     assert trial.sent() == [operations(ALICE, shard=1)]

@@ -1,0 +1,55 @@
+"""The context of a gateway, with the tables that its clients and its HTTP API both work on."""
+
+from __future__ import annotations
+
+from presence_actors.config import AbuseLimits, Knobs
+from presence_actors.core.contract import Rng
+from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.gateway.access.quotas import UserQuotas
+from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.sessions.session import SessionTable
+from presence_actors.core.gateway.topics.subscriptions import Subscriptions
+from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.shard import PendingAcks
+from presence_actors.core.ids import NodeId, NodeName
+from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.shared.lease import StallGuard
+
+__all__ = ["GatewayState"]
+
+
+class GatewayState(Context):
+    """The one object that every handler gets. The tables in it see it only as a `Context`."""
+
+    def __init__(  # noqa: PLR0913  # the configuration of a gateway
+        self,
+        node: NodeId,
+        knobs: Knobs,
+        now: Now,
+        *,
+        shards: int,
+        replicas: int,
+        rng: Rng,
+        host: str,
+        ended: WallMs | None,
+        own_worker: NodeName | None,
+        limits: AbuseLimits,
+    ) -> None:
+        super().__init__(node, knobs, now)
+        self.rng = rng
+        self.stall_guard = StallGuard(
+            now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
+        )
+        #: The URL of each gateway of the zone, sorted by name.
+        self.urls: dict[NodeName, str] = {}
+        self.upstreams = Upstreams(
+            self, host=host, shards=shards, replicas=replicas, ended=ended, own_worker=own_worker
+        )
+        self.pending_acks = PendingAcks()
+        self.subscriptions = Subscriptions(self, self.upstreams)
+        self.revocations = Revocations(self, self.upstreams, self.subscriptions.markers)
+        self.quotas = UserQuotas(self, limits)
+        #: Handlers look sessions up in this table, and change them through `registry`.
+        self.sessions = SessionTable(node, self.agenda)
+        self.registry = SessionRegistry(self, self.sessions, self.upstreams, self.subscriptions)
