@@ -8,7 +8,7 @@ import msgspec
 
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.history import Device
-from presence_actors.lab.sim.plan import AppServer
+from presence_actors.lab.sim.plan import AppServerPlan
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.scene import Scene
@@ -20,7 +20,7 @@ CALM = Options(scenario="calm", people=8, app=False)
 _STEP_MS = 500
 
 
-def healthy_run(*, app: AppServer | None = None) -> Swarm:
+def healthy_run(*, app: AppServerPlan | None = None) -> Swarm:
     """Return a run in which all users have arrived and stopped acting."""
     swarm = Swarm(msgspec.structs.replace(draw_plan(2, CALM), app=app))
     swarm.app.begin()

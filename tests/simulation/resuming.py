@@ -12,6 +12,12 @@ to the real state (nothing missed). Every event must change the local state, and
 entry must arrive at most once and in order (nothing duplicated).
 
 `python -m tests.simulation.resuming SEED` replays the world of a seed.
+
+Two cases are counted but allowed, and only in a round with a partition:
+
+- The entry of a user that reconnected during the partition and may have written on both sides. If
+  the watcher also reconnected, only the checksum in a `diff` may repair its view.
+- A status sent to a watcher that changed sides, because statuses have no cursor.
 """
 
 from __future__ import annotations
@@ -42,15 +48,7 @@ from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import IntentStatus, decode_entry
-from presence_actors.core.vocabulary import (
-    Intent,
-    KeyRange,
-    Patch,
-    Set,
-    Sub,
-    Unset,
-    UserStatus,
-)
+from presence_actors.core.vocabulary import Intent, KeyRange, Patch, Set, Sub, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS

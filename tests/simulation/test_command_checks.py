@@ -15,7 +15,7 @@ from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.shared import end_requests
 from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
-from presence_actors.lab.sim.plan import AppServer
+from presence_actors.lab.sim.plan import AppServerPlan
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.swarm import command_checks
@@ -32,9 +32,9 @@ LEASE_MS = 6_000
 SETTLED_MS = 40_000
 
 
-def app(*, http_devices: int = 0) -> AppServer:
+def app(*, http_devices: int = 0) -> AppServerPlan:
     """Return an app server that sends no commands for the run's users."""
-    return AppServer(
+    return AppServerPlan(
         begins_ms=1_000,
         pace_ms=3_600_000,
         users=["nobody"],

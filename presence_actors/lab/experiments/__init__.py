@@ -2,7 +2,7 @@
 
 Read in the order in which data flows. A `definition` names a topology and a workload. `topologies`
 and `workload` turn it into a `schedule`. A driver (`simulated`, `real`, `strategies`) plays the
-schedule and returns a `history` of what each site showed. The `judge` compares that history with
+schedule and returns a history of what each site showed. The `judge` compares that history with
 the schedule, `runner` collects the `results`, and `report` draws them.
 
 The truth comes from the schedule alone, and the judge knows nothing about any strategy. The tests

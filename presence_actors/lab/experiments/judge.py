@@ -23,7 +23,6 @@ import numpy as np
 import numpy.typing as npt
 
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, Belief, History
 from presence_actors.lab.experiments.results import (
     PHASES,
     Finding,
@@ -34,7 +33,10 @@ from presence_actors.lab.experiments.results import (
     Verdict,
 )
 from presence_actors.lab.experiments.schedule import (
+    TRAFFIC_STEP_MS,
     Action,
+    Belief,
+    History,
     Schedule,
     SiteFaultKind,
     Status,
@@ -43,26 +45,7 @@ from presence_actors.lab.experiments.schedule import (
     user_name,
 )
 
-__all__ = [
-    "Kind",
-    "Mistake",
-    "Period",
-    "Span",
-    "Truth",
-    "View",
-    "agreement_of",
-    "bytes_until",
-    "findings_of",
-    "judge",
-    "latency_of",
-    "marked_findings_of",
-    "mistakes_in",
-    "overlap_ms",
-    "series_of",
-    "truths_of",
-    "views_of",
-    "without",
-]
+__all__ = ["judge"]
 
 # The truth.
 

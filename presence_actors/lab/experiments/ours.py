@@ -13,8 +13,8 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, ZoneId
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
-from presence_actors.lab.experiments.history import Belief
 from presence_actors.lab.experiments.schedule import (
+    Belief,
     Form,
     Layout,
     Schedule,

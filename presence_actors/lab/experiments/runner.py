@@ -16,7 +16,6 @@ import msgspec
 
 from presence_actors.lab.experiments import simulated
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
-from presence_actors.lab.experiments.history import History, Progress
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.results import (
     MEASURES,
@@ -27,7 +26,7 @@ from presence_actors.lab.experiments.results import (
     Verdict,
     estimate,
 )
-from presence_actors.lab.experiments.schedule import Schedule, Verb
+from presence_actors.lab.experiments.schedule import History, Progress, Schedule, Verb
 from presence_actors.lab.experiments.strategies import variants
 from presence_actors.lab.experiments.topologies import topology_named
 from presence_actors.lab.experiments.workload import draw_schedule

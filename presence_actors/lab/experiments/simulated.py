@@ -44,7 +44,6 @@ from presence_actors.core.values import EntryStatus, entry_status
 from presence_actors.core.vocabulary import Bye, Hello, Identity, Set, StatusFrame, Sub
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.history import PLAYING, TRAFFIC_STEP_MS, History, Progress
 from presence_actors.lab.experiments.ours import (
     Recorder,
     cluster_config,
@@ -55,8 +54,12 @@ from presence_actors.lab.experiments.ours import (
     zones_of,
 )
 from presence_actors.lab.experiments.schedule import (
+    PLAYING,
+    TRAFFIC_STEP_MS,
     Action,
+    History,
     Layout,
+    Progress,
     Schedule,
     SiteFault,
     SiteFaultKind,
@@ -78,7 +81,7 @@ from presence_actors.links.link import (
 )
 from presence_actors.wire.peer import decode_frame, encode_frame
 
-__all__ = ["Devices", "Links", "count_lost", "load", "play"]
+__all__ = ["play"]
 
 # Links between servers.
 
@@ -380,9 +383,9 @@ _BATCH_USERS: Final = 1_000
 _BATCH_MS: Final = 50
 
 
-def load(world: World, schedule: Schedule) -> Iterator[float]:
+def _load_bulk(world: World, schedule: Schedule) -> Iterator[float]:
     """Connect the bulk users. After each batch, yield the share that is connected."""
-    users, layout = _users(schedule), schedule.layout
+    users, layout = _bulk_users(schedule), schedule.layout
     for start in range(0, len(users), _BATCH_USERS):
         batch = users[start : start + _BATCH_USERS]
         connections: dict[NodeName, list[ConnectionId]] = {}
@@ -399,16 +402,16 @@ def load(world: World, schedule: Schedule) -> Iterator[float]:
         yield (start + len(batch)) / len(users)
 
 
-def count_lost(world: World, schedule: Schedule) -> int:
+def _count_lost_bulk(world: World, schedule: Schedule) -> int:
     """Return the number of bulk users that some worker does not store as online."""
-    topics = {user_topic(_NAMESPACE, UserId(user_name(user))) for user in _users(schedule)}
+    topics = {user_topic(_NAMESPACE, UserId(user_name(user))) for user in _bulk_users(schedule)}
     for process in world.processes.values():
         if topics and isinstance(process.machine, WorkerMachine):
             topics.intersection_update(_online_topics(process.machine, world.config.shards))
     return schedule.bulk_users - len(topics)
 
 
-def _users(schedule: Schedule) -> range:
+def _bulk_users(schedule: Schedule) -> range:
     return range(len(schedule.initial), len(schedule.initial) + schedule.bulk_users)
 
 
@@ -480,7 +483,7 @@ class _Player:
             self._devices.watch(site, self._recorder, lambda: world.instant - self._start)
         self._wait_for(lambda: self._recorder.shows_initial, "its watchers missed some users")
         progress("connecting", 1)
-        for share in load(world, schedule):
+        for share in _load_bulk(world, schedule):
             progress("loading in bulk", share)
         world.run(_SETTLE_MS)
         self._wait_for(self._has_initial_state, "its replicas missed some users")
@@ -507,7 +510,7 @@ class _Player:
             beliefs=self._recorder.beliefs,
             traffic=traffic,
             fault_hits=links.hits + self._devices.hits,
-            bulk_lost=count_lost(world, schedule),
+            bulk_lost=_count_lost_bulk(world, schedule),
         )
 
     def _at(self, at_ms: int, action: Callable[[], None]) -> None:
@@ -530,7 +533,7 @@ class _Player:
         return all(one.ready for one in machines if isinstance(one, GatewayMachine))
 
     def _has_initial_state(self) -> bool:
-        return self._recorder.shows_initial and not count_lost(self._world, self._schedule)
+        return self._recorder.shows_initial and not _count_lost_bulk(self._world, self._schedule)
 
     def _wait_for(self, condition: Callable[[], bool], failure: str) -> None:
         for _ in range(_SET_UP_MS_MAX // _POLL_MS):

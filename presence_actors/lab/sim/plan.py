@@ -21,7 +21,7 @@ __all__ = [
     "MATRIX",
     "PLAN_VERSION",
     "QUIET_MARGIN_MS",
-    "AppServer",
+    "AppServerPlan",
     "Behaviour",
     "Change",
     "FaultKind",
@@ -213,7 +213,7 @@ class Persona(msgspec.Struct, frozen=True, kw_only=True):
     pace_ms: int = 10_000
 
 
-class AppServer(msgspec.Struct, frozen=True, kw_only=True):
+class AppServerPlan(msgspec.Struct, frozen=True, kw_only=True):
     """An app server, and how it behaves."""
 
     begins_ms: int
@@ -249,7 +249,7 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     span_ms: int
     people: list[Persona]
     faults: list[PlannedFault]
-    app: AppServer | None = None
+    app: AppServerPlan | None = None
     #: The processes that stay dead after the heal, and those that stay partitioned from the core.
     dead: list[NodeName] = []
     lost: list[NodeName] = []

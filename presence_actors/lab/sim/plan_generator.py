@@ -47,21 +47,7 @@ from presence_actors.lab.sim.swarm.workload import (
     has_app_server,
 )
 
-__all__ = [
-    "CHANGES",
-    "CHANGE_FAULTS",
-    "SCENARIOS",
-    "SPAN_MS",
-    "SPAN_MS_MIN",
-    "FaultGenerator",
-    "Options",
-    "all_seats",
-    "draw_plan",
-    "fits",
-    "has_nodes",
-    "with_changes",
-    "with_room_to_move",
-]
+__all__ = ["SCENARIOS", "SPAN_MS", "SPAN_MS_MIN", "Options", "draw_plan", "has_nodes"]
 
 # Faults: their kinds, times, victims and strengths.
 

@@ -10,8 +10,8 @@ from typing import Final
 import pytest
 
 from presence_actors.lab.experiments.definition import Strategy
-from presence_actors.lab.experiments.report import (
-    read_report,
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.pages import (
     write_comparison,
     write_overview,
     write_report,

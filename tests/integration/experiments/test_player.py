@@ -13,13 +13,14 @@ import pytest
 
 from presence_actors.actors.directory import LinkSample
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.history import History, Progress
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.real.zones import Zones
 from presence_actors.lab.experiments.schedule import (
     Action,
     Form,
+    History,
     Layout,
+    Progress,
     Schedule,
     SiteFault,
     SiteFaultKind,

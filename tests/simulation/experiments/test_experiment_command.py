@@ -10,7 +10,8 @@ import pytest
 from rich.console import Console
 
 from presence_actors.lab.experiments.command import printing
-from presence_actors.lab.experiments.report import CAVEAT, read_report
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.wording import CAVEAT
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from presence_actors.lab.experiments import report as pages
+from presence_actors.lab.experiments.report import pages
 from presence_actors.lab.experiments.report.files import encode_report
 from tests.command_line import run_here
 from tests.project_files import ROOT, text_of

@@ -12,10 +12,16 @@ import msgspec
 import pytest
 
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, History
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.results import Verdict
-from presence_actors.lab.experiments.schedule import Action, Schedule, Status, Verb
+from presence_actors.lab.experiments.schedule import (
+    TRAFFIC_STEP_MS,
+    Action,
+    History,
+    Schedule,
+    Status,
+    Verb,
+)
 from presence_actors.lab.experiments.simulated import play
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from presence_actors.lab.experiments.workload import draw_schedule

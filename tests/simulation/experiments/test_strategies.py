@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy
-from presence_actors.lab.experiments.history import History
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.results import Rule, RunResult, Verdict
 from presence_actors.lab.experiments.schedule import (
     Action,
+    History,
     Schedule,
     SiteFault,
     SiteFaultKind,

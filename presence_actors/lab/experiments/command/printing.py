@@ -12,9 +12,14 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.text import Text
 
 from presence_actors.cli.output import clean, console, table
-from presence_actors.lab.experiments import report as pages
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
-from presence_actors.lab.experiments.history import PLAYING
+from presence_actors.lab.experiments.report.wording import (
+    CAVEAT,
+    NOT_RECORDED,
+    differing_parameters,
+    format_estimate,
+    format_total,
+)
 from presence_actors.lab.experiments.results import (
     MEASURES,
     OFFLINE_COUNTS,
@@ -25,6 +30,7 @@ from presence_actors.lab.experiments.results import (
     Verdict,
 )
 from presence_actors.lab.experiments.runner import Trial, trials_of, why_left_out
+from presence_actors.lab.experiments.schedule import PLAYING
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 
 __all__ = [
@@ -186,7 +192,7 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
     _out.print(matrix, soft_wrap=False)
     _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
     _paragraph("Under each verdict: the false offlines of all runs, without a mark/with one.")
-    _out.print(pages.CAVEAT)
+    _out.print(CAVEAT)
     if first.experiment.on is not Target.SIM:
         _paragraph(
             f"Only ours ran on {first.experiment.on}. The others are models in virtual time."
@@ -197,7 +203,7 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
 
 def print_comparison(reports: Mapping[str, Report]) -> None:
     """Print the parameters that differ, then the results of each strategy in each report."""
-    differing = pages.differing_parameters(dict(reports))
+    differing = differing_parameters(dict(reports))
     parameters = table(None, "Parameter", *map(clean, reports))
     for title, texts in differing.items():
         parameters.add_row(title, *map(clean, texts))
@@ -229,7 +235,7 @@ def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
     _paragraph(
         "False offlines (invented leaves) and missed arrivals show a present user as offline."
     )
-    _out.print(pages.CAVEAT)
+    _out.print(CAVEAT)
 
 
 def _verdict(outcome: Outcome) -> Text:
@@ -245,14 +251,14 @@ def _verdict(outcome: Outcome) -> Text:
 
 def _cell(key: str, outcome: Outcome) -> str:
     if key not in outcome.estimates:
-        return pages.NOT_RECORDED
-    return pages.format_estimate(key, outcome.estimates[key]).replace(" (", "\n(", 1)
+        return NOT_RECORDED
+    return format_estimate(key, outcome.estimates[key]).replace(" (", "\n(", 1)
 
 
 def _brief(outcome: Outcome) -> Text:
     broken = {finding.rule for finding in _main_findings(outcome)}
     letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
-    counts = "/".join(pages.format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
+    counts = "/".join(format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
     return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), "\n", counts)
 
 

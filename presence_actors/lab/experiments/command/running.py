@@ -18,11 +18,13 @@ import typer
 from presence_actors.cli.output import say, warn
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.bench.meters import commit_of, cores
-from presence_actors.lab.experiments import report as pages
 from presence_actors.lab.experiments.command import printing
 from presence_actors.lab.experiments.command.parameters import command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.report import pages
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.wording import code_of
 from presence_actors.lab.experiments.results import Provenance, Report, Verdict
 from presence_actors.lab.experiments.runner import (
     Finished,
@@ -52,7 +54,7 @@ def run_one(
     with _folder(out, name) as folder:
         ((report, timings),) = _run({folder: experiment}, jobs, plots=plots)
     printing.print_report(report)
-    say(f"Made by {pages.code_of(report)}.")
+    say(f"Made by {code_of(report)}.")
     say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
     say(f"Report: {folder / 'report.html'}")
     _exit_by_verdict([report])
@@ -73,7 +75,7 @@ def run_all(
         reports = [report for report, _ in _run(chosen, jobs, plots=plots)]
         pages.write_overview(reports, left_out, folder, plots=plots)
     printing.print_matrix(reports, left_out)
-    say(f"Made by {pages.code_of(reports[0])}.")
+    say(f"Made by {code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
     say(f"Reports: {folder / 'index.html'}")
     _exit_by_verdict(reports)
@@ -89,7 +91,7 @@ def compare(paths: Sequence[Path], out: Path | None) -> None:
     names = [place.name.removesuffix(".json") for place in places]
     if len(set(names)) < len(names):
         names = [os.path.relpath(place, os.path.commonpath(places)) for place in places]
-    reports = {name: pages.read_report(path) for name, path in zip(names, paths, strict=True)}
+    reports = {name: read_report(path) for name, path in zip(names, paths, strict=True)}
     with _folder(out, "compare") as folder:
         pages.write_comparison(reports, folder)
     printing.print_comparison(reports)

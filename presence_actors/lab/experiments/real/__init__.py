@@ -1,7 +1,7 @@
 """Plays a schedule on real processes and in real time, for `--on ray` and `--on hosts`.
 
 A testbed provides the sites and their faults: `loopback` for `ray`, and `hosts`. Both run their
-`zones` on Ray. The `player` connects a `device` for each user and each watcher.
+`zones` on Ray. The `player` connects a device for each user and each watcher.
 """
 
 from __future__ import annotations
@@ -14,10 +14,9 @@ from typing import Final
 from presence_actors.actors.local.local_ray import raise_descriptor_limit
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Target
-from presence_actors.lab.experiments.history import History, Progress
 from presence_actors.lab.experiments.real import hosts, loopback
 from presence_actors.lab.experiments.real.player import Player
-from presence_actors.lab.experiments.schedule import Schedule
+from presence_actors.lab.experiments.schedule import History, Progress, Schedule
 from presence_actors.lab.experiments.topologies import layout_of
 
 __all__ = ["play", "why_left_out"]

@@ -21,12 +21,12 @@ from random import Random
 from typing import Final, NamedTuple, Self
 
 from presence_actors.config import Knobs
-from presence_actors.lab.experiments.history import Progress
 from presence_actors.lab.experiments.real.network import BRIDGE, Machine, Network, why_unavailable
 from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
 from presence_actors.lab.experiments.schedule import (
     Form,
     Layout,
+    Progress,
     Schedule,
     SiteFault,
     SiteFaultKind,

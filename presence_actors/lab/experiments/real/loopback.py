@@ -12,7 +12,6 @@ from presence_actors.actors.local.addresses import free_ports
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.history import Progress
 from presence_actors.lab.experiments.ours import (
     cluster_config,
     impaired_pairs,
@@ -20,7 +19,7 @@ from presence_actors.lab.experiments.ours import (
     zones_of,
 )
 from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
-from presence_actors.lab.experiments.schedule import Schedule, SiteFault, SiteFaultKind
+from presence_actors.lab.experiments.schedule import Progress, Schedule, SiteFault, SiteFaultKind
 
 __all__ = ["injected", "running"]
 

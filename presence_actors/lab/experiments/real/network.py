@@ -24,7 +24,7 @@ from typing import Final, Self
 
 import psutil
 
-__all__ = ["BRIDGE", "HOME", "Machine", "Network", "why_unavailable"]
+__all__ = ["BRIDGE", "Machine", "Network", "why_unavailable"]
 
 #: The name of the bridge's interface.
 BRIDGE: Final = "switch"

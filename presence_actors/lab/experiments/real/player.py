@@ -53,11 +53,14 @@ from presence_actors.core.vocabulary import (
     Sub,
 )
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.history import PLAYING, TRAFFIC_STEP_MS, History, Progress
 from presence_actors.lab.experiments.ours import Recorder, watcher_name
 from presence_actors.lab.experiments.real.zones import Testbed
 from presence_actors.lab.experiments.schedule import (
+    PLAYING,
+    TRAFFIC_STEP_MS,
     Action,
+    History,
+    Progress,
     Schedule,
     SiteFaultKind,
     Verb,
@@ -65,7 +68,7 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.runtime.host import MachineHost
 
-__all__ = ["ClientRelay", "Device", "Player"]
+__all__ = ["Player"]
 
 
 _CHUNK_BYTES: Final = 65_536

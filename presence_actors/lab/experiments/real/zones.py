@@ -20,9 +20,8 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.history import Progress
 from presence_actors.lab.experiments.ours import cluster_config, gateway_of, processes_of, zones_of
-from presence_actors.lab.experiments.schedule import Layout, Schedule, SiteFault
+from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule, SiteFault
 from presence_actors.runtime.clock import SystemClock
 
 __all__ = ["Place", "Testbed", "Zones", "running_zones"]

@@ -62,50 +62,43 @@ from presence_actors.lab.experiments.results import (
 )
 from presence_actors.lab.experiments.schedule import Form, site_name
 
-__all__ = [
-    "badge",
-    "estimate_cell",
-    "header",
-    "judge_rules",
-    "limits",
-    "measure_name",
-    "provenance",
-    "strategy_name",
-    "verdict_cell",
-    "verdicts_lead",
-    "write_comparison",
-    "write_overview",
-    "write_report",
-]
+__all__ = ["write_comparison", "write_overview", "write_report"]
 
 # Parts of several pages.
 
 
-def header(
-    kind: str, title: str, lead: str, facts: Iterable[str], links: Mapping[str, str]
-) -> Html:
-    """Return the top of a page. `links` is {anchor: text}."""
-    return tag(
+def _page(
+    kind: str,
+    title: str,
+    lead: str,
+    facts: Iterable[str],
+    sections: Mapping[str, tuple[str, list[Html]]],
+) -> bytes:
+    """Return a page with a link to each of its `sections`, which are {anchor: (heading, body)}."""
+    links = (tag("a", heading, href=f"#{anchor}") for anchor, (heading, _) in sections.items())
+    header = tag(
         "header",
         tag("p", kind, class_="kind"),
         tag("h1", title),
         tag("p", lead, class_="lead"),
         tag("ul", *(tag("li", fact) for fact in facts), class_="facts"),
-        tag("nav", *(tag("a", text, href=f"#{anchor}") for anchor, text in links.items())),
+        tag("nav", *links),
     )
+    parts = (section(anchor, heading, *body) for anchor, (heading, body) in sections.items())
+    return document(f"{kind}: {title}", header, *parts)
 
 
-def badge(verdict: Verdict) -> Html:
+def _badge(verdict: Verdict) -> Html:
     """Return a verdict as a word with a sign."""
     return tag("span", verdict, class_=f"badge {verdict}")
 
 
-def strategy_name(label: str, style: Style) -> Html:
+def _strategy_name(label: str, style: Style) -> Html:
     """Return a strategy's label with its colour."""
     return tag("span", tag("i", style=f"background:{style.colour}"), label, class_="strategy")
 
 
-def verdicts_lead(reports: Iterable[Report]) -> list[Html]:
+def _verdicts_lead(reports: Iterable[Report]) -> list[Html]:
     """Return what a reader must know before any verdict."""
     is_repeated = any(report.experiment.repeat > 1 for report in reports)
     return [
@@ -120,25 +113,25 @@ def verdicts_lead(reports: Iterable[Report]) -> list[Html]:
     ]
 
 
-def verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
+def _verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
     """Return the verdict of some runs, with their counts under it."""
     counts = verdict_counts(runs).items()
     lines = (note(f"{title}:\N{NO-BREAK SPACE}{count}") for title, count in counts)
-    return tag("div", badge(verdict), *lines)
+    return tag("div", _badge(verdict), *lines)
 
 
-def measure_name(key: str) -> Html:
+def _measure_name(key: str) -> Html:
     """Return the title of a measure, with its meaning under it."""
     return tag("div", MEASURES[key].title, note(MEASURES[key].meaning))
 
 
-def estimate_cell(key: str, outcome: Outcome) -> Html:
+def _estimate_cell(key: str, outcome: Outcome) -> Html:
     """Return the median of a measure, with its interval under it."""
     interval = format_interval(key, outcome.estimates.get(key))
     return tag("div", format_median(key, outcome), note(interval), note(runs_with(key, outcome)))
 
 
-def judge_rules(report: Report) -> Html:
+def _judge_rules(report: Report) -> Html:
     """Return the rules of the judge, with the limits of one experiment."""
     experiment = report.experiment
     rules = {
@@ -164,12 +157,12 @@ def judge_rules(report: Report) -> Html:
     )
 
 
-def limits() -> tuple[str, list[Html]]:
-    """Return the title and the body of the section `limits`, to which `verdicts_lead` links."""
+def _limits() -> tuple[str, list[Html]]:
+    """Return the title and the body of the section `_limits`, to which `_verdicts_lead` links."""
     return "Limits", [definitions(LIMITS)]
 
 
-def provenance(report: Report) -> Html:
+def _provenance(report: Report) -> Html:
     """Return the line that repeats an experiment, and the code that ran it."""
     words = report.provenance.command.split(" ")
     return tag(
@@ -208,18 +201,13 @@ def write_report(
         "plots": ("Plots", figures),
         "measures": ("Measures", _measures(report, styles)),
         "schedule": ("Schedule", [*schedule, _schedule(report)]),
-        "rules": ("Rules of the judge", [judge_rules(report)]),
-        "limits": limits(),
+        "rules": ("Rules of the judge", [_judge_rules(report)]),
+        "limits": _limits(),
         "repeat": ("Repeat it", _repetition(report, timings)),
     }
     sections = {anchor: part for anchor, part in sections.items() if part[1]}
     topology = report.experiment.topology
-    links = {anchor: title for anchor, (title, _) in sections.items()}
-    page = document(
-        f"Partition experiment: {topology}",
-        header("Partition experiment", topology, report.description, setting_of(report), links),
-        *(section(anchor, title, *body) for anchor, (title, body) in sections.items()),
-    )
+    page = _page("Partition experiment", topology, report.description, setting_of(report), sections)
     write_file(folder / "report.html", page)
     return folder / "report.html"
 
@@ -228,7 +216,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     cards = (
         tag(
             "article",
-            tag("h3", strategy_name(one.label, styles[one.label]), badge(one.verdict)),
+            tag("h3", _strategy_name(one.label, styles[one.label]), _badge(one.verdict)),
             tag("p", _summary(one), *_doubt(one), class_="summary"),
             _offline_counts(one),
             note(one.description),
@@ -237,7 +225,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
         )
         for one in report.outcomes
     )
-    return [*verdicts_lead([report]), tag("div", *cards, class_="cards")]
+    return [*_verdicts_lead([report]), tag("div", *cards, class_="cards")]
 
 
 def _offline_counts(outcome: Outcome) -> Html:
@@ -273,7 +261,7 @@ def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     rows = [
         tag(
             "article",
-            tag("h3", strategy_name(outcome.label, styles[outcome.label])),
+            tag("h3", _strategy_name(outcome.label, styles[outcome.label])),
             tag("ul", *findings),
         )
         for outcome in report.outcomes
@@ -304,8 +292,10 @@ def _findings(outcome: Outcome) -> list[Html]:
 
 def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     outcomes = report.outcomes
-    names = [strategy_name(one.label, styles[one.label]) for one in outcomes]
-    rows = ([measure_name(key), *(estimate_cell(key, one) for one in outcomes)] for key in MEASURES)
+    names = [_strategy_name(one.label, styles[one.label]) for one in outcomes]
+    rows = (
+        [_measure_name(key), *(_estimate_cell(key, one) for one in outcomes)] for key in MEASURES
+    )
     text = f"Less is better. A dash ({NO_VALUE}) means that there was nothing to measure."
     measures = table(["Measure", *names], rows, "numbers")
     runs = len(outcomes[0].runs)
@@ -323,7 +313,7 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
             *(
                 tag(
                     "div",
-                    verdict_cell(run.verdict, [run]),
+                    _verdict_cell(run.verdict, [run]),
                     note(f"to agree: {format_measure('agree_s', run.measures.get('agree_s'))}"),
                 )
                 for run in same_seed
@@ -374,7 +364,7 @@ def _repetition(report: Report, timings: Mapping[str, float]) -> list[Html]:
     promise = "the same results" if is_virtual else "the same schedule; real times vary"
     parts = [
         tag("p", f"This line uses {seeds_of([report])} again, and gives {promise}."),
-        provenance(report),
+        _provenance(report),
         tag("h3", "Parameters"),
         definitions(parameters_of(report), "pairs"),
     ]
@@ -405,13 +395,13 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
     differences = differing_parameters(reports)
     verdicts = (
         [
-            strategy_name(label, styles[label]),
-            *(verdict_cell(one.verdict, one.runs) if one else "not run" for one in row),
+            _strategy_name(label, styles[label]),
+            *(_verdict_cell(one.verdict, one.runs) if one else "not run" for one in row),
         ]
         for label, row in outcomes.items()
     )
     commands = (
-        tag("div", tag("h3", name), provenance(report))
+        tag("div", tag("h3", name), _provenance(report))
         for name, report in zip(names, reports.values(), strict=True)
     )
     legends = _legends(numbers, differences)
@@ -425,23 +415,18 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         "verdicts": (
             "Verdicts",
             [
-                *verdicts_lead(reports.values()),
+                *_verdicts_lead(reports.values()),
                 table(["Strategy", *names], verdicts, "words"),
             ],
         ),
         "measures": ("Measures", _compared_measures(numbers, outcomes, styles)),
         "plots": ("Plots", [publish(plot, folder, sources) for plot in plots]),
-        "limits": limits(),
+        "limits": _limits(),
         "repeat": ("Repeat them", list(commands)),
     }
     topologies = listed(dict.fromkeys(one.experiment.topology for one in reports.values()))
     lead = f"{counted(len(reports), 'report')}, side by side."
-    links = {anchor: title for anchor, (title, _) in sections.items()}
-    page = document(
-        f"Comparison of experiments: {topologies}",
-        header("Comparison of experiments", topologies, lead, names, links),
-        *(section(anchor, title, *body) for anchor, (title, body) in sections.items()),
-    )
+    page = _page("Comparison of experiments", topologies, lead, names, sections)
     write_file(folder / "compare.html", page)
     return folder / "compare.html"
 
@@ -482,9 +467,9 @@ def _compared_measures(
 ) -> list[Html]:
     tables = (
         table(
-            [strategy_name(label, styles[label]), *numbers],
+            [_strategy_name(label, styles[label]), *numbers],
             (
-                [measure.title, *(estimate_cell(key, one) if one else "" for one in row)]
+                [measure.title, *(_estimate_cell(key, one) if one else "" for one in row)]
                 for key, measure in MEASURES.items()
             ),
             "narrow",
@@ -528,15 +513,10 @@ def write_overview(
         sections["left-out"] = ("Left out", [definitions(left_out)])
     if reports:
         sections["strategies"] = ("Strategies", [_strategies(reports)])
-        sections["rules"] = ("Rules of the judge", [judge_rules(reports[0])])
-        sections["limits"] = limits()
+        sections["rules"] = ("Rules of the judge", [_judge_rules(reports[0])])
+        sections["limits"] = _limits()
     title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
-    links = {anchor: heading for anchor, (heading, _) in sections.items()}
-    page = document(
-        f"Partition experiments: {title}",
-        header("Partition experiments", title, _LEAD, facts, links),
-        *(section(anchor, heading, *body) for anchor, (heading, body) in sections.items()),
-    )
+    page = _page("Partition experiments", title, _LEAD, facts, sections)
     write_file(folder / "index.html", page)
     return folder / "index.html"
 
@@ -562,12 +542,12 @@ def _matrix(
     for report, *outcomes in zip(reports, *columns.values(), strict=True):
         topology = report.experiment.topology
         link = tag("a", topology, href=f"{quote(topology)}/report.html")
-        cells = (verdict_cell(one.verdict, one.runs) if one else "not run" for one in outcomes)
+        cells = (_verdict_cell(one.verdict, one.runs) if one else "not run" for one in outcomes)
         rows.append([tag("div", link, note(report.description)), *cells])
-    names = [strategy_name(label, style) for label, style in styles.items()]
+    names = [_strategy_name(label, style) for label, style in styles.items()]
     matrix = table(["Topology", *names], rows, "words")
     if not plots:
-        return [*verdicts_lead(reports), matrix]
+        return [*_verdicts_lead(reports), matrix]
     caption = f"{_LEAD} {CAVEAT}" + (f" Left out: {listed(left_out)}." if left_out else "")
     plot = overview_plot([report.experiment.topology for report in reports], columns, caption)
     publish(plot, folder, [" · ".join([*facts, code_of(reports[0])])])
@@ -575,7 +555,7 @@ def _matrix(
         "Open a topology for its missed arrivals, causes and plots, and the line that repeats it. "
     )
     return [
-        *verdicts_lead(reports),
+        *_verdicts_lead(reports),
         tag("p", advice, tag("a", "This table as PNG", href=f"{plot.name}.png")),
         matrix,
     ]

@@ -51,20 +51,16 @@ __all__ = [
     "agreement",
     "bars",
     "count_axis",
-    "draw_curves",
     "fault_key",
     "key_of",
     "latencies",
     "log_axis",
     "measure",
-    "over_time",
-    "ranges",
     "say",
     "series",
     "shade_faults",
     "summary",
     "time_axis",
-    "truth_key",
 ]
 
 # Axes and drawing.

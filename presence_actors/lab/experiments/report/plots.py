@@ -47,15 +47,7 @@ from presence_actors.lab.experiments.report.wording import (
 from presence_actors.lab.experiments.results import OFFLINE_COUNTS, Outcome, Report, Series, Verdict
 from presence_actors.lab.experiments.schedule import Link, SiteFault, SiteFaultKind, Verb, site_name
 
-__all__ = [
-    "LATENCY_CAPTION",
-    "PAIRS",
-    "beliefs_plot",
-    "comparison_plots",
-    "overview_plot",
-    "plots_of",
-    "schedule_plot",
-]
+__all__ = ["comparison_plots", "overview_plot", "plots_of", "schedule_plot"]
 
 # The schedule: the sites and their links, the faults over time, and the workload.
 
@@ -236,11 +228,11 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
     sites = range(report.layout.sites)
     # A single strategy has the room for a panel per site.
     groups = [sites] if len(entries) > 1 else [range(site, site + 1) for site in sites]
-    drawn = [_panel(entry, group, top) for entry in entries for group in groups]
+    drawn = [_beliefs_panel(entry, group, top) for entry in entries for group in groups]
     return Plot("beliefs", "What each site believes", caption, drawn)
 
 
-def _panel(entry: Entry, sites: range, top: int) -> Panel:
+def _beliefs_panel(entry: Entry, sites: range, top: int) -> Panel:
     colour, sampled, times = entry.style.colour, entry.series, np.array(entry.times_ms)
     present: dict[str, Any] = {"facecolor": to_rgba(colour, 0.55), "linewidth": 0}
     # Opaque, since an SVG would fade the hatching with the fill.
@@ -305,8 +297,8 @@ def _fill(
 
 # The results of one experiment.
 
-PAIRS: Final = "Pairs of a site and a user"
-LATENCY_CAPTION: Final = (
+_PAIRS: Final = "Pairs of a site and a user"
+_LATENCY_CAPTION: Final = (
     "The time from a user's change until another site shows it, by the phase in which the change "
     "was made. A change is missed if the user changed again first, or the run ended."
 )
@@ -344,7 +336,7 @@ def _false_offlines(entries: Sequence[Entry]) -> Plot:
         "A site reports the leave of a user who has not left. Without a mark, that makes a run "
         "invalid.",
         [
-            series("Falsely offline, unmarked", PAIRS, entries, lambda one: one.false_offline),
+            series("Falsely offline, unmarked", _PAIRS, entries, lambda one: one.false_offline),
             measure("false_offlines", entries),
             measure("marked_false_offlines", entries),
             summary(
@@ -361,7 +353,7 @@ def _ghosts(entries: Sequence[Entry]) -> Plot:
         "A site keeps showing a user who has left. A ghost that lasts for more than "
         f"{format_span(entries[0].report.experiment.ghost_limit_ms)} makes a run invalid.",
         [
-            series("Shown after leaving", PAIRS, entries, lambda one: one.ghosts),
+            series("Shown after leaving", _PAIRS, entries, lambda one: one.ghosts),
             measure("ghosts", entries),
             measure("longest_ghost_s", entries),
         ],
@@ -375,7 +367,7 @@ def _doubt(entries: Sequence[Entry]) -> Plot:
         "No site can see across a cut. It can show an outdated status, or say that it cannot "
         "tell. Doubt breaks no rule, but tells a watcher less than a right status.",
         [
-            series("Outdated statuses", PAIRS, entries, lambda one: one.stale),
+            series("Outdated statuses", _PAIRS, entries, lambda one: one.stale),
             measure("wrong_share", entries),
             measure("doubt_share", entries),
         ],
@@ -414,7 +406,7 @@ def _repair(entries: Sequence[Entry]) -> Plot:
 
 
 def _latency(entries: Sequence[Entry]) -> Plot:
-    return Plot("latency", "Latency by phase", LATENCY_CAPTION, latencies(entries))
+    return Plot("latency", "Latency by phase", _LATENCY_CAPTION, latencies(entries))
 
 
 def _so_far(sampled: Series) -> list[float]:
@@ -516,7 +508,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
     key = f" The reports are {listed(named)}." if named else ""
 
     def curves(pick: Callable[[Series], Sequence[float]]) -> list[Panel]:
-        return [series(label, PAIRS, group, pick) for label, group in groups.items()]
+        return [series(label, _PAIRS, group, pick) for label, group in groups.items()]
 
     return [
         Plot(
@@ -550,7 +542,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
             + _SCALES,
             curves(lambda one: one.stale),
         ),
-        Plot("compare-latency", "Latency by phase", LATENCY_CAPTION + key, latencies(rows)),
+        Plot("compare-latency", "Latency by phase", _LATENCY_CAPTION + key, latencies(rows)),
     ]
 
 

@@ -1,9 +1,8 @@
 """Models three other ways to keep presence at several sites, for comparison with our service.
 
-Each of `gossip`, `ttl` and `lww` defines a site, and `gossip` also one that marks. The `world`
-gives the sites virtual time and a network, and `devices` gives all of them the same `sessions`, so
-only the replication differs.
-`docs/internals/strategies.md` states the rules, and what the models leave out.
+Each of `gossip`, `ttl` and `lww` defines a site, and `gossip` also one that marks. `model` gives
+all sites the same time, network, devices and sessions, so only the replication differs.
+`docs/internals/strategies.md` compares the models, and says what they leave out.
 """
 
 from __future__ import annotations
@@ -13,8 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from presence_actors.lab.experiments.definition import Experiment, Strategy
-from presence_actors.lab.experiments.history import PLAYING, History, Progress
-from presence_actors.lab.experiments.schedule import Schedule
+from presence_actors.lab.experiments.schedule import PLAYING, History, Progress, Schedule
 from presence_actors.lab.experiments.strategies import gossip, lww, ttl
 from presence_actors.lab.experiments.strategies.model import Devices, ModelWorld, Site, seconds
 

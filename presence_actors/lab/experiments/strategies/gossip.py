@@ -5,7 +5,8 @@ sends every list that it has to every other site, so news crosses a bridge. A si
 stands still for the down period is declared down, and its list is dropped. The variant that marks
 keeps the list instead, and says what it cannot know, as our service does.
 
-After a move, two lists have the session, and the copy with more resumes counts.
+After a move, two lists have the session, and the copy with more resumes counts. An ended session
+stays listed until older copies are gone.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ is silent: its users are shown in doubt, and all offline users with a mark.
 
 No register has an epoch, so nothing but the clocks orders the writes of two sites. A site that
 finds the register of a connected device overwritten writes it again at the device's next heartbeat.
+
+The site's number breaks a tie. The old site of a move writes no end once the register names another
+site.
 """
 
 from __future__ import annotations

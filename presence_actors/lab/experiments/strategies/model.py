@@ -16,9 +16,10 @@ import msgspec
 from msgspec.structs import replace
 
 from presence_actors.config import Knobs
-from presence_actors.lab.experiments.history import TRAFFIC_STEP_MS, Belief
 from presence_actors.lab.experiments.schedule import (
+    TRAFFIC_STEP_MS,
     Action,
+    Belief,
     Link,
     Schedule,
     SiteFault,

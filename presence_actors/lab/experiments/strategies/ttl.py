@@ -6,6 +6,9 @@ connected again.
 
 The store refuses a write with fewer resumes than the key has had. The old site of a move therefore
 cannot overwrite or delete the new site's key.
+
+A site writes a key at each change and every third of the TTL, spread over time, and deletes it when
+the session ends. The store pushes changes and expiries reliably and at the exact time.
 """
 
 from __future__ import annotations

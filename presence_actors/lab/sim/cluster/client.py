@@ -23,7 +23,7 @@ from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Bye, ClientMessage, Err, Ok
 from presence_actors.wire.native import encode_client
 
-__all__ = ["LOST", "Client", "ClientWorld"]
+__all__ = ["LOST", "Client"]
 
 
 #: The close code of a connection that broke.

@@ -47,10 +47,8 @@ __all__ = [
     "Impairment",
     "Network",
     "Pair",
-    "Sent",
     "Throttle",
     "TrafficMeter",
-    "row_sizes",
 ]
 
 # Measuring the traffic of a repair.

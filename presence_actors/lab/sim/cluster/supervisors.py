@@ -156,6 +156,8 @@ class Rollout:
     The supervisor runs beside the zone's first worker. It neither hears nor informs a process that
     is paused or partitioned from that worker, and its directory reaches each process at another
     time.
+
+    A start may take longer than `unreachable_after_ms`.
     """
 
     def __init__(self, world: _World, zone: ZoneId, random: Random) -> None:

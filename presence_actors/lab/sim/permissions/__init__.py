@@ -1,5 +1,5 @@
 """The scenario `permissions`: who may see whom changes at random, and an oracle judges each frame.
 
-Start with `run`. The oracle uses no code of the gateway. Its truth is what the workload has issued
-(`credentials`) and what the replicas store (`stored_rules`).
+Start with `scenario`. The `oracle` uses no code of the gateway. Its truth is what the workload has
+issued and what the replicas store.
 """

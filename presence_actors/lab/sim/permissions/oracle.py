@@ -3,6 +3,14 @@
 A restriction *binds* a gateway once a replica has stored it for `PROMISED_MS` and the gateway has
 reached that replica for as long. Which replica the gateway is attached to does not matter. A
 restriction stops binding as soon as any replica stores a newer record that lifts it.
+
+A replica of another zone counts only after 5 s without faults. The oracle also allows this:
+
+- For 5 s after a pause, only P1 applies to a gateway.
+- As after a goodbye, a resumed diff may name the entry of an invisible user that the watcher
+  missed, if the entry is older than the binding intent.
+- Until the end, a count is only compared with the visible users that have ever joined the room.
+- A watcher may see the last-seen time that a block has stored for it, even if that is private.
 """
 
 from __future__ import annotations
@@ -38,7 +46,6 @@ __all__ = [
     "Credential",
     "Issuer",
     "Oracle",
-    "Restriction",
     "StoredRules",
     "block_key",
     "intent_key",

@@ -24,7 +24,7 @@ from presence_actors.lab.sim.plan import RunPlan
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["Permissions", "broadcasts_arrive", "watchers_see_what_they_may"]
+__all__ = ["Permissions"]
 
 
 #: Shorter than any fault, so that none goes unobserved.
@@ -76,7 +76,7 @@ class Permissions(Scenario):
     def check_end(self) -> Violation | None:
         """Check that every watcher gets exactly what it may."""
         if self.oracle.violation is None:
-            for check in (watchers_see_what_they_may, broadcasts_arrive):
+            for check in (_watchers_see_what_they_may, _broadcasts_arrive):
                 for what in check(self.oracle, self.workload.watchers):
                     self.oracle.report(_COMPLETE, what)
         return self.oracle.violation
@@ -90,7 +90,7 @@ class Permissions(Scenario):
         return dict(self.oracle.coverage)
 
 
-def watchers_see_what_they_may(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
+def _watchers_see_what_they_may(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
     """Compare the rooms, counts and statuses of every watcher with the truth.
 
     The rules have not changed for longer than `PROMISED_MS`, so all that the oracle allows is due.
@@ -141,7 +141,7 @@ def _room(oracle: Oracle, watcher: Watcher, name: str, visible: list[Subscriber]
         yield f"{watcher.name} shows {shown} in {name}, not {expected}"
 
 
-def broadcasts_arrive(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
+def _broadcasts_arrive(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
     """Let every socket speak in every room, and check that the allowed listeners get it."""
     sockets = _sockets(watchers)
     sent = [(one, room, one.broadcast(room)) for one in sockets for room in ROOMS]

@@ -77,7 +77,7 @@ from presence_actors.lab.sim.permissions.oracle import (
 )
 from presence_actors.lab.sim.plan import Persona, RunPlan
 
-__all__ = ["Output", "Poller", "Room", "Subscriber", "TappedWorld", "Watcher"]
+__all__ = ["Output", "Poller", "Subscriber", "TappedWorld", "Watcher"]
 
 
 #: What a gateway sends to one connection, or in answer to one request.

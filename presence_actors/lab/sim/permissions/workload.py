@@ -48,15 +48,7 @@ from presence_actors.lab.sim.permissions.watchers import (
 )
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, RunPlan, is_gateway
 
-__all__ = [
-    "FAULT_KINDS",
-    "KNOBS",
-    "PERMISSIONS",
-    "TOPICS",
-    "AppServer",
-    "Workload",
-    "draw_watchers",
-]
+__all__ = ["FAULT_KINDS", "KNOBS", "PERMISSIONS", "Workload", "draw_watchers"]
 
 # The plan: faults, settings and devices.
 

@@ -1,5 +1,5 @@
 """The scenario `promise`: machines fail under Ray, and a judge without internals watches.
 
-`record` has what users did and watchers were told, and `judge` compares the two. Both also serve
-the tests on real machines. The other modules produce a record in the simulator.
+`judge` compares a record of what users did with what watchers were told, and also serves the tests
+on real machines. The other modules produce that record in the simulator; start with `scenario`.
 """

@@ -11,6 +11,9 @@
 Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
 place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
 for too long, or roamed across a cut.
+
+A watcher without a gateway shows nothing, and neither does an `unknown` status or a native client's
+`starting` room. A node that Ray has replaced counts as cut off until it ends.
 """
 
 from __future__ import annotations
@@ -28,7 +31,6 @@ __all__ = [
     "NEVER",
     "SETTLED_MS",
     "STATUS",
-    "Breach",
     "Cut",
     "Device",
     "Hiding",
@@ -37,7 +39,6 @@ __all__ = [
     "Look",
     "Record",
     "Screen",
-    "Span",
     "Stay",
     "look_of",
 ]

@@ -67,7 +67,6 @@ __all__ = [
     "StockMembers",
     "Stream",
     "Watcher",
-    "gateway_of",
     "show_client",
     "show_frame",
 ]

@@ -1,4 +1,7 @@
-"""Checks the invariants of a simulated run. Start with `checkers`, which lists all checks.
+"""The scenario `swarm`: random users and faults, and a checker for each invariant.
+
+It also plays `changes`, and the scenarios with fewer kinds of fault. Start with `scenario`, which
+lists all checkers.
 
 A checker yields one message per violation. These terms are used throughout:
 
@@ -12,4 +15,15 @@ A checker yields one message per violation. These terms are used throughout:
 A checker must not change the world, and must be able to fail. In `tests/simulation/`,
 `test_checkers.py` and `test_broken_*.py` violate invariants on purpose, and `test_sim.py` verifies
 that the checkers have cases to evaluate.
+
+With nodes, the checkers make these allowances. With disks, the last three also apply to workers and
+gateways that run apart.
+
+- While a zombie runs, any intent may be lost, and I13 skips the clients of both incarnations.
+- After a zone has lost all its nodes, it may show remote users as `offline` with `as_of` until the
+  next calm period, and report their leaves while it cannot sync from their zone.
+- If a process stays down for good, I4 waits `unreachable_ms_max` longer for a watcher whose node
+  died while it was cut off.
+- I6 allows an older version if the newer one died with an isolated node, or if the reader's node
+  has only just restarted or continued, and so has detected no silence yet.
 """

@@ -84,6 +84,8 @@ def i5_kicked_sessions_are_ended(scene: Scene) -> Iterator[str]:
     """Check that an acknowledged kick has ended its target sessions on every replica.
 
     Only one replica acknowledges a kick. A process isolated for the horizon may never receive it.
+
+    A kick is also exempt if a worker has died since, or if the clocks of gateways were wrong.
     """
     plan = scene.plan
     apart = any(

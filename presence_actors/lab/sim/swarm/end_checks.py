@@ -39,9 +39,6 @@ from presence_actors.lab.sim.swarm.replica_checks import canonical, cutoff_ms, d
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
 from presence_actors.lab.sim.swarm.workload import ROOMS, WARM_UP_MS
 
-__all__ = ["differences", "is_doubt"]
-
-
 #: A change younger than this may not have been published yet.
 _SETTLES_MS: Final = 2_000
 #: In a calm period, a gateway announces a new device within this time.
@@ -152,7 +149,12 @@ def i9_present_devices_have_entries(scene: Scene) -> Iterator[str]:
 
 
 def i4_nothing_acknowledged_is_lost(scene: Scene) -> Iterator[str]:
-    """Check that replicas store each device's last meta and each user's last intent."""
+    """Check that replicas store each device's last meta and each user's last intent.
+
+    Without disks, an intent is exempt if a worker has died since. With disks, it is exempt if a
+    worker died within 1 s of the answer, or a disk was lost since. One older copy of a disk is no
+    excuse if the intent had time to spread.
+    """
     for device in _connected(scene):
         machine = device.client.machine
         for room in machine.rooms:

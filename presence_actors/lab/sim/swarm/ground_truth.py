@@ -33,7 +33,6 @@ __all__ = [
     "invisible_since_ms",
     "is_in_room",
     "is_outside_core",
-    "is_up_since",
     "may_be_kicked",
     "reaches_all_workers",
     "settled_intent",
@@ -288,6 +287,8 @@ class JustifiedLeaves:
 
     The decision rests on the actual state of the network and the processes. A justification expires
     once the resulting leave cannot be in flight any more.
+
+    A justification lasts for 10 s after it last held, and none counts after 5 s without faults.
     """
 
     #: {(device, session): the last time that a leave was justified}. Keyed by session, so that an

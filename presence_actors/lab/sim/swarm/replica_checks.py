@@ -27,7 +27,7 @@ from presence_actors.lab.sim.history import Gone
 from presence_actors.lab.sim.plan import Behaviour, is_gateway
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
 
-__all__ = ["SETTLED_MS", "SLACK_BYTES", "DiskCheckState", "ReplicaCheckState", "canonical"]
+__all__ = ["SETTLED_MS", "DiskCheckState", "ReplicaCheckState", "canonical"]
 
 # Rows, stamps and version vectors.
 
@@ -253,7 +253,10 @@ def _missing(replica: ReplicaMachine, records: Iterable[Row]) -> Iterator[Row]:
 
 
 def intents_are_saved_in_time(scene: Scene, state: DiskCheckState) -> Iterator[str]:
-    """Check that a worker's file has every intent that the worker accepted 100 ms ago."""
+    """Check that a worker's file has every intent that the worker accepted 100 ms ago.
+
+    A worker is exempt if it is paused or has had a wrong clock, or if a zombie has its file.
+    """
     world, before = scene.world, state.saving_since_ms
     state.saving_since_ms = {
         process.node: before.get(process.node, scene.now_ms)
@@ -277,6 +280,8 @@ def synced_replicas_have_all_files(scene: Scene, state: DiskCheckState) -> Itera
 
     Otherwise a replica with an older copy of its file could reveal an invisible user. Zones do
     not wait for each other's files, so only runs with one zone are checked.
+
+    A file that a zombie had at the start is exempt.
     """
     for group in scene.by_shard() if len(scene.plan.zones) == 1 else ():
         synced = [(name, replica) for name, replica in group if replica.is_ready]
@@ -373,7 +378,10 @@ def _wanted_at(scene: Scene, gateway: NodeName) -> set[str]:
 
 
 def i17_repair_traffic_is_bounded(meter: TrafficMeter) -> Iterator[str]:
-    """Check that after the heal the core sends at most three times the bytes that were needed."""
+    """Check that after the heal the core sends at most three times the bytes that were needed.
+
+    Each peer of a replica may add 512 bytes. `TrafficMeter` defines what is needed.
+    """
     for (shard, which), sent in sorted(meter.sent_bytes.items()):
         needed = meter.needed_bytes.get((shard, which), 0)
         peers = max(1, sum(place[1:] == (shard, which) for place in meter.covered) - 1)

@@ -22,7 +22,7 @@ from presence_actors.lab.sim.swarm.command_checks import CommandCheckState
 from presence_actors.lab.sim.swarm.replica_checks import DiskCheckState, ReplicaCheckState
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Availability, Scene
 from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState, ReachabilityCheckState
-from presence_actors.lab.sim.swarm.workload import AppServers, Workload
+from presence_actors.lab.sim.swarm.workload import AppServer, Workload
 from presence_actors.lab.sim.verdict import Tallies, Violation
 
 __all__ = ["Swarm"]
@@ -46,7 +46,7 @@ class Swarm(Scenario):
         super().__init__(plan, world)
         self.nemesis = Nemesis(world, self.log)
         self.workload = Workload(world, plan, self.history)
-        self.app = AppServers(world, plan, self.history)
+        self.app = AppServer(world, plan, self.history)
         self.scene = Scene(plan, world, self.history, self.nemesis, self.app)
         self.checkers = Checkers(self.scene)
         self.availability = Availability(self.scene)

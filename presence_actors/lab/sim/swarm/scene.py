@@ -21,7 +21,7 @@ from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.history import Call, Device, History, Op
 from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.plan import FaultKind, RunPlan, is_gateway, is_worker
-from presence_actors.lab.sim.swarm.workload import AppServers
+from presence_actors.lab.sim.swarm.workload import AppServer
 from presence_actors.lab.sim.verdict import Side, Tallies, Tally
 
 __all__ = [
@@ -31,7 +31,6 @@ __all__ = [
     "SETTLES_MS",
     "STEP_MS",
     "Availability",
-    "CalmPeriods",
     "Scene",
 ]
 
@@ -90,7 +89,7 @@ class Scene:
     world: World
     history: History
     nemesis: Nemesis
-    app: AppServers
+    app: AppServer
     periods: CalmPeriods = field(default_factory=CalmPeriods)
     #: When the second phase began; None during the first.
     healed_ms: int | None = None

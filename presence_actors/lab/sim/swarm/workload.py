@@ -36,13 +36,12 @@ from presence_actors.core.session import Phase
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Set, Sub, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.history import Call, CallOutcome, Device, Gone, History
-from presence_actors.lab.sim.plan import AppServer, Behaviour, Persona, RunPlan, is_gateway
+from presence_actors.lab.sim.plan import AppServerPlan, Behaviour, Persona, RunPlan, is_gateway
 
 __all__ = [
     "ROOMS",
     "WARM_UP_MS",
-    "AppServers",
-    "HttpDevice",
+    "AppServer",
     "Workload",
     "draw_app_server",
     "draw_personas",
@@ -286,7 +285,7 @@ class HttpDevice:
 
 
 @dataclass(slots=True)
-class AppServers:
+class AppServer:
     """Sends the commands of a run's app server and records the webhooks that it receives.
 
     The app server kicks users and single sessions, sets intents, posts heartbeats for HTTP devices,
@@ -362,7 +361,7 @@ class AppServers:
         self._open[request] = call
         return request, call
 
-    def _send_random_command(self, app: AppServer, random: Random) -> None:
+    def _send_random_command(self, app: AppServerPlan, random: Random) -> None:
         if self._quiet:
             return
         user = random.choice(app.users)
@@ -395,7 +394,7 @@ class AppServers:
 
     # Devices without a socket.
 
-    def _add_device(self, app: AppServer, number: int, generation: int, random: Random) -> None:
+    def _add_device(self, app: AppServerPlan, number: int, generation: int, random: Random) -> None:
         if self._quiet:
             return
         device = HttpDevice(
@@ -409,7 +408,7 @@ class AppServers:
         self.by_ref[device.ref] = device
         self._post(app, number, device, random)
 
-    def _post(self, app: AppServer, number: int, device: HttpDevice, random: Random) -> None:
+    def _post(self, app: AppServerPlan, number: int, device: HttpDevice, random: Random) -> None:
         if self._quiet:
             device.ended_ms = self.world.elapsed_ms
             return
@@ -512,7 +511,7 @@ def has_app_server(seed: int) -> bool:
     return seed % 10 in _WITH_APP_SERVER
 
 
-def draw_app_server(plan: RunPlan) -> AppServer:
+def draw_app_server(plan: RunPlan) -> AppServerPlan:
     """Draw an app server from a separate generator, so that users and faults are unaffected."""
     random = Random(f"{plan.seed}/app server")
     outages: list[tuple[int, int, bool]] = []
@@ -520,7 +519,7 @@ def draw_app_server(plan: RunPlan) -> AppServer:
     while (at_ms := at_ms + int(random.expovariate(1 / 60_000))) < plan.span_ms:
         outages.append((at_ms, random.randrange(500, _OUTAGE_MS_MAX), random.random() < _MUTE))
         at_ms += _OUTAGE_MS_MAX
-    return AppServer(
+    return AppServerPlan(
         begins_ms=WARM_UP_MS,
         pace_ms=random.choice([4_000, 10_000, 25_000]),
         users=list(_USERS),

@@ -4,10 +4,9 @@ import msgspec
 import pytest
 
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.history import Belief, History
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.results import MEASURES, OFFLINE_COUNTS, Latency, Rule, Verdict
-from presence_actors.lab.experiments.schedule import Action, Status, Verb
+from presence_actors.lab.experiments.schedule import Action, Belief, History, Status, Verb
 from presence_actors.lab.experiments.workload import draw_schedule
 
 OFFLINE, ONLINE, AWAY, DND, DOUBT, MARKED = Status

@@ -7,8 +7,7 @@ from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Strategy
-from presence_actors.lab.experiments.report import read_report
-from presence_actors.lab.experiments.report.files import encode_report, write_file
+from presence_actors.lab.experiments.report.files import encode_report, read_report, write_file
 from presence_actors.lab.experiments.results import REPORT_VERSION, Rule, Verdict
 from tests.reports import GOLDEN, GOLDEN_V2
 

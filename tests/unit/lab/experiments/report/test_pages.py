@@ -7,14 +7,13 @@ import pytest
 from matplotlib.image import imread
 from msgspec.structs import replace
 
-from presence_actors.lab.experiments.report import (
-    pages,
-    read_report,
+from presence_actors.lab.experiments.report import pages
+from presence_actors.lab.experiments.report.files import encode_report, read_report
+from presence_actors.lab.experiments.report.pages import (
     write_comparison,
     write_overview,
     write_report,
 )
-from presence_actors.lab.experiments.report.files import encode_report
 from presence_actors.lab.experiments.report.wording import LIMITS
 from presence_actors.lab.experiments.results import MEASURES
 from tests.reports import GOLDEN, GOLDEN_V2, PLOTS, quick_report

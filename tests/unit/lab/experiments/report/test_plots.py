@@ -6,8 +6,8 @@ from matplotlib.figure import Figure
 from matplotlib.patches import FancyArrowPatch, Polygon
 from msgspec.structs import replace
 
-from presence_actors.lab.experiments.report import read_report
 from presence_actors.lab.experiments.report.figures import styles_of
+from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.panels import NO_HEAL
 from presence_actors.lab.experiments.report.plots import comparison_plots, plots_of, schedule_plot
 from tests.reports import GOLDEN, GOLDEN_V2, quick_report

@@ -4,13 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.lab.experiments.definition import Target
-from presence_actors.lab.experiments.report import (
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.wording import (
     differing_parameters,
     format_estimate,
     format_measure,
-    read_report,
-)
-from presence_actors.lab.experiments.report.wording import (
     format_median,
     format_span,
     parameters_of,
