@@ -1,6 +1,6 @@
 """Simulates the supervisors, which publish the directory, and scale and restart their zones.
 
-A rollout uses the real planners, `core.rollout` and `moves`.
+A rollout uses the real planners, `core.rollout` and `core.shared.placement`.
 """
 
 from __future__ import annotations
