@@ -278,7 +278,7 @@ _PAUSE_MS: Final = 150
 
 
 class ForgottenUsers:
-    """Removes the sessions, entries and records of forgotten users (`core.markers`).
+    """Removes the sessions, entries and records of forgotten users (`core.shared.rules`).
 
     Replicas send every marker to every attached gateway. From then on, the user's tokens are
     refused and erased rows are ignored. A sweep finds what the gateway already has, since a marker

@@ -73,7 +73,7 @@ class Outcome(NamedTuple):
 
 
 class RuleCommands:
-    """Turns commands for blocks, privacy and revocations into rules (`core.rules`).
+    """Turns commands for blocks, privacy and revocations into rules (`core.shared.rules`).
 
     A command that restricts is written even if its topics have not loaded. One that lifts a
     restriction needs the current rule, and is refused without it.
