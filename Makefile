@@ -164,9 +164,9 @@ soak: compiled  ## run for hours: 20 times the examples, long scenarios, 4,000 s
 	$(PYTEST) -m soak tests/integration $(ARGS)
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
-	$(BIN)/python -m benchmarks.bench_cluster $(ARGS)
+	$(BIN)/presence bench --alternate $(ARGS)
 
-bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, then measure it in a cluster (ARGS="--quick --json FILE")
+bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, and measure its extremes (ARGS="--quick --json FILE")
 	$(BIN)/python -m benchmarks.bench_gateway $(ARGS)
 
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")

@@ -1,6 +1,6 @@
-"""Benchmarks on the local machine: `python -m benchmarks.NAME [--quick] [--json FILE]`.
+"""Benchmarks of parts of the service: `python -m benchmarks.bench_NAME [--quick] [--json FILE]`.
 
-Start with README.md; the entry points are the `bench_*` modules and `compare_links`. Keep the names
-of figures stable, because documents and `store_tables` refer to them. `test_bench_cluster.py`,
-`test_bench_gateway.py` and `test_store_tables.py` test the reports.
+README.md explains each. A benchmark is a list of sections that yield figures, and `runner.py` is
+the command line of all. Keep the names of figures stable, because they are keys of the JSON.
+The whole service is measured by `presence bench`, whose meters and figures these share.
 """

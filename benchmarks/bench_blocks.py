@@ -1,34 +1,25 @@
-"""Measures what blocks cost: a gateway's CPU for one large room with blocks, and for one without.
-
-    python -m benchmarks.bench_blocks [--quick] [--json FILE]
-
-README.md in this folder explains each figure and how it is measured. No process is left running.
-"""
+"""Measures what blocks cost: a gateway's CPU for a large room with blocks, and without."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import contextlib
 import random
 import statistics
 import sys
 import time
-from pathlib import Path
+from collections.abc import Iterator
 from typing import Final
 
-import msgspec
-from rich.console import Console
-
 from benchmarks.lone_gateway import Gateway, LoneGateway
+from benchmarks.runner import Context, Runner
 from presence_actors.core.commands import Hide
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.wire.native import NativeAdapter, encode_client
 
@@ -37,17 +28,6 @@ _ROOM: Final = "room:hall"
 _EVERY, _HIDDEN = 100, 10
 #: Changes per second.
 _RATES: Final = (10, 500)
-
-
-class Plan(msgspec.Struct, frozen=True):
-    """The size of the measurement."""
-
-    members: int = 10_000
-    seconds: float = 2.0
-    runs: int = 10
-
-
-QUICK: Final = Plan(members=1_000, seconds=0.5, runs=1)
 
 
 class _Sink(FlushOnlyConn):
@@ -108,41 +88,25 @@ class Hall(Gateway):
         return cpu, self.machine.inspect().deliveries_out - before.deliveries_out
 
 
-def measure(plan: Plan) -> list[Figure]:
+def blocks(context: Context) -> Iterator[Figure]:
     """Give two gateways the same changes, in turns. One has blocks."""
-    figures: list[Figure] = []
-    with contextlib.ExitStack() as stack:
-        sides = [stack.enter_context(contextlib.closing(LoneGateway(Hall))) for _ in range(2)]
+    members, seconds, runs = (1_000, 0.5, 1) if context.options.quick else (10_000, 2.0, 10)
+    with LoneGateway(Hall) as blocking, LoneGateway(Hall) as plain:
+        sides = (blocking, plain)
         for side, has_blocks in zip(sides, (True, False), strict=True):
-            side("fill", members=plan.members, has_blocks=has_blocks)
+            side("fill", members=members, has_blocks=has_blocks)
         for rate in _RATES:
             results: tuple[list[tuple[float, int]], ...] = ([], [])
-            for run in range(plan.runs):
+            for run in range(runs):
                 for index in (run % 2, 1 - run % 2):
-                    result = sides[index]("section", rate=rate, seconds=plan.seconds, seed=run)
+                    result = sides[index]("section", rate=rate, seconds=seconds, seed=run)
                     results[index].append(result)
-            changes = rate * plan.seconds
+            changes = rate * seconds
             ours, without = (1e3 * statistics.mean(c for c, _ in r) / changes for r in results)
-            figures.append(Figure(f"CPU per change at {rate}/s", plan.runs, ours, "ms", without))
+            yield Figure(f"CPU per change at {rate}/s", runs, ours, "ms", without)
             ours, without = (1e9 * sum(c for c, _ in r) / sum(n for _, n in r) for r in results)
-            figures.append(Figure(f"CPU per delivery at {rate}/s", plan.runs, ours, "ns", without))
-    return figures
-
-
-def main() -> None:
-    """Measure, and print the table."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--quick", action="store_true", help="one short run in a smaller room")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
-    options = parser.parse_args()
-    figures = measure(QUICK if options.quick else Plan())
-    print_figures("blocks, against none", figures, Console(highlight=False, markup=False))
-    if options.json is not None:
-        write_figures(figures, options.json)
+            yield Figure(f"CPU per delivery at {rate}/s", runs, ours, "ns", without)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except KeyboardInterrupt:
-        sys.exit(130)
+    Runner("Blocks, against none", [blocks], quick="one short run in a smaller room").run()

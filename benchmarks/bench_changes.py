@@ -2,50 +2,48 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import itertools
 import os
 import random
-import resource
 import secrets
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
-from collections.abc import AsyncIterable, Callable, Sequence
+from collections.abc import AsyncIterable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
 import uvloop
-from rich.console import Console
-from rich.table import Table
 
-from presence_actors.actors.local.addresses import free_ports
+from benchmarks.runner import Context, Runner
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
 from presence_actors.client.room import Room
 from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import PresenceError
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.figures import Figure, write_figures
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.results import InvalidRun
+from presence_actors.lab.clusters import SCRATCH_ZONE, scratch_cluster
 from presence_actors.runtime.gc_tuning import tune_collector
-
-__all__ = ["Audience", "Observed"]
-
-# Runs real clients that change their entries, and judges every event that they receive.
-#
-# No client joins, leaves or changes its status after the start. Any such event is therefore false.
 
 _ROOM_SIZE: Final = 20
 #: Each client also watches the status of this many users.
 _FRIENDS: Final = 3
 _CONNECTING_MAX: Final = 50
 _TIMEOUT_S: Final = 60.0
+_NEW_KEY: Final = "restart --rolling --jwt-key-file new --jwt-old-key-file old"
+#: The commands for each form of cluster. An empty one changes nothing.
+_APART: Final = ("", "scale --workers 4", "scale --workers 2", "scale --gateways 3", _NEW_KEY)
+_NODES: Final = ("", "scale --nodes 4", "scale --nodes 2", "scale --nodes 3", _NEW_KEY)
+#: The clients are observed for this long after each command.
+_AFTER_S: Final = 10.0
+#: After the last one, until every grace period and lease that it may have started is over.
+_LAST_S: Final = 45.0
+_P99_TARGET_MS: Final = 250
 
 
 class Observed(NamedTuple):
@@ -75,7 +73,11 @@ class _Member:
 
 
 class Audience:
-    """Clients in rooms of 20. `token_of` returns the token of a user for each connection."""
+    """Real clients in rooms of 20, which change their entries and judge every event.
+
+    No client joins, leaves or changes its status after the start, so any such event is false.
+    `token_of` returns the token of a user for each connection.
+    """
 
     def __init__(self, token_of: Callable[[str], str], *, seed: int) -> None:
         self._token_of = token_of
@@ -208,29 +210,6 @@ async def _discard(stream: AsyncIterable[object]) -> None:
         pass
 
 
-# Scales and restarts a cluster with its commands, and reports what connected clients notice.
-#
-#     python -m benchmarks.bench_changes [--nodes] [--clients N] [--rate R] [--json FILE]
-#
-# README.md in this folder explains each figure and how it is measured. No process is left running.
-
-_NEW_KEY: Final = "restart --rolling --jwt-key-file new --jwt-old-key-file old"
-#: The options of `presence up`, and the commands that follow. An empty one changes nothing.
-_APART: Final = (
-    "--workers 2 --gateways 2",
-    ("", "scale --workers 4", "scale --workers 2", "scale --gateways 3", _NEW_KEY),
-)
-_NODES: Final = (
-    "--nodes 2",
-    ("", "scale --nodes 4", "scale --nodes 2", "scale --nodes 3", _NEW_KEY),
-)
-#: The clients are observed for this long after each command.
-_AFTER_S: Final = 10.0
-#: After the last one, until every grace period and lease that it may have started is over.
-_LAST_S: Final = 45.0
-_P99_TARGET_MS: Final = 250
-
-
 class Step(NamedTuple):
     """One command, how long it ran, and what the clients noticed."""
 
@@ -239,49 +218,41 @@ class Step(NamedTuple):
     observed: Observed
 
 
-class Operator:
-    """Types commands in a folder of its own, which has the state and two token keys."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self.keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
-        for name, key in self.keys.items():
-            write_secret(folder / name, key)
-
-    def run(self, command: str) -> None:
-        """Run `presence` with these arguments."""
-        done = subprocess.run(
-            [sys.executable, "-m", "presence_actors.cli", *command.split()],
-            cwd=self._folder,
-            env={**os.environ, "PRESENCE_STATE_DIR": str(self._folder)},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode:
-            raise InvalidRun(f"presence {command} failed: {done.stdout}{done.stderr}")
+def run_command(command: str, states: Path) -> None:
+    """Run `presence` with these arguments, in the folder that has the state and the keys."""
+    done = subprocess.run(
+        [sys.executable, "-m", "presence_actors.cli", *command.split(), "--zone", SCRATCH_ZONE],
+        cwd=states,
+        env={**os.environ, "PRESENCE_STATE_DIR": str(states)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if done.returncode:
+        raise InvalidRun(f"presence {command} failed: {done.stdout}{done.stderr}")
 
 
 async def observe(
-    operator: Operator, commands: tuple[str, ...], *, port: int, clients: int, rate: float
+    context: Context, urls: list[str], states: Path, keys: dict[str, bytes]
 ) -> tuple[list[Step], int]:
     """Run the commands under load. Return the steps, and how many clients end with a wrong view."""
-    urls, steps = [f"ws://127.0.0.1:{port + index}" for index in range(2)], []
-    audience = Audience(lambda user: mint(user, key=operator.keys["old"]), seed=0)
+    commands, steps = _NODES if context.options.nodes else _APART, []
+    audience = Audience(lambda user: mint(user, key=keys["old"]), seed=0)
     try:
-        await audience.gather(urls, clients=clients)
+        await audience.gather(urls, clients=context.options.clients)
         tune_collector()
-        load = asyncio.create_task(audience.keep_changing(rate))
+        load = asyncio.create_task(audience.keep_changing(context.options.rate))
         for command in commands:
             start = time.monotonic()
             if command:
-                await asyncio.to_thread(operator.run, command)
+                context.step(command)
+                await asyncio.to_thread(run_command, command, states)
             seconds = time.monotonic() - start
             await asyncio.sleep(_LAST_S if command == commands[-1] else _AFTER_S)
             steps.append(Step(command or "(none)", seconds, audience.take_observed()))
         load.cancel()
         for url in urls:
-            async with connect(url, mint("newcomer", key=operator.keys["new"])):
+            async with connect(url, mint("newcomer", key=keys["new"])):
                 pass
         return steps, await audience.count_wrong_views()
     finally:
@@ -300,72 +271,33 @@ def total_of(steps: list[Step]) -> Step:
     return Step("(whole run)", sum(step.seconds for step in steps), observed)
 
 
-def figures_of(step: Step) -> list[Figure]:
-    """Return the figures of one step, in the order of the table's columns."""
-    observed, latencies = step.observed, step.observed.latencies_ms
-    p50, p99, longest = map(float, np.percentile(latencies, [50, 99, 100]))
-    return [
-        Figure("duration", 1, step.seconds, "s"),
-        Figure("reconnects", observed.changes, observed.reconnects, ""),
-        Figure("false events", observed.changes, observed.false_events.total(), ""),
-        Figure("p50", len(latencies), p50, "ms"),
-        Figure("p99", len(latencies), p99, "ms"),
-        Figure("longest", len(latencies), longest, "ms"),
-    ]
-
-
-def report(steps: list[Step], wrong_views: int, json: Path | None) -> bool:
-    """Print the table, and return whether all events and final views were true."""
-    steps = [*steps, total_of(steps)]
-    console, rows = Console(highlight=False, markup=False), [figures_of(step) for step in steps]
-    table = Table("presence ...", *(f"{one.name} {one.unit}".strip() for one in rows[0]))
-    for step, row in zip(steps, rows, strict=True):
-        table.add_row(step.command, *(f"{one.value:,.0f}" for one in row))
-    console.print(table)
-    if false_events := steps[-1].observed.false_events:
-        console.print(f"false events: {dict(false_events)}")
-    console.print(f"clients that end with a wrong view: {wrong_views}")
-    for step, row in zip(steps, rows, strict=True):
-        if any(one.name == "p99" and one.value >= _P99_TARGET_MS for one in row):
-            console.print(f"missed the target of a p99 below {_P99_TARGET_MS} ms: {step.command}")
-    if json is not None:
-        named = (
-            Figure(f"{step.command}: {one.name}", one.n, one.value, one.unit)
-            for step, row in zip(steps, rows, strict=True)
-            for one in row
-        )
-        write_figures(named, json)
-    return not wrong_views and not false_events
-
-
-def main() -> None:
-    """Measure, and print the table. Exit with 1 after a false event or a wrong view."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
-    parser.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")
-    parser.add_argument("--rate", type=float, default=100, help="changes per second")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
-    options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the cluster is stopped.
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    (form, commands), port = _NODES if options.nodes else _APART, free_ports(4)
-    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
-        operator = Operator(Path(folder))
-        try:
-            operator.run(f"up {form} --port {port} --jwt-key-file old")
-            steps, wrong_views = uvloop.run(
-                observe(operator, commands, port=port, clients=options.clients, rate=options.rate)
-            )
-        finally:
-            operator.run("down")
-    sys.exit(0 if report(steps, wrong_views, options.json) else 1)
+def changes(context: Context) -> Iterator[Figure]:
+    """Measure each command and the whole run. Then fail after a false event or a wrong view."""
+    keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
+    form = {"nodes": 2} if context.options.nodes else {"workers": 2, "gateways": 2}
+    with scratch_cluster(token_key=keys["old"], **form) as scratch:
+        for name, key in keys.items():
+            write_secret(scratch.states / name, key)
+        urls = scratch.cluster.gateway_urls
+        # Otherwise Ray's threads would take CPU from the clients.
+        scratch.cluster.disconnect()
+        steps, wrong_views = uvloop.run(observe(context, urls, scratch.states, keys))
+    total = total_of(steps)
+    for name, seconds, (count, latencies, reconnects, false_events) in (*steps, total):
+        p50, p99, longest = map(float, np.percentile(latencies, [50, 99, 100]))
+        yield Figure(f"{name}: duration", 1, seconds, "s")
+        yield Figure(f"{name}: reconnects", count, reconnects, "")
+        yield Figure(f"{name}: false events", count, false_events.total(), "")
+        yield Figure(f"{name}: p50", len(latencies), p50, "ms")
+        yield Figure(f"{name}: p99", len(latencies), p99, "ms", aim=_P99_TARGET_MS)
+        yield Figure(f"{name}: longest", len(latencies), longest, "ms")
+    if (false := dict(total.observed.false_events)) or wrong_views:
+        raise InvalidRun(f"false events: {false}; clients with a wrong view: {wrong_views}")
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except InvalidRun as error:
-        sys.exit(str(error))
-    except KeyboardInterrupt:
-        sys.exit(130)
+    runner = Runner("Scaling and a rolling restart under load", [changes], quick=None)
+    runner.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
+    runner.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")
+    runner.add_argument("--rate", type=float, default=100, help="changes per second")
+    runner.run()

@@ -1,27 +1,24 @@
-"""Calibrates the costs of `presence plan` on real clusters, and checks them on other sizes."""
+"""Calibrates the costs of `presence plan` on real clusters, and checks them on other sizes.
+
+Run it on an idle machine. It rewrites the package's costs and the measurements in `plan_runs.json`.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import datetime as dt
 import os
 import platform
-import re
-import resource
 import statistics
-import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
-import typer
-from rich.console import Console
-from rich.markdown import Markdown
 
 from benchmarks.plan_trials import CALIBRATION, CHECKS, Run, Sample, measure
+from benchmarks.runner import Context, Runner
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
@@ -29,8 +26,10 @@ from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import BeatAck, Worker
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.figures import number
+from presence_actors.errors import UsageError
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.meters import commit_of, this_machine
+from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.capacity.model import (
     FILE_NAME,
     TERMS,
@@ -41,9 +40,135 @@ from presence_actors.lab.capacity.model import (
     count_work,
 )
 
-__all__ = ["fit_units", "measure_scan_us", "work_of"]
+_ROOT: Final = Path(__file__).parent.parent
+COSTS_FILE: Final = _ROOT / "presence_actors" / "lab" / "capacity" / FILE_NAME
+RUNS_FILE: Final = _ROOT / "benchmarks" / "plan_runs.json"
 
-# Derives the cost of each term of the capacity model from measured runs.
+
+#: {resource: the greatest error of a prediction, relative to the measured value}.
+TOLERANCES: Final[dict[Resource, float]] = {
+    "cpu_us": 0.3,
+    "memory_bytes": 0.15,
+    "client_bytes": 0.15,
+    "link_bytes": 0.25,
+}
+#: The most of a machine that idle clusters use by themselves.
+_IDLE_SHARE_MAX: Final = 0.5
+#: {resource: its title, its unit, and the size of that unit}.
+_TITLES: Final[dict[Resource, tuple[str, str, float]]] = {
+    "cpu_us": ("CPU", "cores", 1e6),
+    "memory_bytes": ("memory", "MB", 1e6),
+    "client_bytes": ("with clients", "kB/s", 1e3),
+    "link_bytes": ("between nodes", "kB/s", 1e3),
+}
+
+
+class Measurements(msgspec.Struct, frozen=True, kw_only=True):
+    """All that one run of this benchmark has measured."""
+
+    machine: str
+    commit: str
+    date: str
+    scan_us: float
+    calibration: list[Run]
+    checks: list[Run]
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether most runs of CPU shared the machine. The nodes then fall behind their load."""
+        shares = [run.machine_share for run in self.calibration if "cpu_us" in run.idle.use]
+        return statistics.median(shares) > _IDLE_SHARE_MAX
+
+
+class Comparison(NamedTuple):
+    """A prediction for a check, and the measured value."""
+
+    run: Run
+    resource: Resource
+    predicted: float
+    measured: float
+
+    @property
+    def error(self) -> float:
+        """The error of the prediction, relative to the measured value."""
+        return self.predicted / self.measured - 1
+
+    @property
+    def is_met(self) -> bool:
+        """Whether the error is within the tolerance."""
+        return abs(self.error) <= TOLERANCES[self.resource]
+
+
+def costs_of(measured: Measurements) -> Costs:
+    """Return the costs that the calibration gives. The checks add only their sizes."""
+    runs = measured.calibration
+    works = [work_of(run, one) for run in (*runs, *measured.checks) for one in run.samples]
+    return Costs(
+        machine=measured.machine + (", busy with other work" if measured.is_busy else ""),
+        commit=measured.commit,
+        date=measured.date,
+        largest=Largest(
+            connections=round(max(work["connection"] for work in works)),
+            connections_per_node=round(max(work["connection"] / work["node"] for work in works)),
+            writes_per_s=round(max(work["write"] for work in works)),
+            nodes=max(run.size.nodes for run in runs),
+            shards=max(run.size.shards for run in runs),
+        ),
+        ray_cores=round(statistics.median(run.ray_cores for run in runs), 4),
+        ray_memory_bytes=statistics.median(run.ray_memory_bytes for run in runs),
+        units=fit_units(runs, scan_us=measured.scan_us),
+    )
+
+
+def compare(costs: Costs, checks: Sequence[Run]) -> Iterator[Comparison]:
+    """Yield the prediction and the measurement of each resource in each check."""
+    for run in checks:
+        for sample in run.samples:
+            for name, used in sample.use.items():
+                yield Comparison(run, name, costs.total(name, work_of(run, sample)), used)
+
+
+def _measure_all(step: Callable[[str], None]) -> Measurements:
+    machine = this_machine()
+    return Measurements(
+        machine=f"{machine.cores} cores of {machine.cpu}, Python {platform.python_version()}",
+        commit=commit_of(_ROOT) or "unknown",
+        date=dt.datetime.now(dt.UTC).date().isoformat(),
+        scan_us=measure_scan_us(),
+        calibration=[measure(trial, step) for trial in CALIBRATION],
+        checks=[measure(trial, step) for trial in CHECKS],
+    )
+
+
+def _write(path: Path, value: msgspec.Struct) -> None:
+    path.write_bytes(msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n")
+    print(f"wrote {path}")
+
+
+def calibration(context: Context) -> Iterator[Figure]:
+    """Write the costs, and yield each prediction beside its measurement. Fail if one misses."""
+    path = context.options.costs
+    if path is not None and (path.is_dir() or not os.access(path.parent, os.W_OK)):
+        raise UsageError(f"{path} cannot be written", remedy="name a file in a writable folder")
+    if context.options.refit:
+        measured = msgspec.json.decode(RUNS_FILE.read_bytes(), type=Measurements)
+    else:
+        measured = _measure_all(context.step)
+        if path is None:
+            _write(RUNS_FILE, measured)
+    costs, missed = costs_of(measured), []
+    _write(path or COSTS_FILE, costs)
+    for one in compare(costs, measured.checks):
+        title, unit, size = _TITLES[one.resource]
+        name = f"{one.run.samples[0].workload.users:,} users, {title}"
+        yield Figure(name, 1, one.predicted / size, unit, one.measured / size)
+        if not one.is_met:
+            missed.append(f"{name} ({one.error:+.0%}, allowed {TOLERANCES[one.resource]:.0%})")
+    if missed:
+        raise InvalidRun(f"predictions beyond their tolerance: {'; '.join(missed)}")
+
+
+# --- fitting the costs to the runs ----------------------------------------------------------------
 
 #: An amount of work, what it used, and the amount that its error is relative to.
 _Equation = tuple[Work, float, float]
@@ -154,192 +279,8 @@ def measure_scan_us(*, nodes: int = 200, shards: int = 512) -> float:
     return float(np.median(times)) * 1e6 / (nodes * (2 * shards + nodes))
 
 
-# Calibrates the costs of `presence plan` on real clusters, and checks them on other sizes.
-#
-# Run `python -m benchmarks.bench_plan` on an idle machine. It rewrites the package's costs, the
-# measurements in `plan_runs.json`, and the results in `plan_checks.md`.
-
-_ROOT: Final = Path(__file__).parent.parent
-COSTS_FILE: Final = _ROOT / "presence_actors" / "capacity" / FILE_NAME
-RUNS_FILE: Final = _ROOT / "benchmarks" / "plan_runs.json"
-CHECKS_FILE: Final = _ROOT / "benchmarks" / "plan_checks.md"
-
-#: {resource: the greatest error of a prediction, relative to the measured value}.
-TOLERANCES: Final[dict[Resource, float]] = {
-    "cpu_us": 0.3,
-    "memory_bytes": 0.15,
-    "client_bytes": 0.15,
-    "link_bytes": 0.25,
-}
-#: The most of a machine that idle clusters use by themselves.
-_IDLE_SHARE_MAX: Final = 0.5
-#: {resource: its title, and the size of the title's unit}.
-_TITLES: Final[dict[Resource, tuple[str, float]]] = {
-    "cpu_us": ("CPU, cores", 1e6),
-    "memory_bytes": ("Memory, MB", 1e6),
-    "client_bytes": ("With clients, kB/s", 1e3),
-    "link_bytes": ("Between nodes, kB/s", 1e3),
-}
-
-
-class Measurements(msgspec.Struct, frozen=True, kw_only=True):
-    """All that one run of this benchmark has measured."""
-
-    machine: str
-    commit: str
-    date: str
-    scan_us: float
-    calibration: list[Run]
-    checks: list[Run]
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether most runs of CPU shared the machine. The nodes then fall behind their load."""
-        shares = [run.machine_share for run in self.calibration if "cpu_us" in run.idle.use]
-        return statistics.median(shares) > _IDLE_SHARE_MAX
-
-
-class Comparison(NamedTuple):
-    """A prediction for a check, and the measured value."""
-
-    run: Run
-    resource: Resource
-    predicted: float
-    measured: float
-
-    @property
-    def error(self) -> float:
-        """The error of the prediction, relative to the measured value."""
-        return self.predicted / self.measured - 1
-
-    @property
-    def is_met(self) -> bool:
-        """Whether the error is within the tolerance."""
-        return abs(self.error) <= TOLERANCES[self.resource]
-
-
-def costs_of(measured: Measurements) -> Costs:
-    """Return the costs that the calibration gives. The checks add only their sizes."""
-    runs = measured.calibration
-    works = [work_of(run, one) for run in (*runs, *measured.checks) for one in run.samples]
-    return Costs(
-        machine=measured.machine + (", busy with other work" if measured.is_busy else ""),
-        commit=measured.commit,
-        date=measured.date,
-        largest=Largest(
-            connections=round(max(work["connection"] for work in works)),
-            connections_per_node=round(max(work["connection"] / work["node"] for work in works)),
-            writes_per_s=round(max(work["write"] for work in works)),
-            nodes=max(run.size.nodes for run in runs),
-            shards=max(run.size.shards for run in runs),
-        ),
-        ray_cores=round(statistics.median(run.ray_cores for run in runs), 4),
-        ray_memory_bytes=statistics.median(run.ray_memory_bytes for run in runs),
-        units=fit_units(runs, scan_us=measured.scan_us),
-    )
-
-
-def compare(costs: Costs, checks: Sequence[Run]) -> Iterator[Comparison]:
-    """Yield the prediction and the measurement of each resource in each check."""
-    for run in checks:
-        for sample in run.samples:
-            for name, used in sample.use.items():
-                yield Comparison(run, name, costs.total(name, work_of(run, sample)), used)
-
-
-def _measure_all() -> Measurements:
-    began = time.monotonic()
-
-    def report(line: str) -> None:
-        typer.echo(f"{time.monotonic() - began:4.0f} s  {line}", err=True)
-
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    return Measurements(
-        machine=_machine(),
-        commit=_commit(),
-        date=dt.datetime.now(dt.UTC).date().isoformat(),
-        scan_us=measure_scan_us(),
-        calibration=[measure(trial, report) for trial in CALIBRATION],
-        checks=[measure(trial, report) for trial in CHECKS],
-    )
-
-
-def _machine() -> str:
-    model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text())
-    cpu = model[1] if model else platform.machine()
-    return f"{os.cpu_count()} cores of {cpu}, Python {platform.python_version()}"
-
-
-def _commit() -> str:
-    with contextlib.suppress(OSError, subprocess.CalledProcessError):
-        command = ["git", "-C", str(_ROOT), "rev-parse", "--short", "HEAD"]
-        return subprocess.check_output(command, text=True, stderr=subprocess.DEVNULL).strip()
-    return "unknown"
-
-
-def page_of(costs: Costs, comparisons: Sequence[Comparison]) -> str:
-    """Return the comparisons as a Markdown page."""
-    lines = [
-        "# Checks of the capacity model",
-        "",
-        (
-            f"[`bench_plan`](README.md#bench_plan) measured these on {costs.date}, at commit "
-            f"{costs.commit}: {costs.machine}."
-        ),
-        "",
-        "| Users | Figure | Predicted | Measured | Error | Tolerance |",
-        "| ---: | --- | ---: | ---: | ---: | --- |",
-    ]
-    for one in comparisons:
-        title, unit = _TITLES[one.resource]
-        lines.append(
-            f"| {one.run.samples[0].workload.users:,} | {title} | {number(one.predicted / unit)} "
-            f"| {number(one.measured / unit)} | {one.error:+.0%} "
-            f"| {TOLERANCES[one.resource]:.0%}, {'met' if one.is_met else '**missed**'} |"
-        )
-    return "\n".join(lines) + "\n"
-
-
-def _write(path: Path, value: msgspec.Struct) -> None:
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n")
-    typer.echo(f"wrote {path}")
-
-
-def main(
-    *,
-    costs: Annotated[
-        Path | None,
-        typer.Option(dir_okay=False, help="Write the costs here, and change no other file."),
-    ] = None,
-    refit: Annotated[
-        bool, typer.Option("--refit", help="Use the stored measurements instead of measuring.")
-    ] = False,
-) -> None:
-    """Calibrate the costs of `presence plan`, and check them. Exit with 1 if a check misses."""
-    if costs is not None and not os.access(costs.parent, os.W_OK):
-        raise typer.BadParameter(f"{costs.parent} is not a writable folder", param_hint="--costs")
-    try:
-        measured = (
-            msgspec.json.decode(RUNS_FILE.read_bytes(), type=Measurements)
-            if refit
-            else _measure_all()
-        )
-    except InvalidRun as error:
-        typer.echo(f"the run is invalid: {error}; repeat it on an idle machine", err=True)
-        raise typer.Exit(1) from error
-    if costs is None and not refit:
-        _write(RUNS_FILE, measured)
-    fitted = costs_of(measured)
-    _write(costs or COSTS_FILE, fitted)
-    comparisons = list(compare(fitted, measured.checks))
-    page = page_of(fitted, comparisons)
-    if costs is None:
-        CHECKS_FILE.write_text(page)
-    Console().print(Markdown(page))
-    if not all(one.is_met for one in comparisons):
-        raise typer.Exit(1)
-
-
 if __name__ == "__main__":
-    typer.run(main)
+    runner = Runner("The capacity model, against measurements", [calibration], quick=None)
+    runner.add_argument("--costs", type=Path, help="write the costs here, and change no other file")
+    runner.add_argument("--refit", action="store_true", help="use the stored measurements")
+    runner.run()

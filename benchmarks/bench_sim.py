@@ -1,7 +1,5 @@
 """Measures how much faster than real time the simulator runs, on one core.
 
-    python -m benchmarks.bench_sim [--quick] [--json FILE] [--profile]
-
 Runs two worlds without faults. The big one has default settings and 500 clients that send
 heartbeats and occasional changes. The small one resembles a swarm run, with short timeouts and
 users that join and leave. The figures are medians of one process's CPU time over several rounds.
@@ -10,26 +8,28 @@ The baseline is a bare event loop, measured alternately with the worlds. The rat
 less on the speed of the machine than the speed-up does.
 """
 
-import argparse
 import cProfile
 import heapq
 import pstats
-import statistics
-import time
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import Callable, Iterator
 from random import Random
+from statistics import median
 from typing import Final
 
 import msgspec
-from rich.console import Console
-from rich.table import Table
 
+from benchmarks.runner import Context, Runner, cpu_ns
 from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.instants import Instant
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.session.machine import SessionMachine
 from presence_actors.core.vocabulary import Patch, Set, Sub, Unset
-from presence_actors.lab.bench.figures import Figure, print_figures, write_figures
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.wire.native import decode_client, decode_server, encode_client, encode_server
+from presence_actors.wire.peer import decode_frame, encode_frame
 
 #: The number of events in one round of the baseline.
 BARE_EVENTS: Final = 200_000
@@ -91,27 +91,14 @@ SMALL: Final = Shape(
     churn=0.3,
 )
 #: For each row of the profile, the entry points that it sums up.
-_PARTS: Final = {
-    "worker machines": (("core/replica/worker.py", "handle"),),
-    "gateway machines": (("core/gateway/machine.py", "handle"),),
-    "session machines": (("core/session/machine.py", "handle"),),
-    "deadlines": (
-        ("core/replica/worker.py", "deadline"),
-        ("core/gateway/machine.py", "deadline"),
-        ("core/session/machine.py", "deadline"),
-    ),
-    "checks": (
-        ("core/replica/worker.py", "check"),
-        ("core/gateway/machine.py", "check"),
-        ("core/session/machine.py", "check"),
-    ),
-    "peer frames": (("wire/peer.py", "encode_frame"), ("wire/peer.py", "decode_frame")),
-    "native frames": (
-        ("wire/native.py", "encode_client"),
-        ("wire/native.py", "decode_client"),
-        ("wire/native.py", "encode_server"),
-        ("wire/native.py", "decode_server"),
-    ),
+_PARTS: Final[dict[str, list[Callable[..., object]]]] = {
+    "worker machines": [WorkerMachine.handle],
+    "gateway machines": [GatewayMachine.handle],
+    "session machines": [SessionMachine.handle],
+    "deadlines": [WorkerMachine.deadline, GatewayMachine.deadline, SessionMachine.deadline],
+    "checks": [WorkerMachine.check, GatewayMachine.check, SessionMachine.check],
+    "peer frames": [encode_frame, decode_frame],
+    "native frames": [encode_client, decode_client, encode_server, decode_server],
 }
 
 
@@ -161,7 +148,7 @@ class Workload:
         self._act_later(number)
 
     def check(self) -> None:
-        """Exit unless every client sees all members of its room: a broken world is fast, too."""
+        """Fail unless every client sees all members of its room: a broken world is fast, too."""
         self.world.run(self._shape.config.knobs.reconnect_jitter_ms)
         self.world.check()
         for number, client in enumerate(self.clients):
@@ -171,14 +158,7 @@ class Workload:
                 f"user{other}" for other in range(self._shape.clients) if self._room(other) == room
             )
             if seen != expected:
-                raise SystemExit(f"{client.name} sees {seen} in {room}, not {expected}")
-
-
-def cpu_of(run: Callable[[], object]) -> float:
-    """Return the CPU time of a call, in seconds."""
-    start = time.process_time()
-    run()
-    return time.process_time() - start
+                raise InvalidRun(f"{client.name} sees {seen} in {room}, not {expected}")
 
 
 def bare_loop() -> int:
@@ -192,99 +172,52 @@ def bare_loop() -> int:
     return len(heap)
 
 
-class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """The result for one world: medians over the rounds, and the total number of events."""
-
-    cpu_s: float
-    event_us: float
-    bare_event_us: float
-    events: int
-
-
-def measure(shape: Shape, *, span_ms: int, rounds: int) -> Measured:
-    """Measure the CPU time per `span_ms` of virtual time, per event, and per baseline event."""
+def measure(prefix: str, shape: Shape, *, span_ms: int, rounds: int) -> Iterator[Figure]:
+    """Yield the speed-up over real time, and the cost per event beside the baseline's."""
     workload = Workload(shape, seed=1)
-    workload.world.run(span_ms // 10)
-    spent: list[float] = []
-    each: list[float] = []
-    bare: list[float] = []
-    first = workload.world.events_handled
+    world = workload.world
+    world.run(span_ms // 10)
+    spent, each, bare, first = [], [], [], world.events_handled
     for _ in range(rounds):
-        before = workload.world.events_handled
-        seconds = cpu_of(lambda: workload.world.run(span_ms))
-        spent.append(seconds)
-        each.append(seconds / (workload.world.events_handled - before))
-        bare.append(cpu_of(bare_loop) / BARE_EVENTS)
-    events = workload.world.events_handled - first
+        before = world.events_handled
+        spent.append(cpu_ns(lambda: world.run(span_ms)))
+        each.append(spent[-1] / (world.events_handled - before))
+        bare.append(cpu_ns(bare_loop) / BARE_EVENTS)
+    events = world.events_handled - first
     workload.check()
-    return Measured(
-        cpu_s=statistics.median(spent),
-        event_us=statistics.median(each) * 1e6,
-        bare_event_us=statistics.median(bare) * 1e6,
-        events=events,
-    )
+    yield Figure(f"{prefix}speed_up", events, span_ms * 1e6 / median(spent), "x real time")
+    yield Figure(f"{prefix}cpu_per_event", events, median(each) / 1e3, "µs", median(bare) / 1e3)
+    if shape is SMALL:
+        yield Figure(f"{prefix}five_minutes", events, median(spent) / 1e9, "s")
 
 
-def figures_of(prefix: str, measured: Measured, span_ms: int) -> list[Figure]:
-    """Return the speed-up over real time and the cost per event."""
-    n, speed_up = measured.events, span_ms / 1_000 / measured.cpu_s
-    return [
-        Figure(f"{prefix}speed_up", n, speed_up, "x real time"),
-        Figure(f"{prefix}cpu_per_event", n, measured.event_us, "µs", measured.bare_event_us),
-    ]
-
-
-def profile(title: str, shape: Shape, *, span_ms: int, console: Console) -> None:
-    """Print the time spent per kind of machine. The profiler overstates the cost of small calls."""
-    workload = Workload(shape, seed=1)
+def profile(prefix: str, shape: Shape, *, span_ms: int) -> Iterator[Figure]:
+    """Yield each part's share of the time. The profiler overstates the cost of small calls."""
     profiler = cProfile.Profile()
-    profiler.runcall(workload.world.run, span_ms)
-    stats = pstats.Stats(profiler)
-    whole: float = stats.total_tt  # type: ignore[attr-defined]
-    table = Table(title=title, title_justify="left")
-    for column in ("part", "calls", "seconds", "share"):
-        table.add_column(column, justify="left" if column == "part" else "right")
-    rest = whole
-    for part, entry_points in _PARTS.items():
-        calls, seconds = 0, 0.0
-        for (file, _, name), (_, count, _, total, _) in stats.stats.items():  # type: ignore[attr-defined]
-            if any(file.endswith(path) and name == function for path, function in entry_points):
-                calls, seconds = calls + count, seconds + total
-        rest -= seconds
-        table.add_row(part, f"{calls:,}", f"{seconds:.2f}", f"{seconds / whole:.0%}")
-    table.add_row("the world itself", "", f"{rest:.2f}", f"{rest / whole:.0%}")
-    console.print(table)
-    stats.sort_stats("tottime").print_stats(35)
+    profiler.runcall(Workload(shape, seed=1).world.run, span_ms)
+    calls, rest = profiler.getstats(), 100.0
+    whole_s = sum(one.inlinetime for one in calls)
+    for part, functions in _PARTS.items():
+        own = [one for one in calls if any(one.code is each.__code__ for each in functions)]
+        percent = 100 * sum(one.totaltime for one in own) / whole_s
+        rest -= percent
+        yield Figure(prefix + part, sum(one.callcount for one in own), percent, "%")
+    yield Figure(f"{prefix}the world itself", 1, rest, "%")
+    pstats.Stats(profiler).sort_stats("tottime").print_stats(35)
 
 
-def main() -> None:
-    """Measure, print the table, and write the JSON file if requested."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--quick", action="store_true", help="under a minute")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
-    parser.add_argument("--profile", action="store_true", help="print a profile instead")
-    options = parser.parse_args()
-    console = Console()
-    big_ms, small_ms = (60_000, 300_000) if options.quick else (300_000, 300_000)
-    if options.profile:
-        profile("500 clients", BIG, span_ms=big_ms // 2, console=console)
-        profile("20 clients, short timeouts", SMALL, span_ms=small_ms // 2, console=console)
-        return
-    rounds = 3 if options.quick else 5
-    big = measure(BIG, span_ms=big_ms, rounds=rounds)
-    idle = measure(IDLE, span_ms=big_ms, rounds=rounds)
-    small = measure(SMALL, span_ms=small_ms, rounds=rounds)
-    five_minutes = small.cpu_s * 300_000 / small_ms
-    figures = [
-        *figures_of("", big, big_ms),
-        *figures_of("idle_", idle, big_ms),
-        *figures_of("small_", small, small_ms),
-        Figure("small_five_minutes", small.events, five_minutes, "s"),
-    ]
-    print_figures("The simulated world on one core", figures, console)
-    if options.json:
-        write_figures(figures, options.json)
+def worlds(context: Context) -> Iterator[Figure]:
+    """Measure or profile each world."""
+    quick = context.options.quick
+    for prefix, shape in (("", BIG), ("idle_", IDLE), ("small_", SMALL)):
+        span_ms = 60_000 if quick and shape is not SMALL else 300_000
+        if not context.options.profile:
+            yield from measure(prefix, shape, span_ms=span_ms, rounds=3 if quick else 5)
+        elif shape is not IDLE:
+            yield from profile(prefix, shape, span_ms=span_ms // 2)
 
 
 if __name__ == "__main__":
-    main()
+    runner = Runner("The simulated world on one core", [worlds], quick="under a minute")
+    runner.add_argument("--profile", action="store_true", help="print a profile instead")
+    runner.run()

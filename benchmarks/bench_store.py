@@ -1,32 +1,26 @@
 """Compares the map with a dict of tuples and, if installed, with loro, pycrdt and Redis.
 
-    python -m benchmarks.bench_store [--entries N ...] [--quick] [--json FILE] [--plot FILE]
-
 Measures CPU time on one core. Both sides of a ratio are measured in the same run, on the same rows.
 A figure is the median of several repeats after a warm-up, and a ratio is the baseline divided by
-our figure. Hardware and background load move figures by about 30%, and ratios by half of that.
+our figure.
 """
 
-import argparse
 import gc
 import importlib
 import importlib.util
 import os
+import socket
 import statistics
 import subprocess
 import sys
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import numpy as np
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
 
+from benchmarks.runner import Context, Runner, cpu_ns
 from benchmarks.store_load import (
     EPOCH,
     HOLDERS,
@@ -44,7 +38,6 @@ from benchmarks.store_load import (
     key_bytes,
     our_map,
 )
-from benchmarks.store_peers import loro_figures, pycrdt_figures, redis_figures
 from crdt import (
     Delta,
     KeyHasher,
@@ -58,6 +51,11 @@ from crdt import (
     VersionVector,
 )
 from crdt.table.indexes import KeyIndex
+from presence_actors.errors import UsageError
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.results import Skipped
+from presence_actors.lab.bench.systems import running_redis
 
 BATCH = 10_000
 MISSING = 1_000
@@ -68,24 +66,6 @@ OTHERS_MAX = 1_000_000
 QUICK = (20_000,)
 FULL = (100_000, 1_000_000, 10_000_000)
 MINE = Origin(ORIGINS[0])
-
-
-class Result(msgspec.Struct, frozen=True):
-    """The result of one operation at one size. Not every operation has a baseline."""
-
-    name: str
-    n: int
-    value: float
-    unit: str
-    baseline: float | None = None
-    ratio: float | None = None
-
-
-def cpu(run: Callable[[], object]) -> float:
-    """Return the CPU time of a call, in nanoseconds."""
-    start = time.process_time_ns()
-    run()
-    return float(time.process_time_ns() - start)
 
 
 def median(measure: Callable[[], float], repeats: int = REPEATS, *, warm_up: int = 1) -> float:
@@ -100,7 +80,7 @@ class Bench:
 
     def __init__(self, entries: int) -> None:
         self.n = entries
-        self.results: list[Result] = []
+        self.results: list[Figure] = []
         self.load = Load(entries)
         self.parts = self.load.parts(entries)
         self.ours = LWWMap(drift_ms_max=0)
@@ -114,8 +94,7 @@ class Bench:
 
     def note(self, name: str, value: float, unit: str, baseline: float | None = None) -> None:
         """Record a figure."""
-        ratio = None if baseline is None else baseline / value
-        self.results.append(Result(name, self.n, value, unit, baseline, ratio))
+        self.results.append(Figure(name, self.n, value, unit, baseline, is_gain=True))
 
     def compare(self, name: str, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
         """Measure our map and then the dict, and record the figure."""
@@ -134,13 +113,13 @@ class Bench:
             del self.ours
             gc.collect()
             self.ours = our_map(self.n)
-            times.append(cpu(lambda: fill(self.ours, self.parts)) / self.n)
+            times.append(cpu_ns(lambda: fill(self.ours, self.parts)) / self.n)
         blobs = [dict_blob(PackedDelta.decode(part).rows) for part in self.parts]
         self.parts.clear()
         baselines = []
         for _ in range(SCANS):
             self.theirs, self.seen = {}, [0] * len(ORIGINS)
-            took = sum(cpu(partial(dict_apply, self.theirs, self.seen, blob)) for blob in blobs)
+            took = sum(cpu_ns(partial(dict_apply, self.theirs, self.seen, blob)) for blob in blobs)
             baselines.append(took / self.n)
         self.note("bootstrap", statistics.median(times), "ns/row", statistics.median(baselines))
 
@@ -150,11 +129,11 @@ class Bench:
         def ours() -> float:
             rows, _ = self.keys(BATCH)
             handles = self.ours.columns.handles(rows)
-            return cpu(lambda: self.ours.columns.renew(handles, 1 << 30)) / BATCH
+            return cpu_ns(lambda: self.ours.columns.renew(handles, 1 << 30)) / BATCH
 
         def theirs() -> float:
             keys = key_bytes(self.keys(BATCH)[1])
-            return cpu(lambda: dict_renew(self.theirs, keys, 1 << 30)) / BATCH
+            return cpu_ns(lambda: dict_renew(self.theirs, keys, 1 << 30)) / BATCH
 
         self.compare("renew_by_handle", ours, theirs)
 
@@ -168,7 +147,7 @@ class Bench:
             self.load.stamp += BATCH
             columns = self.ours.columns
             return (
-                cpu(
+                cpu_ns(
                     lambda: columns.write(
                         columns.find(keys), statuses, origin=MINE, first_stamp=first
                     )
@@ -178,7 +157,7 @@ class Bench:
 
         def theirs() -> float:
             keys = key_bytes(self.keys(BATCH)[1])
-            return cpu(lambda: dict_write(self.theirs, keys, 2, self.load.stamp)) / BATCH
+            return cpu_ns(lambda: dict_write(self.theirs, keys, 2, self.load.stamp)) / BATCH
 
         self.compare("write_local", ours, theirs)
 
@@ -214,12 +193,12 @@ class Bench:
         encoded = [delta.encode() for delta in deltas]
         blobs = [dict_blob(delta.rows) for delta in deltas]
         count = len(deltas[0].rows)
-        wire = median(lambda: cpu(deltas[0].encode)) + median(
-            lambda: cpu(lambda: PackedDelta.decode(encoded[0]))
+        wire = median(lambda: cpu_ns(deltas[0].encode)) + median(
+            lambda: cpu_ns(lambda: PackedDelta.decode(encoded[0]))
         )
         apply = self.ours.columns.apply_encoded
-        ours = [cpu(partial(apply, blob, wall_ms=WALL_MS)) for blob in encoded]
-        theirs = [cpu(partial(dict_apply, self.theirs, self.seen, blob)) for blob in blobs]
+        ours = [cpu_ns(partial(apply, blob, wall_ms=WALL_MS)) for blob in encoded]
+        theirs = [cpu_ns(partial(dict_apply, self.theirs, self.seen, blob)) for blob in blobs]
         self.note(
             "apply_delta",
             statistics.median(ours[-counted:]) / count,
@@ -244,13 +223,13 @@ class Bench:
                 packed, _, _ = columns.missing(seen, after=after)
                 return PackedDelta(seen, columns.vector, packed, first).encode()
 
-            return cpu(extract)
+            return cpu_ns(extract)
 
         _, keys = self.keys(MISSING)
         seen = [self.load.stamp] * len(ORIGINS)
         dict_write(self.theirs, key_bytes(keys), 1, self.load.stamp + 1)
         theirs = statistics.median(
-            cpu(lambda: dict_missing(self.theirs, seen)) for _ in range(SCANS)
+            cpu_ns(lambda: dict_missing(self.theirs, seen)) for _ in range(SCANS)
         )
         self.note("extract_missing_1k", median(ours, 31) / 1e3, "us", theirs / 1e3)
 
@@ -259,10 +238,12 @@ class Bench:
         columns = self.ours.columns
         rows = columns.entries.table.rows()
         columns.renew(columns.handles(rows), 1 << 36)
-        theirs = statistics.median(cpu(lambda: dict_run_out(self.theirs, -1)) for _ in range(SCANS))
+        theirs = statistics.median(
+            cpu_ns(lambda: dict_run_out(self.theirs, -1)) for _ in range(SCANS)
+        )
         self.note(
             "expiry_scan",
-            median(lambda: cpu(lambda: columns.run_out(1000)), warm_up=SCANS) / 1e6,
+            median(lambda: cpu_ns(lambda: columns.run_out(1000)), warm_up=SCANS) / 1e6,
             "ms",
             theirs / 1e6,
         )
@@ -289,10 +270,10 @@ class Bench:
         def apply() -> float:
             nonlocal presences
             presences = LWWMap(drift_ms_max=0, hasher=KeyHasher(b"secret"))
-            return cpu(lambda: [presences.apply(delta, wall_ms=WALL_MS) for delta in deltas])
+            return cpu_ns(lambda: [presences.apply(delta, wall_ms=WALL_MS) for delta in deltas])
 
         self.note("one_row_apply", median(apply) / len(deltas) / 1e3, "us")
-        get = median(lambda: cpu(lambda: [presences.get(key) for key in keys]))
+        get = median(lambda: cpu_ns(lambda: [presences.get(key) for key in keys]))
         self.note("one_row_get", get / count / 1e3, "us")
 
     def growth_pause(self) -> None:
@@ -304,7 +285,7 @@ class Bench:
         # Freeze the heap. Otherwise garbage collection of the dict would count as our pause.
         gc.collect()
         gc.freeze()
-        pauses = [cpu(partial(apply, part, wall_ms=WALL_MS)) for part in parts]
+        pauses = [cpu_ns(partial(apply, part, wall_ms=WALL_MS)) for part in parts]
         gc.unfreeze()
         self.note("growth_pause", max(pauses) / 1e6, "ms")
 
@@ -319,7 +300,7 @@ class Bench:
 
         def look_up() -> float:
             query = keys.take(load.rng.integers(1, n + 1, BATCH), axis=0)
-            return cpu(lambda: index.find(query)) / BATCH
+            return cpu_ns(lambda: index.find(query)) / BATCH
 
         fresh = median(look_up, 31)
         turns = 20
@@ -331,8 +312,8 @@ class Bench:
             index.insert(keys.take(rows, axis=0), rows)
         self.note("index_after_turnovers", median(look_up, 31), "ns/row", fresh)
 
-    def steps(self, *, quick: bool) -> list[Callable[[], None]]:
-        """Return all measurements, in the order in which they run."""
+    def run(self, context: Context) -> list[Figure]:
+        """Run all measurements."""
         steps = [
             self.bootstrap,
             self.renew_by_handle,
@@ -345,12 +326,17 @@ class Bench:
             self.bytes_per_entry,
         ]
         # With ten million entries, 20 turnovers take minutes and show nothing new.
-        return steps if self.n > 1_000_000 or quick else [*steps, self.turnover]
+        if self.n <= 1_000_000 and not context.options.quick:
+            steps.append(self.turnover)
+        for step in steps:
+            context.step(f"{step.__name__}, {self.n:,}")
+            step()
+        return self.results
 
 
 def memory(kind: str, entries: int) -> float:
     """Return the bytes per entry, measured in a fresh process."""
-    command = [sys.executable, "-m", "benchmarks.store_memory", kind, str(entries)]
+    command = [sys.executable, "-m", "benchmarks.store_load", kind, str(entries)]
     # Make malloc release freed memory. Otherwise the warm-up's memory would be reused uncounted.
     environment = os.environ | {
         "MALLOC_MMAP_THRESHOLD_": "65536",
@@ -360,29 +346,83 @@ def memory(kind: str, entries: int) -> float:
     return float(done.stdout)
 
 
-def peers(entries: int, *, quick: bool) -> list[tuple[str, float, str]]:
-    """Return the figures of the other stores that are installed."""
-    figures = loro_figures(entries) + pycrdt_figures() + redis_figures(entries)
-    if importlib.util.find_spec("loro") is not None and not quick:
-        figures.append(("loro_bytes_per_entry", memory("loro", entries), "B"))
-    return figures
+def _sizes(context: Context) -> Sequence[int]:
+    sizes: Sequence[int] = context.options.entries or (QUICK if context.options.quick else FULL)
+    if min(sizes) < BATCH:
+        raise UsageError(f"--entries must be at least {BATCH:,}, the size of one batch")
+    return sizes
 
 
-def table_of(results: list[Result]) -> Table:
-    """Return the figures as a table for the terminal."""
-    table = Table(title="The columnar map against a dict of tuples (CPU time, one core)")
-    for column in ("operation", "entries", "ours", "unit", "dict", "ratio"):
-        table.add_column(column, justify="left" if column in {"operation", "unit"} else "right")
-    for result in results:
-        baseline = "" if result.baseline is None else f"{result.baseline:,.1f}"
-        ratio = "" if result.ratio is None else f"{result.ratio:,.1f}x"
-        table.add_row(
-            result.name, f"{result.n:,}", f"{result.value:,.2f}", result.unit, baseline, ratio
-        )
-    return table
+def ours_and_dict(context: Context) -> Iterator[Figure]:
+    """Measure our map and the dict at each size."""
+    for size in _sizes(context):
+        yield from Bench(size).run(context)
+        gc.collect()
 
 
-def plot(results: list[Result], path: Path) -> None:
+# Other stores do less work than a map with version vectors, or different work, so only the named
+# operation is comparable.
+
+
+def _installed(name: str) -> Any:  # noqa: ANN401  # optional, so without types
+    if importlib.util.find_spec(name) is None:
+        raise Skipped(f"{name} is not installed")
+    return importlib.import_module(name)
+
+
+def loro(context: Context) -> Iterator[Figure]:
+    """Measure applying 10,000 newer rows to an `EphemeralStore`."""
+    entries = min(OTHERS_MAX, max(_sizes(context)))
+    new_store = partial(_installed("loro").EphemeralStore, 1 << 40)
+    store, times = new_store(), []
+    for number in range(entries):
+        store.set(f"{number:016x}", {"status": 1, "stamp": number})
+    for turn in range(5):
+        source = new_store()
+        for number in range(0, entries, entries // BATCH)[:BATCH]:
+            source.set(f"{number:016x}", {"status": 2 + turn, "stamp": number})
+        times.append(cpu_ns(partial(store.apply, source.encode_all())) / BATCH)
+    yield Figure("loro_apply", entries, statistics.median(times), "ns/row")
+    if not context.options.quick:
+        yield Figure("loro_bytes_per_entry", entries, memory("loro", entries), "B")
+
+
+def pycrdt(context: Context) -> Iterator[Figure]:
+    """Measure applying one user's new state to an `Awareness`, over 2,000 updates."""
+    library, entries = _installed("pycrdt"), min(OTHERS_MAX, max(_sizes(context)))
+    source, target, blobs = library.Awareness(library.Doc()), library.Awareness(library.Doc()), []
+    for number in range(2_000):
+        source.set_local_state({"status": number})
+        blobs.append(source.encode_awareness_update([source.client_id]))
+    spent = cpu_ns(lambda: [target.apply_awareness_update(blob, "peer") for blob in blobs])
+    yield Figure("pycrdt_apply_one", entries, spent / len(blobs), "ns/row")
+
+
+def redis(context: Context) -> Iterator[Figure]:
+    """Measure the server's CPU time per pipelined EXPIRE, on 10,000 of its keys."""
+    entries = min(OTHERS_MAX, max(_sizes(context)))
+    with (
+        # Ten times the memory that the keys need.
+        running_redis(context.folder, "--maxmemory", "2gb") as (port, process_id),
+        socket.create_connection(("127.0.0.1", port), timeout=60) as connection,
+    ):
+
+        def pipeline(command: str, keys: range) -> float:
+            server, missing = Processes([process_id]), len(keys)
+            connection.sendall("".join(command.format(key) for key in keys).encode())
+            # Each reply is one line, ":1" or "+OK".
+            while missing and (replies := connection.recv(1 << 20)):
+                missing -= replies.count(b"\n")
+            return 1e3 * server.used().per(len(keys))
+
+        for start in range(0, entries, BATCH):
+            pipeline("SET k{:015} 1 EX 900\r\n", range(start, start + BATCH))
+        renewed = range(0, entries, entries // BATCH)[:BATCH]
+        spent = median(partial(pipeline, "EXPIRE k{:015} 900\r\n", renewed))
+    yield Figure("redis_expire_server", entries, spent, "ns/row")
+
+
+def plot(results: list[Figure], path: Path) -> None:
     """Save a bar chart of the ratios by operation and size."""
     if importlib.util.find_spec("matplotlib") is None:
         raise SystemExit('--plot needs matplotlib: pip install -e ".[bench]"')
@@ -390,6 +430,8 @@ def plot(results: list[Result], path: Path) -> None:
     matplotlib.use("Agg")
     pyplot: Any = importlib.import_module("matplotlib.pyplot")
     compared = [result for result in results if result.ratio is not None]
+    if not compared:
+        raise SystemExit("--plot needs the section ours_and_dict")
     names = list(dict.fromkeys(result.name for result in compared))
     sizes = sorted({result.n for result in compared})
     figure, axes = pyplot.subplots(figsize=(10, 5), layout="constrained")
@@ -411,50 +453,14 @@ def plot(results: list[Result], path: Path) -> None:
     figure.savefig(path)
 
 
-def main() -> None:
-    """Measure, print the table, and write the requested files."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--entries", type=int, nargs="+", metavar="N", help="sizes of the map")
-    parser.add_argument("--quick", action="store_true", help="small and under a minute")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="plot the ratios to FILE")
-    options = parser.parse_args()
-    sizes = options.entries or (QUICK if options.quick else FULL)
-    if min(sizes) < BATCH:
-        parser.error(f"--entries must be at least {BATCH:,}, the size of one batch")
-    console = Console()
-    results: list[Result] = []
-    columns = (
-        TextColumn("{task.description:<32}"),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TimeElapsedColumn(),
-    )
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("filling", total=None)
-        for size in sizes:
-            progress.update(task, description=f"filling with {size:,}")
-            bench = Bench(size)
-            steps = bench.steps(quick=options.quick)
-            progress.update(task, total=len(steps) + 1, completed=1)
-            for step in steps:
-                progress.update(task, description=f"{step.__name__}, {size:,}")
-                step()
-                progress.advance(task)
-            results += bench.results
-            del bench, steps
-            gc.collect()
-        progress.update(task, description="other stores", total=1, completed=0)
-        foreign = peers(min(OTHERS_MAX, max(sizes)), quick=options.quick)
-    results += [
-        Result(name, min(OTHERS_MAX, max(sizes)), value, unit) for name, value, unit in foreign
-    ]
-    console.print(table_of(results))
-    if options.json:
-        options.json.write_bytes(msgspec.json.format(msgspec.json.encode(results)) + b"\n")
-    if options.plot:
-        plot(results, options.plot)
-
-
 if __name__ == "__main__":
-    main()
+    runner = Runner(
+        "The columnar map with n entries; ratios are how many times cheaper than a dict of tuples",
+        [ours_and_dict, loro, pycrdt, redis],
+        quick="small and under a minute",
+    )
+    runner.add_argument("--entries", type=int, nargs="+", metavar="N", help="sizes of the map")
+    runner.add_argument("--plot", type=Path, metavar="FILE", help="plot the ratios to FILE")
+    figures = runner.run()
+    if plot_file := runner.parse_args().plot:
+        plot(figures, plot_file)

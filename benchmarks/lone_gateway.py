@@ -1,19 +1,18 @@
-"""Runs one real gateway and its worker in two processes, as in a cluster but without Ray."""
+"""Runs one real gateway and its worker, as in a cluster but without Ray.
+
+Each has a process of its own, so CPU and memory figures cover only the gateway.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import fcntl
 import random
-import signal
 import sys
 import termios
 import time
 from functools import partial
-from multiprocessing.connection import Connection
 from typing import Final
-
-import uvloop
 
 from benchmarks.own_process import OwnProcess
 from crdt import KeyHasher
@@ -42,22 +41,15 @@ from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 
-__all__ = [
-    "Gateway",
-    "LoneGateway",
-    "LoneWorker",
-    "broken",
-    "directory_of",
-    "process_at",
-    "settings",
-]
+__all__ = ["Gateway", "LoneGateway"]
 
-# Runs the worker for `lone_gateway` in a separate process, as in a cluster but without Ray.
 
 _HOST: Final = "127.0.0.1"
+#: The first connection id of synthetic users. No real socket gets an id this high.
+_SYNTHETIC_FIRST: Final = 1 << 40
 
 
-def settings() -> Settings:
+def _settings() -> Settings:
     """Return the settings of both processes."""
     config = ClusterConfig(
         workers=1,
@@ -70,13 +62,13 @@ def settings() -> Settings:
     return Settings(config=config, link_secret=Secret(b"the secret of a benchmark"))
 
 
-def process_at(role: str) -> Process:
+def _process_at(role: str) -> Process:
     """Return a new `Process` for the only seat with this role."""
     seat = Seat("a", "worker" if role == "worker" else "gateway", 0)
-    return Process(seat=seat, settings=settings(), ray_node="here", link_host=_HOST)
+    return Process(seat=seat, settings=_settings(), ray_node="here", link_host=_HOST)
 
 
-def directory_of(worker: Description, gateway: Description, *, version: int) -> Directory:
+def _directory_of(worker: Description, gateway: Description, *, version: int) -> Directory:
     """Return a directory that lists the worker and the gateway."""
     assert worker.link_address is not None
     assert gateway.url is not None
@@ -87,23 +79,23 @@ def directory_of(worker: Description, gateway: Description, *, version: int) -> 
     )
 
 
-def broken(error: BaseException) -> None:
+def _broken(error: BaseException) -> None:
     """Re-raise the error of a failed machine."""
     raise error
 
 
-def _serve_worker(pipe: Connection, *, first: bool) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+class _Worker:
+    """Runs the worker inside its process. A replacement is not the `first`."""
 
-    async def serve() -> None:
-        process = process_at("worker")
-        config = settings().config
+    def __init__(self, *, first: bool) -> None:
+        self._process = process = _process_at("worker")
+        config = _settings().config
         machine = WorkerMachine(
             process.node,
             shards=config.shards,
             replicas=config.replicas,
             knobs=config.knobs,
-            hasher=KeyHasher.derived_from(settings().link_secret.value),
+            hasher=KeyHasher.derived_from(_settings().link_secret.value),
             first=first,
             now=process.born,
         )
@@ -116,48 +108,27 @@ def _serve_worker(pipe: Connection, *, first: bool) -> None:
             machine,
             carry_out=carry_out,
             deadline_reached=DeadlineReached(),
-            on_broken=broken,
+            on_broken=_broken,
             timer=Ticker(config.knobs).timer_for("worker"),
             name=process.node,
         )
         process.drive(host, machine.inspect)
-        await process.start()
+
+    async def start(self) -> Description:
+        await self._process.start()
         tune_collector()
-        while True:
-            try:
-                command, arguments = await asyncio.to_thread(pipe.recv)
-            except (EOFError, OSError):
-                return
-            pipe.send(getattr(process, command)(**arguments))
+        return self._process.describe()
 
-    uvloop.run(serve())
-
-
-class LoneWorker(OwnProcess):
-    """A handle to the worker's process. Its commands are the methods of `Process`.
-
-    Args:
-        first: Whether this is the first worker, rather than a replacement.
-    """
-
-    def __init__(self, *, first: bool = True) -> None:
-        super().__init__(partial(_serve_worker, first=first), "worker")
-
-
-# Runs one real gateway in a separate process, linked to one worker as in a cluster.
-#
-# The worker has its own process (`lone_worker`), so CPU and memory figures cover only the gateway.
-
-#: The first connection id of synthetic users. No real socket gets an id this high.
-_SYNTHETIC_FIRST: Final = 1 << 40
+    async def join(self, *, directory: Directory) -> None:
+        self._process.set_directory(directory)
 
 
 class Gateway:
     """Runs the gateway and executes commands, inside the gateway's process."""
 
     def __init__(self, limits: EdgeLimits | None = None) -> None:
-        config = settings().config
-        self.process = process_at("gateway")
+        config = _settings().config
+        self.process = _process_at("gateway")
         self.machine = GatewayMachine(
             self.process.node,
             shards=config.shards,
@@ -170,7 +141,7 @@ class Gateway:
             self.machine,
             verifier=TokenVerifier(None),
             send_peer=self.process.send,
-            on_broken=broken,
+            on_broken=_broken,
             limits=limits,
             ticker=Ticker(config.knobs),
             name=self.process.node,
@@ -225,10 +196,13 @@ class Gateway:
         """Return the number of heartbeats since the start."""
         return self.machine.inspect().heartbeats
 
-    async def counts(self) -> dict[str, int]:
-        """Return the counters of the edge and of the slow-consumer steps."""
-        lags = {f"lag_{name}": count for name, count in self.machine.inspect().lags.items()}
-        return {**self.driver.counts, **lags, "connections": self.driver.connections}
+    async def connections(self) -> int:
+        """Return the number of open connections."""
+        return self.driver.connections
+
+    async def throttling_steps(self) -> int:
+        """Return how often the gateway has acted on a slow reader."""
+        return sum(self.machine.inspect().lags.values())
 
     async def drain(self, *, spread_ms: int) -> None:
         """Disconnect all clients, spread evenly over `spread_ms`."""
@@ -269,39 +243,20 @@ def _unsent_in_kernel(conn: Conn) -> int:
     return int.from_bytes(answer, sys.byteorder)
 
 
-def _serve(kind: type[Gateway], pipe: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-
-    async def serve() -> None:
-        gateway = kind()
-        pipe.send(await gateway.start())
-        while True:
-            try:
-                command, arguments = await asyncio.to_thread(pipe.recv)
-            except (EOFError, OSError):
-                return
-            try:
-                pipe.send(await getattr(gateway, command)(**arguments))
-            except Exception as error:  # noqa: BLE001  # sent to the parent process
-                pipe.send(error)
-
-    uvloop.run(serve())
-
-
 class LoneGateway(OwnProcess):
     """A handle to the gateway's and the worker's processes. See `Gateway` for the commands."""
 
     def __init__(self, kind: type[Gateway] = Gateway) -> None:
-        self._worker = LoneWorker()
-        super().__init__(partial(_serve, kind), "gateway")
-        self._description: Description = self.finish()
+        self._worker = OwnProcess(partial(_Worker, first=True), "worker")
+        super().__init__(kind, "gateway")
+        self._description: Description = self("start")
         assert self._description.url is not None
         self.port = int(self._description.url.rpartition(":")[2])
-        self._introduce(version=1)
+        self._introduce(self._worker("start"), version=1)
 
-    def _introduce(self, *, version: int) -> None:
-        directory = directory_of(self._worker("describe"), self._description, version=version)
-        self._worker("set_directory", directory=directory)
+    def _introduce(self, worker: Description, *, version: int) -> None:
+        directory = _directory_of(worker, self._description, version=version)
+        self._worker("join", directory=directory)
         self("join", directory=directory)
 
     def replace_worker(self) -> float:
@@ -310,15 +265,15 @@ class LoneGateway(OwnProcess):
         Returns:
             The seconds until the gateway has announced all its entries and the worker is synced.
         """
-        old, self._worker = self._worker, LoneWorker(first=False)
-        self._worker("describe")
+        old, self._worker = self._worker, OwnProcess(partial(_Worker, first=False), "worker")
+        described = self._worker("start")
         started = time.monotonic()
         old.kill()
         self("lose")
-        self._introduce(version=2)
+        self._introduce(described, version=2)
         return time.monotonic() - started
 
-    def close(self) -> None:
-        """Stop both processes."""
-        super().close()
-        self._worker.close()
+    def kill(self) -> None:
+        """Kill both processes."""
+        super().kill()
+        self._worker.kill()

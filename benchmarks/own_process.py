@@ -1,11 +1,17 @@
-"""A handle to a child process that receives commands through a pipe."""
+"""Runs an object in a process of its own, so that its CPU and memory count separately."""
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
+import signal
 from collections.abc import Callable
 from multiprocessing.connection import Connection
-from typing import Any, Final
+from typing import Any, Final, Self
+
+import uvloop
+
+from presence_actors.lab.bench.results import InvalidRun
 
 __all__ = ["OwnProcess"]
 
@@ -13,23 +19,33 @@ _ANSWER_S: Final = 300.0
 
 
 class OwnProcess:
-    """Runs `serve` in a child process until the parent closes the pipe.
+    """A handle to an object in a child process. Its commands are the object's coroutine methods.
 
     Args:
-        serve: A module-level function that takes the child's end of the pipe. It receives (command,
-            arguments) pairs, and replies to each with the result or the exception.
+        create: Creates the object, inside the child's event loop. It must be picklable.
         name: The name of the process in error messages.
     """
 
-    def __init__(self, serve: Callable[[Connection], None], name: str) -> None:
+    def __init__(self, create: Callable[[], object], name: str) -> None:
         context = multiprocessing.get_context("spawn")
         self._name = name
         self._pipe, theirs = context.Pipe()
-        self._process = context.Process(target=serve, args=(theirs,), daemon=True)
+        self._process = context.Process(target=_serve, args=(create, theirs), daemon=True)
         self._process.start()
         theirs.close()
         assert self._process.pid is not None
         self.process_id = self._process.pid
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.kill()
+
+    def __call__(self, command: str, **arguments: Any) -> Any:  # noqa: ANN401  # varies by command
+        """Run a command, and return its result."""
+        self.start(command, **arguments)
+        return self.finish()
 
     def start(self, command: str, **arguments: Any) -> None:  # noqa: ANN401  # varies by command
         """Start a command. Call `finish` to wait for its result."""
@@ -39,19 +55,14 @@ class OwnProcess:
         """Wait for the result of the running command, and return it.
 
         Raises:
-            RuntimeError: The command failed, or the process did not respond.
+            InvalidRun: The command failed, or the process did not respond.
         """
         if not self._pipe.poll(_ANSWER_S):
-            raise RuntimeError(f"the {self._name} did not answer")
+            raise InvalidRun(f"the {self._name} did not answer")
         answer = self._pipe.recv()
         if isinstance(answer, Exception):
-            raise RuntimeError(f"the {self._name} failed: {answer!r}") from answer  # noqa: TRY004
+            raise InvalidRun(f"the {self._name} failed: {answer!r}") from answer
         return answer
-
-    def __call__(self, command: str, **arguments: Any) -> Any:  # noqa: ANN401  # varies by command
-        """Run a command, and return its result."""
-        self.start(command, **arguments)
-        return self.finish()
 
     def kill(self) -> None:
         """Kill the process immediately, like a crash."""
@@ -59,10 +70,21 @@ class OwnProcess:
         self._process.join()
         self._pipe.close()
 
-    def close(self) -> None:
-        """Stop the process."""
-        self._pipe.close()
-        self._process.join(timeout=5)
-        if self._process.is_alive():
-            self._process.kill()
-            self._process.join()
+
+def _serve(create: Callable[[], object], pipe: Connection) -> None:
+    # The parent process handles Ctrl-C, and stops this one.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+    async def serve() -> None:
+        target = create()
+        while True:
+            try:
+                command, arguments = await asyncio.to_thread(pipe.recv)
+            except (EOFError, OSError):
+                return
+            try:
+                pipe.send(await getattr(target, command)(**arguments))
+            except Exception as error:  # noqa: BLE001  # sent to the parent process
+                pipe.send(error)
+
+    uvloop.run(serve())

@@ -15,7 +15,7 @@ import psutil
 import uvloop
 from msgspec.structs import replace
 
-from benchmarks.websocket_client import Socket, client_frame, open_websocket
+from benchmarks.crowd import Socket, frames_of
 from crdt import Rows, VersionVector
 from presence_actors.actors.backup import restore
 from presence_actors.config import Knobs
@@ -32,16 +32,15 @@ from presence_actors.core.vocabulary import (
     Set,
     Sub,
 )
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.local_cluster import LocalCluster, running_cluster
 from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.capacity.model import Resource, Size, Workload
+from presence_actors.lab.clusters import ScratchCluster, scratch_cluster
 from presence_actors.runtime.clock import SystemClock
-from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
-__all__ = ["CALIBRATION", "CHECKS", "Population", "Run", "Sample", "Trial", "measure"]
+__all__ = ["CALIBRATION", "CHECKS", "Run", "Sample", "measure"]
 
-# Plays a `Workload` of the capacity model with minimal clients, and counts their bytes.
+# --- the clients of a workload --------------------------------------------------------------------
 
 #: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
 _CONNECTING_MAX: Final = 40
@@ -121,7 +120,7 @@ class Population:
         for device in self._devices:
             socket, device.socket = device.socket, None
             if socket is not None:
-                socket.close()
+                socket.transport.close()
 
     async def _repeat(self, act: Callable[[_Device], None], rate: float) -> None:
         """Act at random times, but exactly `rate` times per second in the long run."""
@@ -158,7 +157,6 @@ class Population:
         watched = device.watched + self._rng.sample(self._offline, self._offline_watched)
         # Waiting for the snapshots keeps a backlog from inflating the nodes' memory.
         ready, awaited = asyncio.Event(), 1 + len(device.rooms) + bool(watched)
-        socket: Socket | None = None
 
         def on_frame(payload: bytes) -> None:
             nonlocal awaited
@@ -170,16 +168,14 @@ class Population:
             elif payload.startswith(b'{"type":"err"'):
                 self._failure = f"a gateway refused a request: {payload.decode()}"
 
-        def on_lost(reason: str) -> None:
-            if socket is not None and device.socket is socket:
-                self._failure = f"a client was disconnected: {reason}"
+        def on_lost(code: int) -> None:
+            if device.socket is socket:
+                self._failure = f"a client was disconnected with the close code {code}"
 
+        socket = Socket(on_frame, on_lost)
         try:
             async with self._slots, asyncio.timeout(_CONNECT_S):
-                port = self._rng.choice(self._ports)
-                socket = await open_websocket(
-                    port, subprotocol=SUBPROTOCOL, on_frame=on_frame, on_lost=on_lost
-                )
+                await socket.open(self._rng.choice(self._ports))
                 self._send(socket, *_first_requests(device, watched))
                 await ready.wait()
                 device.socket = socket
@@ -188,7 +184,7 @@ class Population:
 
     def _send(self, socket: Socket | None, *messages: ClientMessage) -> None:
         assert socket is not None
-        data = b"".join(client_frame(encode_client(one).encode()) for one in messages)
+        data = frames_of(*messages)
         self.bytes += len(data)
         socket.send(data)
 
@@ -203,7 +199,7 @@ def _first_requests(device: _Device, watched: list[str]) -> list[ClientMessage]:
     return requests
 
 
-# Measures the CPU, memory and bytes of a real cluster under workloads of the capacity model.
+# --- measuring ------------------------------------------------------------------------------------
 
 #: Lets batches and caches reach their steady state before a section.
 _WARM_UP_S: Final = 0.5
@@ -267,23 +263,23 @@ def measure(trial: Trial, report: Callable[[str], None]) -> Run:
         interest_linger_ms=trial.linger_ms,
     )
     report(f"nodes {size.nodes}, shards {size.shards}, replicas {size.replicas}")
-    with running_cluster(
-        nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs, metrics_port=0
+    with scratch_cluster(
+        nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs
     ) as local:
         return uvloop.run(_Meter(local, trial, report).run())
 
 
 class _Meter:
-    def __init__(self, local: LocalCluster, trial: Trial, report: Callable[[str], None]) -> None:
+    def __init__(self, local: ScratchCluster, trial: Trial, report: Callable[[str], None]) -> None:
         self._local, self._trial, self._report = local, trial, report
-        self._ports = local.ports()
-        self._nodes = local.gateways_at(self._ports)
+        self._ports = list(local.gateways())
+        self._nodes = Processes(local.gateways().values())
         self._populations: dict[Workload, Population] = {}
 
     async def run(self) -> Run:
         await asyncio.sleep(_START_S)
-        groups = self._local.groups()
-        ray = Processes((groups["all"].ids | groups["ray"].ids) - self._nodes.ids, may_exit=True)
+        every = self._local.process_ids() | self._local.ray_process_ids()
+        ray = Processes(every - self._nodes.ids, may_exit=True)
         psutil.cpu_percent()
         idle = await self._section(Workload(users=0), Population("", Workload(users=0), []))
         ray_cores, ray_memory = ray.used().share, ray.memory
@@ -293,7 +289,7 @@ class _Meter:
             grown = [await self._connect(workload, idle) for workload in self._trial.workloads]
             for workload, connected in zip(self._trial.workloads, grown, strict=True):
                 sample = await self._section(workload, self._populations[_at_rest(workload)])
-                samples.append(msgspec.structs.replace(sample, connected_bytes=connected))
+                samples.append(replace(sample, connected_bytes=connected))
                 await self._settle(idle)
         finally:
             for population in self._populations.values():
@@ -379,12 +375,12 @@ class _Meter:
 
 
 def _at_rest(workload: Workload) -> Workload:
-    return msgspec.structs.replace(
+    return replace(
         workload, changes_per_s=0.0, status_changes_per_s=0.0, session_s=None, heartbeat_s=None
     )
 
 
-# The clusters and workloads that calibrate the capacity model, and those that check it.
+# --- the trials that calibrate the model, and those that check it ---------------------------------
 
 _SECONDS: Final = 2.5
 

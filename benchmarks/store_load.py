@@ -2,12 +2,18 @@
 
 The baseline is the obvious implementation, and hard to beat in plain Python: a dict from 16-byte
 keys to tuples. Unlike objects, tuples of numbers cause no work for the garbage collector.
+
+As a program, it prints `bytes_per_entry` of its two arguments, which needs a fresh process.
 """
 
+import gc
+import importlib
+import sys
 from typing import Any, TypeAlias
 
 import msgpack
 import numpy as np
+import psutil
 from numpy.typing import NDArray
 
 from crdt import LWWMap, Origin, PackedDelta, PackedRows, Stamp, VersionVector
@@ -156,3 +162,34 @@ def dict_missing(stored: Dict, seen: list[int]) -> bytes:
 def dict_run_out(stored: Dict, now: int) -> list[bytes]:
     """Scan all rows, and return the keys with an expired lease."""
     return [key for key, row in stored.items() if row[5] < now and row[3]]
+
+
+def bytes_per_entry(kind: str, entries: int) -> float:
+    """Fill "ours", "dict" or "loro", and return the growth of resident memory per entry."""
+    load = Load(entries)
+    # Warm up all code paths and temporary arrays, so that only the entries count below.
+    ours = our_map(2 * PART)
+    ours.columns.apply(load.delta(load.rows(load.new_keys(PART))), wall_ms=1 << 47)
+    stored: Dict = {}
+    seen = [0] * len(ORIGINS)
+    del ours
+    gc.collect()
+    before = psutil.Process().memory_info().rss
+    ours = our_map(entries if kind == "ours" else 0)
+    foreign = importlib.import_module("loro").EphemeralStore(1 << 40) if kind == "loro" else None
+    for start in range(0, entries, PART):
+        rows = load.rows(load.new_keys(min(PART, entries - start)))
+        if foreign is not None:
+            for word, stamp in zip(rows.keys[:, 1].tolist(), rows.stamps.tolist(), strict=True):
+                foreign.set(f"{word:016x}", {"status": 1, "stamp": stamp})
+        elif kind == "ours":
+            ours.columns.apply(load.delta(rows), wall_ms=1 << 47)
+        else:
+            dict_apply(stored, seen, dict_blob(rows))
+        del rows
+    gc.collect()
+    return (psutil.Process().memory_info().rss - before) / entries
+
+
+if __name__ == "__main__":
+    print(bytes_per_entry(sys.argv[1], int(sys.argv[2])))

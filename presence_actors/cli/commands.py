@@ -8,9 +8,9 @@ from typer.core import TyperGroup
 from presence_actors.cli.act import client_commands, explain, tokens
 from presence_actors.cli.examine import logs, status
 from presence_actors.cli.run import changes, configuration, faults, lifecycle, link_keys, recovery
-from presence_actors.lab import demo
 from presence_actors.lab.bench import command as bench
 from presence_actors.lab.capacity import command as plan
+from presence_actors.lab.demo import command as demo
 from presence_actors.lab.experiments import command as experiment
 from presence_actors.lab.sim import command as sim
 

@@ -3,18 +3,20 @@
 import os
 import shlex
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 import typer
 
-from presence_actors.cli.output import console, stages
-from presence_actors.errors import UsageError
+from presence_actors.cli.output import console, say, stages
+from presence_actors.errors import Unavailable, UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.lab.bench.plan import DayPlan, Plan
-    from presence_actors.lab.bench.system import System
+    from presence_actors.lab.bench.plan import DayPlan, Plan, Turns
+    from presence_actors.lab.bench.results import Comparison
+    from presence_actors.lab.bench.systems import System
 
 _QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; at most 5 minutes.")
 _ONLY: Final = typer.Option(
@@ -33,6 +35,17 @@ _CLIENTS: Final = typer.Option(help="Clients in rooms of 20. Default: 5000, or 2
 _RATE: Final = typer.Option(min=1, help="Measure this many changes per second. Can be repeated.")
 _JSON: Final = typer.Option("--json", metavar="FILE", help="Also write all measurements as JSON.")
 _MARKDOWN: Final = typer.Option(metavar="FILE", help="Also write the report as Markdown.")
+
+_in_turns: Final = partial(typer.Option, rich_help_panel="Alternating")
+_ALTERNATE: Final = _in_turns(
+    "--alternate",
+    help="Keep ours and node-redis running, and let them take turns in rooms with 1000 clients. "
+    "--only then names a part: idle, changes or heartbeats.",
+)
+_RUNS: Final = _in_turns(min=1, help="Report medians of this many runs. Default: 3.")
+_SECONDS: Final = _in_turns(min=0.1, max=3_600, help="The length of a section. Default: 10.")
+_HEARTBEATS: Final = _in_turns(min=1, help="Heartbeats per second. Default: 4000.")
+_APART: Final = _in_turns("--apart", help="Run 2 workers and 2 gateways instead of 2 nodes.")
 
 
 class Workload(StrEnum):
@@ -61,51 +74,125 @@ def bench(  # noqa: PLR0913  # one per option
     seed: Annotated[int, typer.Option(help="Determines which clients change.")] = 0,
     json_file: Annotated[Path | None, _JSON] = None,
     markdown: Annotated[Path | None, _MARKDOWN] = None,
+    alternate: Annotated[bool, _ALTERNATE] = False,
+    runs: Annotated[int | None, _RUNS] = None,
+    seconds: Annotated[float | None, _SECONDS] = None,
+    heartbeats: Annotated[int | None, _HEARTBEATS] = None,
+    apart: Annotated[bool, _APART] = False,
 ) -> None:
     """Measure this service beside Node.js with Redis, Socket.IO and Phoenix.Presence.
 
     Starts each system on this machine and gives all the same work: a day of friend lists with
     the loss of a server, then busy rooms. Takes about 14 minutes.
     """
+    from presence_actors.lab.bench import plan as plans
     from presence_actors.lab.bench.comparison import compare
-    from presence_actors.lab.bench.report import as_markdown, print_comparison
 
+    files, rates = _Files(json_file, markdown), rate or []
     of_day = _words(users=users, repeat=repeat, watch=watch) + ["--no-caps"] * no_caps
-    of_rooms = [word for one in rate or [] for word in _words(rate=one)]
-    unused = of_day if workload is Workload.ROOMS else of_rooms + _words(clients=clients)
-    if workload and unused:
-        raise UsageError(
-            f"{unused[0]} does not apply to --workload {workload}", remedy="leave one of them out"
-        )
+    if alternate:
+        _refuse(of_day + _words(workload=workload), "--alternate")
+        usual = plans.QUICK_ALTERNATING if quick else plans.FULL_ALTERNATING
+        plan = _plan(usual, clients=clients, rates=rates, seed=seed, seconds=seconds)
+        turns = _turns(only or [], runs=runs or (1 if quick else None), heartbeats=heartbeats)
+        _alternate(plan, turns, files, apart=apart)
+        return
+    if unused := _words(runs=runs, seconds=seconds, heartbeats=heartbeats) + ["--apart"] * apart:
+        raise UsageError(f"{unused[0]} needs --alternate", remedy="add that, or leave it out")
+    of_rooms = [word for one in rates for word in _words(rate=one)]
     rooms = workload is not Workload.DAY
+    if workload:
+        _refuse(of_day if rooms else of_rooms + _words(clients=clients), f"--workload {workload}")
     systems = _systems(only or [], rooms=rooms)
     day_plan = None
     if workload is not Workload.ROOMS:
         day_plan = _day_plan(quick=quick, users=users, repeat=repeat, no_caps=no_caps, watch=watch)
-    plan = _plan(quick=quick, clients=clients, rates=rate or [], seed=seed)
-    for path in filter(None, (json_file, markdown)):
-        _require_writable(path)
+    plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
+    files.require_writable()
     words = ["presence", "bench", *["--quick"] * quick]
     words += [word for name in only or [] for word in ("--only", name)]
     words += [*_words(workload=workload), *of_day, *of_rooms]
     words += _words(clients=plan.clients if rooms else None, seed=seed)
 
-    with stages("Preparing the load") as report:
+    with stages("Preparing the load") as step:
         found = compare(
-            systems, plan, day_plan=day_plan, rooms=rooms, command=shlex.join(words), step=report
+            systems, plan, day_plan=day_plan, rooms=rooms, command=shlex.join(words), step=step
         )
-    # The files come first, so that a closed pipe loses no measurement.
+    _report(found, files)
+
+
+class _Files(NamedTuple):
+    """The requested files. They are written before the output, which a closed pipe would end."""
+
+    json: Path | None
+    markdown: Path | None
+
+    def require_writable(self) -> None:
+        for path in filter(None, self):
+            _require_writable(path)
+
+    def write(self, json: bytes, markdown: str) -> None:
+        for path, content in ((self.json, json), (self.markdown, markdown.encode())):
+            if path is not None:
+                _write(path, content)
+
+
+def _report(found: "Comparison", files: _Files) -> None:
+    from presence_actors.lab.bench.report import as_markdown, print_comparison
+
     try:
-        if json_file is not None:
-            _write(json_file, msgspec.json.format(msgspec.json.encode(found)) + b"\n")
-        if markdown is not None:
-            _write(markdown, as_markdown(found).encode())
+        files.write(msgspec.json.format(msgspec.json.encode(found)) + b"\n", as_markdown(found))
     finally:
         print_comparison(found, console())
     statuses = {one.status for one in found.systems}
     statuses.update(one.status for one in (found.day.systems if found.day else []))
     if statuses - {"left out"} != {"measured"}:
         raise typer.Exit(1)
+
+
+def _alternate(plan: "Plan", turns: "Turns", files: _Files, *, apart: bool) -> None:
+    from presence_actors.lab.bench.alternation import alternate
+    from presence_actors.lab.bench.figures import grid_of, json_of
+    from presence_actors.lab.bench.results import InvalidRun, Skipped
+    from presence_actors.lab.bench.systems import BASELINE, OURS, OURS_APART
+
+    files.require_writable()
+    ours = OURS_APART if apart else OURS
+    try:
+        with stages("Preparing the load") as step:
+            figures = alternate(
+                ours, BASELINE, plan, turns, step=step, skip=lambda what: say(f"Left out: {what}")
+            )
+    except (InvalidRun, Skipped) as error:
+        raise Unavailable(what=str(error), where="") from error
+    title = f"{plan.clients:,} clients in rooms of {plan.room_size}, against {BASELINE.title}"
+    grid = grid_of(title + (f"; medians of {turns.runs} runs" if turns.runs > 1 else ""), figures)
+    try:
+        files.write(json_of(figures), grid.as_markdown() + "\n")
+    finally:
+        console().print(grid.title, grid.as_table(wraps_labels=True), soft_wrap=False)
+
+
+def _turns(parts: list[str], *, runs: int | None, heartbeats: int | None) -> "Turns":
+    from presence_actors.lab.bench.plan import Turns
+
+    usual = Turns()
+    for part in parts:
+        if part not in usual.parts:
+            raise UsageError(
+                f"--only {part}: no such part of --alternate",
+                remedy=f"use {', '.join(usual.parts)}",
+            )
+    return Turns(
+        parts=tuple(parts) or usual.parts,
+        runs=runs or usual.runs,
+        heartbeat_rate=heartbeats or usual.heartbeat_rate,
+    )
+
+
+def _refuse(unused: list[str], mode: str) -> None:
+    if unused:
+        raise UsageError(f"{unused[0]} does not apply to {mode}", remedy="leave one of them out")
 
 
 def _words(**options: object) -> list[str]:
@@ -151,13 +238,13 @@ def _require_whole_rooms(option: str, count: int, room_size: int) -> None:
         )
 
 
-def _plan(*, quick: bool, clients: int | None, rates: list[int], seed: int) -> "Plan":
-    from presence_actors.lab.bench.plan import FULL, QUICK
-
-    usual = QUICK if quick else FULL
+def _plan(
+    usual: "Plan", *, clients: int | None, rates: list[int], seed: int, seconds: float | None = None
+) -> "Plan":
     plan = msgspec.structs.replace(
         usual,
         seed=seed,
+        seconds=seconds or usual.seconds,
         clients=usual.clients if clients is None else clients,
         rates=tuple(sorted(map(float, set(rates)))) or usual.rates,
     )

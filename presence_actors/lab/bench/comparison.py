@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import resource
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -14,22 +13,18 @@ from typing import Final
 import msgspec
 
 from presence_actors.actors.release import this_release
-from presence_actors.errors import UsageError
 from presence_actors.lab.bench.day import measure_day
 from presence_actors.lab.bench.day_schedule import make_schedule
-from presence_actors.lab.bench.errors import Skipped
 from presence_actors.lab.bench.meters import commit_of, this_machine
 from presence_actors.lab.bench.plan import FULL, DayPlan, Plan
-from presence_actors.lab.bench.programs import build_c
+from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import Comparison, Day, Outcome
 from presence_actors.lab.bench.rooms import Deadlines, measure_system
-from presence_actors.lab.bench.system import System
-from presence_actors.lab.bench.systems import BASELINE, DAY_SYSTEMS, SYSTEMS
+from presence_actors.lab.bench.rooms_load import build_generator
+from presence_actors.lab.bench.systems import BASELINE, DAY_SYSTEMS, SYSTEMS, System
 
 __all__ = ["compare"]
 
-#: The files that a server needs beside its clients' sockets.
-_OTHER_FILES: Final = 500
 #: The time that the last system may need after its last step of the search has started.
 _AFTER_SEARCH_S: Final = 25.0
 
@@ -60,10 +55,10 @@ def compare(
     began = time.monotonic()
     if rooms:
         further = max(plan.large_clients, plan.clients * plan.silent)
-        _allow_open_files(plan.clients + further + _OTHER_FILES, "--clients")
+        allow_clients(plan.clients + further, "--clients")
     if day_plan:
         # In a storm, a server also holds attempts that their clients have given up.
-        _allow_open_files(day_plan.users + _OTHER_FILES, "--users", spare=day_plan.users)
+        allow_clients(day_plan.users, "--users", spare=day_plan.users)
     too_high = [rate for rate in plan.rates if rate > plan.rate_max]
     rates = tuple(rate for rate in plan.rates if rate not in too_high)
     plan = msgspec.structs.replace(plan, rates=rates or (plan.rate_max,))
@@ -76,7 +71,7 @@ def compare(
     day, outcomes = None, []
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         # Before the day, so that a missing compiler is reported at once.
-        generator = _build_generator(Path(folder)) if rooms else None
+        generator = build_generator(Path(folder)) if rooms else None
         if day_plan and day_systems:
             schedule = make_schedule(day_plan, plan.seed)
             day = measure_day(day_systems, schedule, step, began + (run_s / 2 if rooms else run_s))
@@ -98,16 +93,6 @@ def compare(
     )
 
 
-def _build_generator(folder: Path) -> list[str]:
-    try:
-        return build_c("change_load", folder)
-    except Skipped as reason:
-        raise UsageError(
-            f"the load generator cannot be built: {reason}",
-            remedy="install gcc and the headers of the C library",
-        ) from None
-
-
 def _measure_rooms(
     systems: Sequence[System],
     plan: Plan,
@@ -126,19 +111,6 @@ def _measure_rooms(
         progress = partial(report, len(outcomes) + 1, system)
         outcomes.append(measure_system(system, plan, generator, progress, deadlines))
     return outcomes
-
-
-def _allow_open_files(count: int, option: str, *, spare: int = 0) -> None:
-    """Raise the limit that the servers inherit. One of them may get all the clients."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY and hard < count:
-        raise UsageError(
-            f"the clients need {count:,} open files, but the limit is {hard:,}",
-            remedy=f"use fewer {option}, or raise `ulimit -Hn`",
-        )
-    wanted = count + spare if hard == resource.RLIM_INFINITY else min(count + spare, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def _day_left_out(day: Day | None, systems: Sequence[System]) -> list[str]:

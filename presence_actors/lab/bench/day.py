@@ -11,7 +11,6 @@ import signal
 import statistics
 import subprocess
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -21,25 +20,25 @@ import msgspec
 
 from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.day_schedule import Schedule
-from presence_actors.lab.bench.errors import InvalidRun, Skipped
-from presence_actors.lab.bench.meters import Processes, busy_cpu_s
+from presence_actors.lab.bench.meters import Meter, Processes, busy_cpu_s
 from presence_actors.lab.bench.programs import SOURCES, child_process, require_program
 from presence_actors.lab.bench.results import (
     Day,
     DayFigures,
     DayOutcome,
     DayRun,
+    InvalidRun,
+    Skipped,
     Status,
     medians,
     ratios,
 )
-from presence_actors.lab.bench.rooms_load import Meter, WrongState, digest
-from presence_actors.lab.bench.system import DaySystem, Running
-from presence_actors.lab.bench.systems import BASELINE
+from presence_actors.lab.bench.rooms_load import WrongState, digest
+from presence_actors.lab.bench.systems import BASELINE, DaySystem, Running
 
-__all__ = ["DayLoad", "Tally", "measure_day", "running_day_load"]
+__all__ = ["measure_day"]
 
-# Controls the day's load generator, whose commands `raw/day_load/main.cjs` describes.
+# --- the generator --------------------------------------------------------------------------------
 
 _PROGRAM: Final = SOURCES / "day_load" / "main.cjs"
 
@@ -62,7 +61,10 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DayLoad:
-    """A running load generator. Each method raises `InvalidRun` if the generator has failed."""
+    """A running load generator, whose commands `raw/day_load/main.cjs` describes.
+
+    Each method raises `InvalidRun` if the generator has failed.
+    """
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
@@ -93,16 +95,12 @@ class DayLoad:
 @contextlib.contextmanager
 def running_day_load(deadline: float) -> Iterator[DayLoad]:
     """Run the generator, and stop it on exit or at a time on the monotonic clock."""
-    with child_process([require_program("node"), str(_PROGRAM)], own_session=True) as process:
-        timer = threading.Timer(deadline - time.monotonic(), process.kill)
-        timer.start()
-        try:
-            yield DayLoad(process)
-        finally:
-            timer.cancel()
+    command = [require_program("node"), str(_PROGRAM)]
+    with child_process(command, own_session=True, deadline=deadline) as process:
+        yield DayLoad(process)
 
 
-# Takes systems through the day and the loss of a server.
+# --- the runs -------------------------------------------------------------------------------------
 
 _CONNECT_S_MAX: Final = 300.0
 #: Ends a run that hangs. It is longer than all limits of the sections together.

@@ -1,16 +1,15 @@
-"""Reports the figures of a benchmark as a table or as JSON."""
+"""A measured figure with its baseline and target, and its forms as a table and as JSON."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from pathlib import Path
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
-from rich.console import Console
+from rich import box
 from rich.table import Table
 
-__all__ = ["Figure", "Grid", "number", "print_figures", "write_figures"]
+__all__ = ["Figure", "Grid", "grid_of", "json_of", "number"]
 
 _INTEGER_MIN: Final = 100
 
@@ -23,13 +22,26 @@ class Figure(msgspec.Struct, frozen=True):
     n: int
     value: float
     unit: str
-    #: The baseline's value, measured in the same run.
+    #: The baseline's value, measured in the same run, and its name if a table has several.
     baseline: float | None = None
+    yardstick: str | None = None
+    #: The target: an upper bound for the ratio, or for the value if there is no baseline.
+    aim: float | None = None
+    #: Whether the ratio is the other way round: how many times cheaper than the baseline.
+    is_gain: bool = False
 
     @property
     def ratio(self) -> float | None:
-        """The value divided by the baseline."""
-        return self.value / self.baseline if self.baseline else None
+        """The value divided by the baseline, or the inverse of that for a gain."""
+        if not self.baseline:
+            return None
+        return self.baseline / self.value if self.is_gain else self.value / self.baseline
+
+    @property
+    def met(self) -> bool | None:
+        """Whether the target is met. None without a target, or without the ratio that it needs."""
+        measured = self.value if self.baseline is None else self.ratio
+        return None if self.aim is None or measured is None else measured <= self.aim
 
 
 class Grid(msgspec.Struct, frozen=True):
@@ -39,38 +51,46 @@ class Grid(msgspec.Struct, frozen=True):
     head: list[str]
     rows: list[list[str]]
 
+    def as_table(self, *, wraps_labels: bool = False) -> Table:
+        """Return the head and the rows for a terminal."""
+        table = Table(box=box.SIMPLE_HEAD, show_edge=False, collapse_padding=True)
+        table.add_column(self.head[0], no_wrap=not wraps_labels)
+        for head in self.head[1:]:
+            table.add_column(head, justify="right", overflow="fold")
+        for row in self.rows:
+            table.add_row(*row)
+        return table
 
-class _Row(msgspec.Struct):
-    name: str
-    n: int
-    value: float
-    unit: str
-    baseline: float | None
-    ratio: float | None
-
-
-def write_figures(figures: Iterable[Figure], path: Path) -> None:
-    """Write the figures as a JSON list of `{name, n, value, unit, baseline, ratio}`."""
-    rows = [
-        _Row(figure.name, figure.n, figure.value, figure.unit, figure.baseline, figure.ratio)
-        for figure in figures
-    ]
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(rows)) + b"\n")
+    def as_markdown(self) -> str:
+        """Return the head and the rows as Markdown."""
+        rule = ["---", *["---:"] * (len(self.head) - 1)]
+        return "\n".join(f"| {' | '.join(row)} |" for row in (self.head, rule, *self.rows))
 
 
-def print_figures(title: str, figures: Iterable[Figure], console: Console) -> None:
-    """Print the figures as a table."""
-    table = Table(title=title, title_justify="left")
-    table.add_column("figure")
-    for column in ("value", "unit", "baseline", "ratio", "n"):
-        table.add_column(column, justify="left" if column == "unit" else "right")
-    for figure in figures:
-        baseline = "" if figure.baseline is None else number(figure.baseline)
-        ratio = "" if figure.ratio is None else f"{figure.ratio:.2f}"
-        table.add_row(
-            figure.name, number(figure.value), figure.unit, baseline, ratio, f"{figure.n:,}"
-        )
-    console.print(table)
+def grid_of(title: str, figures: Sequence[Figure]) -> Grid:
+    """Return a table of at least one figure, without empty columns."""
+    rows = [_cells(figure) for figure in figures]
+    head = [name for name in rows[0] if any(row[name] for row in rows)]
+    return Grid(title, head, [[row[name] for name in head] for row in rows])
+
+
+def _cells(one: Figure) -> dict[str, str]:
+    yardstick = f"{one.yardstick}: " if one.yardstick else ""
+    return {
+        "Figure": one.name,
+        "Value": f"{number(one.value)} {one.unit}".strip(),
+        "Baseline": "" if one.baseline is None else yardstick + number(one.baseline),
+        "Ratio": "" if one.ratio is None else f"{number(one.ratio)}×",
+        "Target": "" if one.met is None else f"{one.aim:g}, {'met' if one.met else 'MISSED'}",
+        "n": f"{one.n:,}",
+    }
+
+
+def json_of(figures: Sequence[Figure]) -> bytes:
+    """Return the figures as a JSON list of objects."""
+    keys = ("name", "n", "value", "unit", "yardstick", "baseline", "ratio", "aim", "met")
+    rows = [{key: getattr(figure, key) for key in keys} for figure in figures]
+    return msgspec.json.format(msgspec.json.encode(rows)) + b"\n"
 
 
 def number(value: float) -> str:

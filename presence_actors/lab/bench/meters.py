@@ -17,11 +17,12 @@ from typing import Final
 import msgspec
 import psutil
 
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.results import Machine
+from presence_actors.lab.bench.results import InvalidRun, Machine
+from presence_actors.lab.bench.systems import Running
 
 __all__ = [
     "OTHER_SHARE_MAX",
+    "Meter",
     "Processes",
     "Usage",
     "busy_cpu_s",
@@ -30,7 +31,6 @@ __all__ = [
     "this_machine",
 ]
 
-# Measures the CPU time and the memory of a group of processes.
 
 _LIBC: Final = ctypes.CDLL(None)
 
@@ -40,17 +40,11 @@ class Usage(msgspec.Struct, frozen=True):
 
     cpu_s: float
     seconds: float
-    processes: int = 1
 
     @property
     def share(self) -> float:
         """The CPU use as a share of one core."""
         return self.cpu_s / self.seconds
-
-    @property
-    def share_each(self) -> float:
-        """The share of a core that one process uses on average."""
-        return self.share / self.processes
 
     def per(self, count: int) -> float:
         """Return the CPU microseconds per item."""
@@ -78,7 +72,7 @@ class Processes:
     def used(self) -> Usage:
         """Return the use since `start`."""
         spent = sum(now - self._before.get(key, now) for key, now in self._read().items())
-        return Usage(spent / 1e9, time.monotonic() - self._started, len(self.ids))
+        return Usage(spent / 1e9, time.monotonic() - self._started)
 
     @property
     def memory(self) -> int:
@@ -107,7 +101,45 @@ def _cpu_ns(process_id: int) -> int | None:
     return None
 
 
-# Describes the machine and the sources of a run, and measures how busy the machine is.
+class Meter:
+    """Measures all processes of a system."""
+
+    def __init__(self, running: Running) -> None:
+        self._own = Processes(running.process_ids)
+        # Ray ends its idle workers at any time.
+        self._ray = Processes(running.ray_process_ids, may_exit=True)
+
+    def start(self) -> None:
+        """Start a section."""
+        self._own.start()
+        self._ray.start()
+
+    def used(self) -> tuple[Usage, Usage]:
+        """Return the CPU use since `start`: of all processes, and of Ray's own among them."""
+        own, ray = self._own.used(), self._ray.used()
+        return Usage(own.cpu_s + ray.cpu_s, own.seconds), ray
+
+    def resident_bytes(self) -> int:
+        """Return the resident memory without Ray's own processes, which see no client."""
+        return self._own.memory
+
+    def proportional_bytes(self) -> tuple[int, int]:
+        """Return the memory of all processes, and of Ray's own. Shared pages count once."""
+        ray = _proportional_bytes(self._ray.ids)
+        return _proportional_bytes(self._own.ids) + ray, ray
+
+
+def _proportional_bytes(process_ids: Iterable[int]) -> int:
+    total = 0
+    for process_id in process_ids:
+        try:
+            total += psutil.Process(process_id).memory_full_info().pss
+        except psutil.NoSuchProcess:
+            continue
+    return total
+
+
+# --- the machine ----------------------------------------------------------------------------------
 
 #: Other programs that use a larger share of a core get a warning.
 OTHER_SHARE_MAX: Final = 0.1

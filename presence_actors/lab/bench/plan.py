@@ -7,19 +7,21 @@ from typing import Final
 import msgspec
 
 __all__ = [
-    "CHANGES_PER_CLIENT_MAX",
     "FULL",
+    "FULL_ALTERNATING",
     "FULL_DAY",
     "P99_MS_MAX",
     "QUICK",
+    "QUICK_ALTERNATING",
     "QUICK_DAY",
     "DayPlan",
     "Plan",
+    "Turns",
 ]
 
 P99_MS_MAX: Final = 250.0
 #: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
-CHANGES_PER_CLIENT_MAX: Final = 4
+_CHANGES_PER_CLIENT_MAX: Final = 4
 _HEARTBEATS_PER_SECOND_MAX: Final = 5_000
 
 
@@ -51,7 +53,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def rate_max(self) -> float:
         """The highest rate that the clients can send."""
-        return float(self.clients * CHANGES_PER_CLIENT_MAX)
+        return float(self.clients * _CHANGES_PER_CLIENT_MAX)
 
     @property
     def short_heartbeat_s(self) -> float:
@@ -69,6 +71,18 @@ QUICK: Final = Plan(
     search_steps=3,
     run_s_max=270.0,
 )
+#: For systems that take turns. They get no large rooms, search or silent clients.
+FULL_ALTERNATING: Final = Plan(clients=1_000, rates=(50.0, 200.0, 500.0, 2_000.0), seconds=10.0)
+QUICK_ALTERNATING: Final = msgspec.structs.replace(FULL_ALTERNATING, seconds=0.5, short_s=0.5)
+
+
+class Turns(msgspec.Struct, frozen=True, kw_only=True):
+    """The sections in which running systems take turns, and how often."""
+
+    parts: tuple[str, ...] = ("idle", "changes", "heartbeats")
+    runs: int = 3
+    #: Heartbeats per second, of all clients together.
+    heartbeat_rate: float = 4_000.0
 
 
 class DayPlan(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import re
+import resource
 import shutil
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from presence_actors.lab.bench.errors import Skipped
+from presence_actors.errors import UsageError
+from presence_actors.lab.bench.results import Skipped
 
 __all__ = [
     "SOURCES",
+    "allow_clients",
     "build_c",
     "build_node",
     "child_process",
@@ -26,7 +31,7 @@ __all__ = [
     "wait_for_line",
 ]
 
-# Builds the C and Node.js programs of `raw/` in a temporary folder.
+# --- building -------------------------------------------------------------------------------------
 
 SOURCES: Final = Path(__file__).parent / "raw"
 _BUILD_S: Final = 60.0
@@ -109,9 +114,11 @@ def _run(command: list[str], folder: Path, timeout_s: float) -> str:
     return done.stdout
 
 
-# Runs a program that cannot outlive the benchmark.
+# --- running --------------------------------------------------------------------------------------
 
 _START_S: Final = 20.0
+#: The files that a server needs beside its clients' sockets.
+_OTHER_FILES: Final = 500
 
 #: Has the kernel kill this process when its parent dies, then becomes the program.
 _LAUNCHER: Final = """
@@ -124,7 +131,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 @contextlib.contextmanager
 def child_process(
-    command: list[str], *, own_session: bool = False
+    command: list[str], *, own_session: bool = False, deadline: float = math.inf
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program with pipes for its input and output, and kill it on exit.
 
@@ -132,6 +139,7 @@ def child_process(
         command: The program's path and its arguments.
         own_session: Whether to start a session. Linux can share busy cores equally among sessions.
             The cluster has one, so a baseline with one for each process would have an advantage.
+        deadline: The time on the monotonic clock at which the program is killed.
     """
     # A separate group keeps Ctrl-C from the program. Otherwise its peers would report errors.
     process = subprocess.Popen(
@@ -141,9 +149,13 @@ def child_process(
         start_new_session=own_session,
         process_group=None if own_session else 0,
     )
+    timer = threading.Timer(min(deadline - time.monotonic(), threading.TIMEOUT_MAX), process.kill)
+    timer.daemon = True
     try:
+        timer.start()
         yield process
     finally:
+        timer.cancel()
         process.kill()
         process.communicate()
 
@@ -161,3 +173,17 @@ def wait_for_line(process: subprocess.Popen[bytes], name: str, *, containing: by
     finally:
         timer.cancel()
     raise Skipped(f"{name} did not start: {last.decode(errors='replace').strip()}")
+
+
+def allow_clients(clients: int, option: str, *, spare: int = 0) -> None:
+    """Raise the limit of open files, which servers inherit. One may get all the clients."""
+    count = clients + _OTHER_FILES
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY and hard < count:
+        raise UsageError(
+            f"the clients need {count:,} open files, but the limit is {hard:,}",
+            remedy=f"use fewer {option}, or raise `ulimit -Hn`",
+        )
+    wanted = count + spare if hard == resource.RLIM_INFINITY else min(count + spare, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

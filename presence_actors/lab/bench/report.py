@@ -7,9 +7,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
-from rich import box
 from rich.console import Console
-from rich.table import Table
 
 from presence_actors.lab.bench.figures import Grid, number
 from presence_actors.lab.bench.meters import OTHER_SHARE_MAX
@@ -26,78 +24,8 @@ from presence_actors.lab.bench.results import (
     Outcome,
 )
 
-__all__ = ["Bullets", "as_markdown", "day_grids", "day_warnings", "parts_of", "print_comparison"]
+__all__ = ["as_markdown", "print_comparison"]
 
-# Turns the results of the day into tables and warnings.
-
-#: For each field of `DayFigures`: its label, and the factor to the label's unit.
-_ROWS: Final = {
-    "false_offline_unmarked": ("Kill: users falsely offline, no mark", 1),
-    "false_offline_marked": ("Kill: users falsely offline, marked", 1),
-    "false_leaves": ("Kill: users falsely leaving a room", 1),
-    "pong_ms_max": ("Kill: longest wait for a pong, ms", 1),
-    "all_back_s": ("Kill: all back with their lists, s", 1),
-    "user_bytes": ("Memory per user, kB", 1e-3),
-    "cpu_share": ("CPU of the day, % of a core", 100),
-    "ray_cpu_share": ("- of which Ray", 100),
-    "user_cpu_us": ("CPU per user, µs/s", 1),
-    "connect_cpu_ms": ("CPU per connect with its list, ms", 1),
-    "list_p50_ms": ("Connect to a complete list, p50 ms", 1),
-    "change_p50_ms": ("Change to a friend, p50 ms", 1),
-}
-
-
-def day_grids(day: Day) -> Iterator[Grid]:
-    """Yield the medians, each run if there are several, and the checksums."""
-    plan = day.plan
-    title = f"A day of {plan.users:,} users, then kill -9 of one of two servers"
-    title += "" if plan.caps else "; clients without caps"
-    title += f"; medians of {plan.repeats} runs" if plan.repeats > 1 else ""
-    systems = [one for one in day.systems if one.medians]
-    head = ["Figure", *(one.title for one in systems)]
-    tables = [(title, _median), *([("Each run of the day", _each)] if plan.repeats > 1 else [])]
-    for caption, cell in tables if systems else []:
-        rows = [[row[0], *(cell(one, name) for one in systems)] for name, row in _ROWS.items()]
-        yield Grid(caption, head, rows)
-    expected = day.expected_checksum
-    yield Grid(
-        "Checksum of all clients' friends and rooms, before the kill and at the end",
-        ["System", "Clients", "Schedule", "Result"],
-        [
-            [one.title, checksum, expected, "equal" if checksum == expected else "WRONG"]
-            for one in day.systems
-            for checksum in dict.fromkeys(run.checksum for run in one.runs)
-        ],
-    )
-
-
-def _value(figures: DayFigures, name: str) -> str:
-    value = getattr(figures, name)
-    return "never" if value is None else number(value * _ROWS[name][1])
-
-
-def _median(one: DayOutcome, name: str) -> str:
-    assert one.medians is not None
-    return _value(one.medians, name) + (f" ({one.ratios[name]:.2f}×)" if name in one.ratios else "")
-
-
-def _each(one: DayOutcome, name: str) -> str:
-    return "; ".join(_value(run.figures, name) for run in one.runs)
-
-
-def day_warnings(one: DayOutcome) -> Iterator[str]:
-    """Yield the reasons to distrust a system's figures, or why it has none."""
-    subject = f"{one.title}, the day"
-    if one.status in ("wrong state", "failed"):
-        yield f"{subject}: {one.reason}"
-    for run in one.runs:
-        if causes := [f"{count:,} × {cause}" for cause, count in run.day_setbacks.items()]:
-            yield f"{subject}: before the kill, clients had {', '.join(causes)}"
-    if (other := max((run.other_share for run in one.runs), default=0)) > OTHER_SHARE_MAX:
-        yield f"{subject}: the machine was not idle; others took {other * 100:.0f} % of a core"
-
-
-# Turns a comparison into tables and lists of text.
 
 #: Merging skips work, so a larger share of merged deliveries gets a warning.
 _MERGED_SHARE_MAX: Final = 0.01
@@ -112,7 +40,7 @@ _LIMITS: Final[dict[Limit, str]] = {
 }
 
 
-class Bullets(msgspec.Struct, frozen=True):
+class _Bullets(msgspec.Struct, frozen=True):
     """A list of sentences."""
 
     title: str
@@ -126,12 +54,32 @@ class _Column(msgspec.Struct, frozen=True):
     of_ray: Callable[[Figures], float] | None = None
 
 
-def parts_of(found: Comparison) -> list[Grid | Bullets]:
+def print_comparison(found: Comparison, console: Console) -> None:
+    """Print the tables and lists."""
+    for part in _parts_of(found):
+        console.print(part.title, style="bold")
+        console.print(part.as_table() if isinstance(part, Grid) else _list(part), soft_wrap=False)
+        console.print()
+
+
+def _list(bullets: _Bullets) -> str:
+    return "\n".join(f"- {item}" for item in bullets.items)
+
+
+def as_markdown(found: Comparison) -> str:
+    """Return the tables and lists as Markdown."""
+    return "\n".join(
+        f"**{part.title}**\n\n{part.as_markdown() if isinstance(part, Grid) else _list(part)}\n"
+        for part in _parts_of(found)
+    )
+
+
+def _parts_of(found: Comparison) -> list[Grid | _Bullets]:
     """Return the parts of the report that have content, in order."""
     plan = found.plan
     rooms = f"{plan.clients:,} clients in rooms of {plan.room_size}"
     grids = [
-        *(day_grids(found.day) if found.day else []),
+        *(_day_grids(found.day) if found.day else []),
         _numbers(found, f"CPU per change, in µs; {rooms}", _change_columns(found)),
         _latencies(found),
         _highest_rates(found),
@@ -141,22 +89,44 @@ def parts_of(found: Comparison) -> list[Grid | Bullets]:
     ]
     started = [one for one in found.systems if one.status != "left out"]
     days = [one for one in _days(found) if one.status != "left out"]
-    warnings = [line for one in days for line in day_warnings(one)]
+    warnings = [line for one in days for line in _day_warnings(one)]
     warnings += [line for one in started for line in _warnings(one)]
     setups = [f"{one.title}, the day: {one.setup}" for one in days]
     setups += [f"{one.title}: {one.setup} Heartbeat: {one.heartbeat}." for one in started]
     lists = [
-        Bullets("Warnings", warnings),
-        Bullets("Systems", setups),
-        Bullets("Not provided", [f"{one.title}: {one.lacks}" for one in started]),
-        Bullets("Left out", found.left_out),
-        Bullets("This run", list(_circumstances(found))),
+        _Bullets("Warnings", warnings),
+        _Bullets("Systems", setups),
+        _Bullets("Not provided", [f"{one.title}: {one.lacks}" for one in started]),
+        _Bullets("Left out", found.left_out),
+        _Bullets("This run", list(_circumstances(found))),
     ]
     return [*(grid for grid in grids if grid.rows), *(one for one in lists if one.items)]
 
 
 def _days(found: Comparison) -> list[DayOutcome]:
     return found.day.systems if found.day else []
+
+
+def _circumstances(found: Comparison) -> Iterator[str]:
+    machine = found.machine
+    yield (
+        f"Machine: {machine.cpu}, {machine.cores} cores, {machine.memory_bytes / 2**30:.0f} GiB, "
+        f"{machine.kernel}. It also ran the load."
+    )
+    versions = {"presence-actors": found.release}
+    for day in _days(found):
+        versions |= day.versions
+    for one in found.systems:
+        versions |= one.versions
+    yield f"Versions: {', '.join(f'{name} {version}' for name, version in versions.items())}"
+    yield f"Commit: {found.commit or 'none, because the package was not built from a checkout'}"
+    for one, _ in _measured(found):
+        if one.name == found.baseline:
+            yield f"Ratios in brackets are to {one.title}; for latency in rooms, of the p99."
+    yield f"It took {found.seconds:.0f} s. Repeat it with: {found.command}"
+
+
+# --- busy rooms -----------------------------------------------------------------------------------
 
 
 def _measured(found: Comparison) -> list[tuple[Outcome, Figures]]:
@@ -297,58 +267,70 @@ def _warnings(one: Outcome) -> Iterator[str]:
         yield f"{one.title}: the machine was not idle; others took {other * 100:.0f} % of a core"
 
 
-def _circumstances(found: Comparison) -> Iterator[str]:
-    machine = found.machine
-    yield (
-        f"Machine: {machine.cpu}, {machine.cores} cores, {machine.memory_bytes / 2**30:.0f} GiB, "
-        f"{machine.kernel}. It also ran the load."
-    )
-    versions = {"presence-actors": found.release}
-    for day in _days(found):
-        versions |= day.versions
-    for one in found.systems:
-        versions |= one.versions
-    yield f"Versions: {', '.join(f'{name} {version}' for name, version in versions.items())}"
-    yield f"Commit: {found.commit or 'none, because the package was not built from a checkout'}"
-    for one, _ in _measured(found):
-        if one.name == found.baseline:
-            yield f"Ratios in brackets are to {one.title}; for latency in rooms, of the p99."
-    yield f"It took {found.seconds:.0f} s. Repeat it with: {found.command}"
+# --- the day --------------------------------------------------------------------------------------
+
+#: For each field of `DayFigures`: its label, and the factor to the label's unit.
+_ROWS: Final = {
+    "false_offline_unmarked": ("Kill: users falsely offline, no mark", 1),
+    "false_offline_marked": ("Kill: users falsely offline, marked", 1),
+    "false_leaves": ("Kill: users falsely leaving a room", 1),
+    "pong_ms_max": ("Kill: longest wait for a pong, ms", 1),
+    "all_back_s": ("Kill: all back with their lists, s", 1),
+    "user_bytes": ("Memory per user, kB", 1e-3),
+    "cpu_share": ("CPU of the day, % of a core", 100),
+    "ray_cpu_share": ("- of which Ray", 100),
+    "user_cpu_us": ("CPU per user, µs/s", 1),
+    "connect_cpu_ms": ("CPU per connect with its list, ms", 1),
+    "list_p50_ms": ("Connect to a complete list, p50 ms", 1),
+    "change_p50_ms": ("Change to a friend, p50 ms", 1),
+}
 
 
-# Prints a comparison to a terminal, or formats it as Markdown.
-
-
-def print_comparison(found: Comparison, console: Console) -> None:
-    """Print the tables and lists."""
-    for part in parts_of(found):
-        console.print(part.title, style="bold")
-        console.print(_table(part) if isinstance(part, Grid) else _list(part), soft_wrap=False)
-        console.print()
-
-
-def _table(grid: Grid) -> Table:
-    table = Table(box=box.SIMPLE_HEAD, show_edge=False, collapse_padding=True)
-    table.add_column(grid.head[0], no_wrap=True)
-    for head in grid.head[1:]:
-        table.add_column(head, justify="right", overflow="fold")
-    for row in grid.rows:
-        table.add_row(*row)
-    return table
-
-
-def _list(bullets: Bullets) -> str:
-    return "\n".join(f"- {item}" for item in bullets.items)
-
-
-def as_markdown(found: Comparison) -> str:
-    """Return the tables and lists as Markdown."""
-    return "\n".join(
-        f"**{part.title}**\n\n{_markdown_table(part) if isinstance(part, Grid) else _list(part)}\n"
-        for part in parts_of(found)
+def _day_grids(day: Day) -> Iterator[Grid]:
+    """Yield the medians, each run if there are several, and the checksums."""
+    plan = day.plan
+    title = f"A day of {plan.users:,} users, then kill -9 of one of two servers"
+    title += "" if plan.caps else "; clients without caps"
+    title += f"; medians of {plan.repeats} runs" if plan.repeats > 1 else ""
+    systems = [one for one in day.systems if one.medians]
+    head = ["Figure", *(one.title for one in systems)]
+    tables = [(title, _median), *([("Each run of the day", _each)] if plan.repeats > 1 else [])]
+    for caption, cell in tables if systems else []:
+        rows = [[row[0], *(cell(one, name) for one in systems)] for name, row in _ROWS.items()]
+        yield Grid(caption, head, rows)
+    expected = day.expected_checksum
+    yield Grid(
+        "Checksum of all clients' friends and rooms, before the kill and at the end",
+        ["System", "Clients", "Schedule", "Result"],
+        [
+            [one.title, checksum, expected, "equal" if checksum == expected else "WRONG"]
+            for one in day.systems
+            for checksum in dict.fromkeys(run.checksum for run in one.runs)
+        ],
     )
 
 
-def _markdown_table(grid: Grid) -> str:
-    rule = ["---", *["---:"] * (len(grid.head) - 1)]
-    return "\n".join(f"| {' | '.join(row)} |" for row in (grid.head, rule, *grid.rows))
+def _value(figures: DayFigures, name: str) -> str:
+    value = getattr(figures, name)
+    return "never" if value is None else number(value * _ROWS[name][1])
+
+
+def _median(one: DayOutcome, name: str) -> str:
+    assert one.medians is not None
+    return _value(one.medians, name) + (f" ({one.ratios[name]:.2f}×)" if name in one.ratios else "")
+
+
+def _each(one: DayOutcome, name: str) -> str:
+    return "; ".join(_value(run.figures, name) for run in one.runs)
+
+
+def _day_warnings(one: DayOutcome) -> Iterator[str]:
+    """Yield the reasons to distrust a system's figures, or why it has none."""
+    subject = f"{one.title}, the day"
+    if one.status in ("wrong state", "failed"):
+        yield f"{subject}: {one.reason}"
+    for run in one.runs:
+        if causes := [f"{count:,} × {cause}" for cause, count in run.day_setbacks.items()]:
+            yield f"{subject}: before the kill, clients had {', '.join(causes)}"
+    if (other := max((run.other_share for run in one.runs), default=0)) > OTHER_SHARE_MAX:
+        yield f"{subject}: the machine was not idle; others took {other * 100:.0f} % of a core"

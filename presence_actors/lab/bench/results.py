@@ -1,4 +1,4 @@
-"""The results of `presence bench`. Their fields are the keys of its JSON output."""
+"""The results of `presence bench`, whose fields are the keys of its JSON, and its failures."""
 
 from __future__ import annotations
 
@@ -20,17 +20,29 @@ __all__ = [
     "DayRun",
     "Figures",
     "HighestRate",
+    "InvalidRun",
     "Limit",
     "Machine",
     "Outcome",
+    "Skipped",
     "Status",
     "medians",
     "ratios",
 ]
 
-# The results of the day. Their fields are the keys under `day` in the JSON output.
 
 Status = Literal["measured", "wrong state", "failed", "left out"]
+
+
+class Skipped(Exception):
+    """An optional part cannot be built or started. The message is the reason, in one line."""
+
+
+class InvalidRun(RuntimeError):
+    """A delivery, connection or process was lost, so the figures would mislead."""
+
+
+# --- the day --------------------------------------------------------------------------------------
 
 
 class DayFigures(msgspec.Struct, frozen=True, kw_only=True):
@@ -119,7 +131,7 @@ def ratios(own: DayFigures, baseline: DayFigures) -> dict[str, float]:
     }
 
 
-# The results of `presence bench`. Their fields are the keys of its JSON output.
+# --- busy rooms -----------------------------------------------------------------------------------
 
 #: What ended the search. With any limit but "system", the system may be able to do more.
 Limit = Literal["system", "load generator", "cores", "clients", "steps", "time"]
@@ -198,6 +210,9 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     checksum: str | None = None
     expected_checksum: str | None = None
     figures: Figures | None = None
+
+
+# --- the whole run --------------------------------------------------------------------------------
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):

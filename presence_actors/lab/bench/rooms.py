@@ -5,9 +5,8 @@ from __future__ import annotations
 import contextlib
 import math
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,100 +14,23 @@ from typing import Final
 import msgspec
 
 from presence_actors.errors import PresenceError
-from presence_actors.lab.bench.commands import Connect
-from presence_actors.lab.bench.errors import InvalidRun, Skipped
-from presence_actors.lab.bench.meters import Usage, cores
+from presence_actors.lab.bench.meters import Meter, Usage, cores
 from presence_actors.lab.bench.plan import P99_MS_MAX, Plan
-from presence_actors.lab.bench.results import Changes, Figures, HighestRate, Limit, Outcome
-from presence_actors.lab.bench.rooms_load import Crowd, Meter, WrongState, digest, running_c_load
-from presence_actors.lab.bench.system import Running, System
+from presence_actors.lab.bench.results import (
+    Changes,
+    Figures,
+    HighestRate,
+    InvalidRun,
+    Limit,
+    Outcome,
+    Skipped,
+)
+from presence_actors.lab.bench.rooms_load import Crowd, WrongState, digest, running_crowd
+from presence_actors.lab.bench.systems import Running, System
 
-__all__ = ["Deadlines", "measure_system", "search_highest_rate"]
-
-# Searches for the highest rate of changes at which a system's p99 is timely.
-
-#: A system that is too slow at this rate delays its changes for another reason than load.
-_RATE_MIN: Final = 50.0
-#: The search ends when the lowest failed rate is within this factor of the highest timely one.
-_PRECISION: Final = 1.1
-#: Cores count as saturated from this share. A step includes the time in which the system catches
-#: up, and some processes are then idle.
-_SATURATED: Final = 0.75
+__all__ = ["Deadlines", "measure_system"]
 
 
-def search_highest_rate(
-    measure: Callable[[float], Changes],
-    known: Sequence[Changes],
-    plan: Plan,
-    *,
-    cores: int,
-    has_time: Callable[[], bool] = lambda: True,
-) -> HighestRate:
-    """Double the rate until the system is too slow, then bisect.
-
-    Args:
-        measure: Runs one step at a rate. A step that raises `InvalidRun` ends the search.
-        known: The sections that the system has already run; at least one.
-        plan: Bounds the rate and the number of steps.
-        cores: The cores that the system shares with the load generator.
-        has_time: Whether another step may start.
-    """
-    steps: list[Changes] = []
-    failure, broken_rate, is_late = "", math.inf, False
-    while len(steps) < plan.search_steps and (rate := _next_rate([*known, *steps], plan)):
-        if is_late := not has_time():
-            break
-        try:
-            steps.append(measure(rate))
-        except InvalidRun as error:
-            failure, broken_rate = f"at {rate:,g} changes/s, {error}", rate
-            break
-    best, failed = _bounds([*known, *steps])
-    limit: Limit
-    failed_rate: float | None
-    if failure:
-        failed_rate, limit = broken_rate, "system"
-    elif is_late:
-        failed_rate, limit = None if failed is None else failed.rate, "time"
-    elif failed is not None:
-        failed_rate, limit = failed.rate, _limit_of(failed, cores)
-    else:
-        failed_rate, limit = None, "clients" if best and best >= plan.rate_max else "steps"
-    return HighestRate(
-        rate=best, failed_rate=failed_rate, limit=limit, failure=failure, steps=steps
-    )
-
-
-def _bounds(sections: Sequence[Changes]) -> tuple[float | None, Changes | None]:
-    """Return the highest timely rate, and the section with the next higher rate."""
-    best = max((one.rate for one in sections if one.is_timely), default=None)
-    higher = (one for one in sections if best is None or one.rate > best)
-    return best, min(higher, key=lambda one: one.rate, default=None)
-
-
-def _next_rate(sections: Sequence[Changes], plan: Plan) -> float | None:
-    best, failed = _bounds(sections)
-    if failed is None:
-        assert best is not None
-        return min(2 * best, plan.rate_max) if best < plan.rate_max else None
-    if best is None:
-        return max(failed.rate / 4, _RATE_MIN) if failed.rate > _RATE_MIN else None
-    middle = float(f"{math.sqrt(best * failed.rate):.2g}")
-    return middle if failed.rate > best * _PRECISION and best < middle < failed.rate else None
-
-
-def _limit_of(failed: Changes, cores: int) -> Limit:
-    if failed.cpu_s + failed.load_cpu_s + failed.other_cpu_s > _SATURATED * cores * failed.seconds:
-        return "cores"
-    if failed.load_cpu_s > _SATURATED * failed.seconds or failed.load_lag_p99_ms > P99_MS_MAX / 2:
-        return "load generator"
-    return "system"
-
-
-# Takes one system through all sections of a plan.
-
-#: Enough for a compiler at run time to optimise the path of a change.
-_WARM_UP_RATE: Final = 1_000.0
 _OUT_OF_TIME: Final = "the time of --quick ran out; measure it with --only"
 
 
@@ -214,7 +136,7 @@ class _Run:
             memory_bytes, ray_memory_bytes = meter.proportional_bytes()
 
             self._begin("warming up")
-            crowd.change(min(_WARM_UP_RATE, plan.clients), plan.short_s)
+            crowd.warm_up()
             changes = [self._changes(crowd, rate) for rate in plan.rates]
             heartbeat_us = None
             if not self._system.heartbeat.from_server:
@@ -256,28 +178,13 @@ class _Run:
         self.section = section
         self._step(section)
 
-    @contextlib.contextmanager
     def _crowd(
         self, running: Running, clients: int, room_size: int, *, first: int = 0
-    ) -> Iterator[Crowd]:
-        heartbeat = self._system.heartbeat
-        connect = Connect(
-            running.ports,
-            clients,
-            room_size,
-            first=first,
-            dialect=self._system.dialect,
-            heartbeat_s=0 if heartbeat.from_server else heartbeat.interval_s,
+    ) -> contextlib.AbstractContextManager[Crowd]:
+        plan = msgspec.structs.replace(self._plan, clients=clients, room_size=room_size)
+        return running_crowd(
+            self._generator, self._system, running, plan, first=first, deadline=self._deadlines.run
         )
-        with running_c_load(self._generator) as load:
-            remaining_s = min(self._deadlines.run - time.monotonic(), threading.TIMEOUT_MAX)
-            timer = threading.Timer(remaining_s, load.kill)
-            timer.daemon = True
-            timer.start()
-            try:
-                yield Crowd(load, connect, Meter(running), self._plan)
-            finally:
-                timer.cancel()
 
     def _idle(self, meter: Meter) -> tuple[Usage, Usage]:
         self._begin("no clients")
@@ -335,12 +242,7 @@ class _Run:
 
     def _heartbeat_us(self, crowd: Crowd, idle: Usage) -> float:
         self._begin("heartbeats")
-        interval_s = self._plan.short_heartbeat_s
-        crowd.beat(interval_s, interval_s)  # warms up
-        used, count = crowd.beat(interval_s, max(1, self._plan.short_s // interval_s) * interval_s)
-        if count == 0:
-            raise InvalidRun("no heartbeat was completed")
-        return (used.cpu_s - idle.share * used.seconds) * 1e6 / count
+        return crowd.heartbeat_us(self._plan.short_heartbeat_s, idle)
 
     def _server_heartbeat_us(self, idle: Usage) -> float:
         """Start the system again, because the interval is a setting of its servers."""
@@ -351,3 +253,83 @@ class _Run:
             self._crowd(running, plan.clients, plan.room_size) as crowd,
         ):
             return self._heartbeat_us(crowd, idle)
+
+
+# --- the search for the highest rate --------------------------------------------------------------
+
+#: A system that is too slow at this rate delays its changes for another reason than load.
+_RATE_MIN: Final = 50.0
+#: The search ends when the lowest failed rate is within this factor of the highest timely one.
+_PRECISION: Final = 1.1
+#: Cores count as saturated from this share. A step includes the time in which the system catches
+#: up, and some processes are then idle.
+_SATURATED: Final = 0.75
+
+
+def search_highest_rate(
+    measure: Callable[[float], Changes],
+    known: Sequence[Changes],
+    plan: Plan,
+    *,
+    cores: int,
+    has_time: Callable[[], bool] = lambda: True,
+) -> HighestRate:
+    """Double the rate until the system is too slow, then bisect.
+
+    Args:
+        measure: Runs one step at a rate. A step that raises `InvalidRun` ends the search.
+        known: The sections that the system has already run; at least one.
+        plan: Bounds the rate and the number of steps.
+        cores: The cores that the system shares with the load generator.
+        has_time: Whether another step may start.
+    """
+    steps: list[Changes] = []
+    failure, broken_rate, is_late = "", math.inf, False
+    while len(steps) < plan.search_steps and (rate := _next_rate([*known, *steps], plan)):
+        if is_late := not has_time():
+            break
+        try:
+            steps.append(measure(rate))
+        except InvalidRun as error:
+            failure, broken_rate = f"at {rate:,g} changes/s, {error}", rate
+            break
+    best, failed = _bounds([*known, *steps])
+    limit: Limit
+    failed_rate: float | None
+    if failure:
+        failed_rate, limit = broken_rate, "system"
+    elif is_late:
+        failed_rate, limit = None if failed is None else failed.rate, "time"
+    elif failed is not None:
+        failed_rate, limit = failed.rate, _limit_of(failed, cores)
+    else:
+        failed_rate, limit = None, "clients" if best and best >= plan.rate_max else "steps"
+    return HighestRate(
+        rate=best, failed_rate=failed_rate, limit=limit, failure=failure, steps=steps
+    )
+
+
+def _bounds(sections: Sequence[Changes]) -> tuple[float | None, Changes | None]:
+    """Return the highest timely rate, and the section with the next higher rate."""
+    best = max((one.rate for one in sections if one.is_timely), default=None)
+    higher = (one for one in sections if best is None or one.rate > best)
+    return best, min(higher, key=lambda one: one.rate, default=None)
+
+
+def _next_rate(sections: Sequence[Changes], plan: Plan) -> float | None:
+    best, failed = _bounds(sections)
+    if failed is None:
+        assert best is not None
+        return min(2 * best, plan.rate_max) if best < plan.rate_max else None
+    if best is None:
+        return max(failed.rate / 4, _RATE_MIN) if failed.rate > _RATE_MIN else None
+    middle = float(f"{math.sqrt(best * failed.rate):.2g}")
+    return middle if failed.rate > best * _PRECISION and best < middle < failed.rate else None
+
+
+def _limit_of(failed: Changes, cores: int) -> Limit:
+    if failed.cpu_s + failed.load_cpu_s + failed.other_cpu_s > _SATURATED * cores * failed.seconds:
+        return "cores"
+    if failed.load_cpu_s > _SATURATED * failed.seconds or failed.load_lag_p99_ms > P99_MS_MAX / 2:
+        return "load generator"
+    return "system"

@@ -4,115 +4,87 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import math
 import random
 import subprocess
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 import msgspec
 import numpy as np
-import psutil
 from numpy.typing import NDArray
 
-from presence_actors.lab.bench.commands import ChangeLoad, Command, Connect, Idle, Result
-from presence_actors.lab.bench.errors import InvalidRun
-from presence_actors.lab.bench.meters import Processes, Usage, busy_cpu_s
+from presence_actors.errors import UsageError
+from presence_actors.lab.bench.meters import Meter, Processes, Usage, busy_cpu_s
 from presence_actors.lab.bench.plan import Plan
-from presence_actors.lab.bench.programs import child_process
-from presence_actors.lab.bench.results import Changes
-from presence_actors.lab.bench.system import Running
+from presence_actors.lab.bench.programs import build_c, child_process
+from presence_actors.lab.bench.results import Changes, InvalidRun, Skipped
+from presence_actors.lab.bench.systems import Running, System
 
-__all__ = [
-    "CLoad",
-    "Crowd",
-    "Deliveries",
-    "ExpectedState",
-    "Meter",
-    "WrongState",
-    "account",
-    "digest",
-    "random_senders",
-    "running_c_load",
-]
+__all__ = ["Crowd", "WrongState", "build_generator", "digest", "running_crowd"]
 
-# Controls the load generator in C, whose commands `raw/change_load/main.c` describes.
+# --- the generator --------------------------------------------------------------------------------
 
 _NUMBER_BYTES: Final = 8
 
 
+def build_generator(folder: Path) -> list[str]:
+    """Compile the load generator. Return its command, or raise `UsageError`."""
+    try:
+        return build_c("change_load", folder)
+    except Skipped as reason:
+        raise UsageError(
+            f"the load generator cannot be built: {reason}",
+            remedy="install gcc and the headers of the C library",
+        ) from None
+
+
 class CLoad:
-    """A running load generator, whose clients are all in rooms."""
+    """A running load generator, whose commands `raw/change_load/main.c` describes.
+
+    Each method raises `InvalidRun` if a client was disconnected or refused.
+    """
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process = process
         self._commands, self._replies = process.stdin, process.stdout
-        self._cpu = Processes([process.pid], may_exit=True)
-        self._room_size = 0
+        self.cpu = Processes([process.pid], may_exit=True)
 
-    def __call__(self, command: Command) -> Result:
-        """Run a command, and return its result.
+    def connect(self, system: System, ports: list[int], plan: Plan, *, first: int) -> None:
+        """Connect the plan's clients round-robin to the ports, and let them join their rooms."""
+        heartbeat_s = 0 if system.heartbeat.from_server else system.heartbeat.interval_s
+        crowd = (first, plan.clients, plan.room_size)
+        self._ask("connect", system.dialect, heartbeat_s, *crowd, len(ports), *ports)
 
-        Raises:
-            InvalidRun: A client was disconnected or refused.
+    def change(self, rate: float, senders: list[int], plan: Plan) -> tuple[bytes, bytes]:
+        """Send one change from each sender in turn.
+
+        Returns:
+            Two arrays of nanoseconds since a change was due: until it was sent, and until each
+            member of its room read it. The latter is 0 if the change never arrived.
         """
-        self._cpu.start()
-        sent = received = expected = 0
-        lags = latencies = b""
-        match command:
-            case Connect(ports=ports, clients=clients, plain=False):
-                self._room_size = command.room_size
-                crowd = (command.first, clients, self._room_size)
-                self._ask(
-                    "connect", command.dialect, command.heartbeat_s, *crowd, len(ports), *ports
-                )
-                sent = received = expected = clients
-            case Idle(seconds=seconds):
-                time.sleep(seconds)
-                if self._process.poll() is not None:
-                    self._read_reply()
-            case ChangeLoad(rate=rate, senders=senders):
-                sent = len(senders)
-                reply = self._ask("change", rate, command.patience_s, sent, *senders)
-                received, expected = map(int, reply.split())
-                lags = self._replies.read(sent * _NUMBER_BYTES)
-                size = sent * self._room_size * _NUMBER_BYTES
-                latencies = self._replies.read(size)
-                if len(latencies) < size:
-                    self._read_reply()
-            case _:
-                raise AssertionError(f"the load generator in C cannot run {command}")
-        used = self._cpu.used()
-        return Result(
-            seconds=used.seconds,
-            cpu_s=used.cpu_s,
-            sent=sent,
-            received=received,
-            expected=expected,
-            latencies=latencies,
-            lags=lags,
-        )
+        self._ask("change", rate, plan.patience_s, len(senders), *senders)
+        lags = self._replies.read(len(senders) * _NUMBER_BYTES)
+        size = len(senders) * plan.room_size * _NUMBER_BYTES
+        latencies = self._replies.read(size)
+        if len(latencies) < size:
+            self._read_reply()
+        return lags, latencies
 
-    def beat(self, interval_s: float, seconds: float) -> Result:
+    def beat(self, interval_s: float, seconds: float) -> int:
         """Send only heartbeats, each client one per interval. Count the completed ones.
 
         With an interval of 0, the clients only answer the server's heartbeats.
         """
-        self._cpu.start()
-        count = int(self._ask("beat", interval_s, seconds))
-        used = self._cpu.used()
-        return Result(seconds=used.seconds, cpu_s=used.cpu_s, sent=count)
+        return int(self._ask("beat", interval_s, seconds))
 
     def checksums(self) -> list[int]:
         """Return the checksum of the state that each client has."""
         return [int(word) for word in self._ask("checksums").split()]
-
-    def kill(self) -> None:
-        """Make the running command fail. Any thread may call this."""
-        self._process.kill()
 
     def _ask(self, *words: str | float) -> str:
         # If the generator has exited, its last line gives the reason.
@@ -128,14 +100,7 @@ class CLoad:
         return line
 
 
-@contextlib.contextmanager
-def running_c_load(program: list[str]) -> Iterator[CLoad]:
-    """Run the compiled generator, and stop it on exit."""
-    with child_process(program, own_session=True) as process:
-        yield CLoad(process)
-
-
-# Chooses the clients that change, and accounts for every delivery of their changes.
+# --- senders and deliveries -----------------------------------------------------------------------
 
 
 def random_senders(clients: int, count: int, rng: random.Random) -> list[int]:
@@ -174,7 +139,7 @@ def account(senders: Sequence[int], rate: float, latencies: bytes) -> Deliveries
     Args:
         senders: The sender of each change.
         rate: Changes per second.
-        latencies: The load generator's `Result.latencies`.
+        latencies: As `CLoad.change` returns them.
 
     Raises:
         InvalidRun: A member received neither a change nor a later one of the same client.
@@ -195,9 +160,7 @@ def account(senders: Sequence[int], rate: float, latencies: bytes) -> Deliveries
     return Deliveries(latencies_ms=table.ravel(), merged=int(missing.sum()))
 
 
-# Computes from the schedule alone what each subscriber must have.
-#
-# `raw/change_load/state.c` computes the same checksums from the frames that the subscribers read.
+# --- the expected state ---------------------------------------------------------------------------
 
 _FNV_OFFSET: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
@@ -205,7 +168,10 @@ _MODULUS: Final = 2**64
 
 
 class ExpectedState:
-    """The latest change of each client of one load generator."""
+    """The latest change of each client of one load generator, from the schedule alone.
+
+    `raw/change_load/state.c` computes the same checksums from the frames that the subscribers read.
+    """
 
     def __init__(self, *, first: int, clients: int, room_size: int) -> None:
         self._first = first
@@ -241,12 +207,14 @@ def _entry_hash(user: int, sequence: int) -> int:
     return value ^ value >> 32
 
 
-# Gives a running system work through one load generator, and checks the result of that work.
+# --- the crowd ------------------------------------------------------------------------------------
 
 #: Lets a system finish its acknowledgements, so that they do not disturb the next section.
 _PAUSE_S: Final = 0.2
 #: How long the subscribers' state may go on changing after the load has paused.
 _SETTLE_S: Final = 120.0
+#: Enough for a compiler at run time to optimise the path of a change.
+_WARM_UP_RATE: Final = 1_000.0
 
 
 class WrongState(InvalidRun):
@@ -258,44 +226,6 @@ class WrongState(InvalidRun):
         self.checksum, self.expected_checksum = digest(found), digest(expected)
 
 
-class Meter:
-    """Measures all processes of a system."""
-
-    def __init__(self, running: Running) -> None:
-        self._own = Processes(running.process_ids)
-        # Ray ends its idle workers at any time.
-        self._ray = Processes(running.ray_process_ids, may_exit=True)
-
-    def start(self) -> None:
-        """Start a section."""
-        self._own.start()
-        self._ray.start()
-
-    def used(self) -> tuple[Usage, Usage]:
-        """Return the CPU use since `start`: of all processes, and of Ray's own among them."""
-        own, ray = self._own.used(), self._ray.used()
-        return Usage(own.cpu_s + ray.cpu_s, own.seconds), ray
-
-    def resident_bytes(self) -> int:
-        """Return the resident memory without Ray's own processes, which see no client."""
-        return self._own.memory
-
-    def proportional_bytes(self) -> tuple[int, int]:
-        """Return the memory of all processes, and of Ray's own. Shared pages count once."""
-        ray = _proportional_bytes(self._ray.ids)
-        return _proportional_bytes(self._own.ids) + ray, ray
-
-
-def _proportional_bytes(process_ids: Iterable[int]) -> int:
-    total = 0
-    for process_id in process_ids:
-        try:
-            total += psutil.Process(process_id).memory_full_info().pss
-        except psutil.NoSuchProcess:
-            continue
-    return total
-
-
 class Crowd:
     """Connected clients in rooms of one size.
 
@@ -303,46 +233,52 @@ class Crowd:
     has the state of the schedule.
     """
 
-    def __init__(self, load: CLoad, connect: Connect, meter: Meter, plan: Plan) -> None:
+    def __init__(
+        self, load: CLoad, system: System, running: Running, plan: Plan, *, first: int = 0
+    ) -> None:
         self._load = load
-        self._connect = connect
-        self._meter = meter
+        self._server_beats = system.heartbeat.from_server
+        self._meter = Meter(running)
         self._plan = plan
-        self.expected = ExpectedState(
-            first=connect.first, clients=connect.clients, room_size=connect.room_size
-        )
-        load(connect)
+        self.expected = ExpectedState(first=first, clients=plan.clients, room_size=plan.room_size)
+        load.connect(system, running.ports, plan, first=first)
         self.verify()
+
+    def warm_up(self) -> None:
+        """Send changes that are not measured."""
+        self.change(min(_WARM_UP_RATE, self._plan.clients), self._plan.short_s)
 
     def change(self, rate: float, seconds: float) -> Changes:
         """Send changes from random clients, which depend only on the plan and the arguments."""
         rng = random.Random(f"{self._plan.seed}/{rate:g}/{seconds:g}")
-        senders = random_senders(self._connect.clients, max(1, round(rate * seconds)), rng)
+        senders = random_senders(self._plan.clients, max(1, round(rate * seconds)), rng)
         self.expected.apply(senders)
 
         busy_s = busy_cpu_s()
         self._meter.start()
-        result = self._load(ChangeLoad(rate, senders, self._plan.patience_s))
+        self._load.cpu.start()
+        lags, latencies = self._load.change(rate, senders, self._plan)
+        load = self._load.cpu.used()
         used, ray = self._meter.used()
         busy_s = busy_cpu_s() - busy_s
 
         self.verify()
-        deliveries = account(senders, rate, result.latencies)
+        deliveries = account(senders, rate, latencies)
         p50, p99 = map(float, np.percentile(deliveries.latencies_ms, [50, 99]))
-        lags_ns = np.frombuffer(result.lags, dtype=np.int64)
+        lags_ns = np.frombuffer(lags, dtype=np.int64)
         return Changes(
             rate=rate,
             changes=len(senders),
             deliveries=len(deliveries.latencies_ms),
             merged=deliveries.merged,
-            seconds=result.seconds,
+            seconds=load.seconds,
             cpu_s=used.cpu_s,
             ray_cpu_s=ray.cpu_s,
             p50_ms=p50,
             p99_ms=p99,
-            load_cpu_s=result.cpu_s,
+            load_cpu_s=load.cpu_s,
             load_lag_p99_ms=float(np.percentile(lags_ns, 99)) / 1e6,
-            other_cpu_s=max(0.0, busy_s - used.cpu_s - result.cpu_s),
+            other_cpu_s=max(0.0, busy_s - used.cpu_s - load.cpu_s),
         )
 
     def beat(self, interval_s: float, seconds: float) -> tuple[Usage, int]:
@@ -353,8 +289,16 @@ class Crowd:
             seconds: The duration.
         """
         self._meter.start()
-        count = self._load.beat(interval_s if self._connect.heartbeat_s else 0, seconds).sent
+        count = self._load.beat(0 if self._server_beats else interval_s, seconds)
         return self._meter.used()[0], count
+
+    def heartbeat_us(self, interval_s: float, idle: Usage) -> float:
+        """Return the CPU microseconds per heartbeat, above the idle use."""
+        self.beat(interval_s, interval_s)  # warms up
+        used, count = self.beat(interval_s, max(1, self._plan.short_s // interval_s) * interval_s)
+        if count == 0:
+            raise InvalidRun("no heartbeat was completed")
+        return (used.cpu_s - idle.share * used.seconds) * 1e6 / count
 
     def verify(self) -> list[int]:
         """Return the subscribers' checksums once they match the schedule.
@@ -377,3 +321,24 @@ class Crowd:
                 raise WrongState(found, expected)
             if now > began + _SETTLE_S:
                 raise InvalidRun(f"the state is still changing {_SETTLE_S:g} s after the load")
+
+
+@contextlib.contextmanager
+def running_crowd(
+    generator: list[str],
+    system: System,
+    running: Running,
+    plan: Plan,
+    *,
+    first: int = 0,
+    deadline: float = math.inf,
+) -> Iterator[Crowd]:
+    """Run a load generator with the plan's clients, and stop it on exit.
+
+    Args:
+        generator: The result of `build_generator`.
+        first: The number of the first client, which determines its user and its room.
+        deadline: The time on the monotonic clock at which the load fails.
+    """
+    with child_process(generator, own_session=True, deadline=deadline) as process:
+        yield Crowd(CLoad(process), system, running, plan, first=first)

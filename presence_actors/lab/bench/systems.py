@@ -1,24 +1,384 @@
-"""The systems that `presence bench` compares, in the order of its columns."""
+"""The systems that `presence bench` compares, and how each is started."""
 
 from __future__ import annotations
 
-from typing import Final
+import contextlib
+import platform
+import secrets
+import shutil
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from importlib import metadata
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
-from presence_actors.lab.bench import node_redis, ours, phoenix, socket_io
-from presence_actors.lab.bench.system import DaySystem, System
+import msgspec
 
-__all__ = ["BASELINE", "DAY_SYSTEMS", "SYSTEMS"]
+from presence_actors.config import NO_DATA, Knobs
+from presence_actors.lab.bench.programs import (
+    SOURCES,
+    build_node,
+    child_process,
+    node_versions,
+    program_version,
+    require_program,
+    wait_for_line,
+)
+from presence_actors.lab.bench.results import Skipped
 
-#: The system to which ratios refer.
-BASELINE: Final = node_redis.SYSTEM
+if TYPE_CHECKING:
+    from presence_actors.lab.clusters import ScratchCluster
 
-SYSTEMS: Final[tuple[System, ...]] = (
-    ours.DEFAULT,
-    ours.SMALLEST,
-    node_redis.SYSTEM,
-    socket_io.SYSTEM,
-    phoenix.DEFAULT,
-    phoenix.TUNED,
+__all__ = [
+    "BASELINE",
+    "DAY_SYSTEMS",
+    "OURS",
+    "OURS_APART",
+    "SYSTEMS",
+    "DaySystem",
+    "Running",
+    "System",
+    "running_of",
+    "running_redis",
+]
+
+
+class Setup(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of one start."""
+
+    #: A temporary folder for this system alone.
+    build_dir: Path
+    #: The interval of a heartbeat that the server starts. Other systems ignore it.
+    heartbeat_s: float
+
+
+class Running(msgspec.Struct, frozen=True, kw_only=True):
+    """A system that accepts clients on loopback."""
+
+    ports: list[int]
+    #: All its processes, apart from Ray's own.
+    process_ids: list[int]
+    ray_process_ids: list[int] = []
+    #: The process behind each port. Only the day needs them.
+    server_ids: list[int] = []
+    #: By the name of a program or library.
+    versions: dict[str, str] = {}
+
+
+class Heartbeat(msgspec.Struct, frozen=True, kw_only=True):
+    """How a system detects dead connections."""
+
+    description: str
+    #: The system's default.
+    interval_s: float
+    #: Whether the server starts each heartbeat. Otherwise the client does.
+    from_server: bool
+
+
+class System(msgspec.Struct, frozen=True, kw_only=True):
+    """A presence service that the benchmark can start."""
+
+    #: The value of `--only`.
+    name: str
+    #: The head of its column.
+    title: str
+    #: A sentence about its processes and settings, and one about what it does not provide.
+    setup: str
+    lacks: str
+    #: The name of its wire protocol in `raw/change_load/dialects.c`.
+    dialect: str
+    heartbeat: Heartbeat
+    #: Starts it, and stops it on exit. Raises `Skipped` if it cannot start on this machine.
+    run: Callable[[Setup], AbstractContextManager[Running]]
+
+    def start(
+        self, build_dir: Path, *, heartbeat_s: float | None = None
+    ) -> AbstractContextManager[Running]:
+        """Run the system, by default with its usual heartbeat interval."""
+        interval_s = heartbeat_s or self.heartbeat.interval_s
+        return self.run(Setup(build_dir=build_dir, heartbeat_s=interval_s))
+
+
+class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
+    """A service with friend lists on two servers, which speaks the native protocol."""
+
+    #: As in `System`.
+    name: str
+    title: str
+    setup: str
+    #: Like `System.run`. It takes a temporary folder and the key that signs the clients' tokens.
+    run: Callable[[Path, bytes], AbstractContextManager[Running]]
+
+
+# --- this service ---------------------------------------------------------------------------------
+
+
+_OUR_HEARTBEAT: Final = Heartbeat(
+    description="a JSON ping from the client, and its pong",
+    interval_s=Knobs().heartbeat_ms / 1_000,
+    from_server=False,
 )
 
-DAY_SYSTEMS: Final[tuple[DaySystem, ...]] = (ours.DAY, node_redis.DAY)
+
+@contextlib.contextmanager
+def _running_ours(**options: Any) -> Iterator[Running]:  # noqa: ANN401
+    try:
+        # Not at the top, so that the other systems can be measured without loading Ray.
+        from presence_actors.lab.clusters import scratch_cluster  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        raise Skipped(f"the Python package {error.name} is not installed") from None
+
+    with scratch_cluster(**options) as cluster:
+        yield running_of(cluster)
+
+
+def running_of(cluster: ScratchCluster) -> Running:
+    """Describe a cluster of ours as a system under test."""
+    gateways = cluster.gateways()
+    return Running(
+        ports=list(gateways),
+        process_ids=sorted(cluster.process_ids()),
+        ray_process_ids=sorted(cluster.ray_process_ids()),
+        server_ids=list(gateways.values()),
+        versions={"Python": platform.python_version(), "Ray": metadata.version("ray")},
+    )
+
+
+OURS: Final = System(
+    name="ours",
+    title="Ours",
+    setup="The defaults of presence up: 2 nodes, 16 shards, 2 replicas, storage and metrics.",
+    lacks="No immediate delivery under load: it sends changes in batches.",
+    dialect="native",
+    heartbeat=_OUR_HEARTBEAT,
+    run=lambda _setup: _running_ours(),
+)
+
+OURS_SMALLEST: Final = System(
+    name="ours-smallest",
+    title="Ours, smallest",
+    setup="presence up --nodes 1 --data none: one process serves all clients.",
+    lacks="No second replica, no second server for clients to move to, and no storage.",
+    dialect="native",
+    heartbeat=_OUR_HEARTBEAT,
+    run=lambda _setup: _running_ours(nodes=1, data=NO_DATA),
+)
+
+#: Only for `--alternate`.
+OURS_APART: Final = msgspec.structs.replace(
+    OURS, run=lambda _setup: _running_ours(workers=2, gateways=2)
+)
+
+OURS_DAY: Final = DaySystem(
+    name=OURS.name,
+    title=OURS.title,
+    setup=f"{OURS.setup} The cluster restarts the killed node.",
+    run=lambda _build_dir, token_key: _running_ours(token_key=token_key),
+)
+
+
+# --- Node.js with Redis: raw/node_redis*.cjs ------------------------------------------------------
+
+
+@contextlib.contextmanager
+def running_redis(build_dir: Path, *further: str) -> Iterator[tuple[int, int]]:
+    """Run a Redis without persistence on loopback. Yield its port and its process id."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(build_dir)]
+    with child_process([require_program("redis-server"), *options, *further]) as redis:
+        wait_for_line(redis, "redis-server", containing=b"Ready to accept connections")
+        yield port, redis.pid
+
+
+@contextlib.contextmanager
+def _running_with_redis(
+    server: list[str], argument: str, build_dir: Path, *packages: str
+) -> Iterator[Running]:
+    """Run one Redis, and two Node.js servers that get its port and the argument."""
+    with contextlib.ExitStack() as stack:
+        redis_port, redis_id = stack.enter_context(running_redis(build_dir))
+        command = [*server, str(redis_port), argument]
+        servers = [stack.enter_context(child_process(command)) for _ in range(2)]
+        yield Running(
+            ports=[int(wait_for_line(one, "node")) for one in servers],
+            process_ids=[*(one.pid for one in servers), redis_id],
+            server_ids=[one.pid for one in servers],
+            versions=node_versions(build_dir, *packages, "ioredis")
+            | {"Redis": program_version("redis-server", build_dir)},
+        )
+
+
+def _running_ws(program: str, build_dir: Path, argument: str) -> AbstractContextManager[Running]:
+    require_program("redis-server")
+    return _running_with_redis(build_node(program, build_dir), argument, build_dir, "ws")
+
+
+def _running_ws_rooms(setup: Setup) -> AbstractContextManager[Running]:
+    return _running_ws("node_redis", setup.build_dir, str(round(setup.heartbeat_s * 1_000)))
+
+
+def _running_ws_day(build_dir: Path, token_key: bytes) -> AbstractContextManager[Running]:
+    key_file = build_dir / "token.key"
+    key_file.write_bytes(token_key)
+    return _running_ws("node_redis_day", build_dir, str(key_file))
+
+
+NODE_REDIS: Final = System(
+    name="node-redis",
+    title="Node + Redis",
+    setup="Two Node.js servers on ws and ioredis, and Redis with a hash and a channel per room.",
+    lacks=(
+        "No replica, grace period, resumed session, user status, permissions or storage. "
+        "The entries of a crashed server stay in Redis."
+    ),
+    dialect="native",
+    heartbeat=Heartbeat(
+        description="a WebSocket ping from the server, to all clients at once, and its pong",
+        interval_s=30.0,
+        from_server=True,
+    ),
+    run=_running_ws_rooms,
+)
+
+NODE_REDIS_DAY: Final = DaySystem(
+    name=NODE_REDIS.name,
+    title=NODE_REDIS.title,
+    setup=(
+        "Two Node.js servers, and Redis with an expiring key and a channel per user. No replica, "
+        "grace period, devices, blocks or storage. The killed server stays down."
+    ),
+    run=_running_ws_day,
+)
+
+
+# --- Socket.IO: raw/socket_io/ --------------------------------------------------------------------
+
+
+#: Has its own lock file, so that the `ws` baseline installs none of these packages.
+_SOCKET_IO_PROJECT: Final = SOURCES / "socket_io"
+_REDIS_MAJOR_MIN: Final = 7
+
+
+def _running_socket_io(setup: Setup) -> AbstractContextManager[Running]:
+    folder = setup.build_dir
+    redis_version = program_version("redis-server", folder)
+    major = redis_version.partition(".")[0]
+    if major.isdigit() and int(major) < _REDIS_MAJOR_MIN:
+        raise Skipped(
+            f"Redis {redis_version} has no sharded Pub/Sub; install {_REDIS_MAJOR_MIN} or newer"
+        )
+    server = build_node(
+        "socket_io", folder, sources=_SOCKET_IO_PROJECT, packages=_SOCKET_IO_PROJECT
+    )
+    interval = str(round(setup.heartbeat_s * 1_000))
+    return _running_with_redis(server, interval, folder, "socket.io", "@socket.io/redis-adapter")
+
+
+SOCKET_IO: Final = System(
+    name="socketio",
+    title="Socket.IO",
+    setup="Two Socket.IO servers with WebSockets only, and Redis for the sharded adapter.",
+    lacks=(
+        "No replica, grace period, resumed session, user status, permissions or storage. "
+        "Subscribers get no leaves for the members of a crashed server."
+    ),
+    dialect="socket.io",
+    heartbeat=Heartbeat(
+        description="an Engine.IO ping from the server, and its pong",
+        interval_s=25.0,
+        from_server=True,
+    ),
+    run=_running_socket_io,
+)
+
+
+# --- Phoenix.Presence: raw/phoenix_presence.exs ---------------------------------------------------
+
+
+_REMEDY: Final = "set ERL_LIBS to _build/prod/lib of a compiled Phoenix project that uses Bandit"
+_VM_FLAGS: Final = (
+    # Without work, a scheduler spins for a while by default, which would count as CPU per change.
+    "+sbwt none +sbwtdcpu none +sbwtdio none "
+    # The script sets the cookie and finds its peer, so a node leaves no file or daemon behind.
+    "-nocookie -epmd_module Elixir.Bench.Ports -env ERL_CRASH_DUMP_SECONDS 0"
+)
+_TUNED_PERIOD_MS: Final = 100
+
+
+class _ElixirNode(msgspec.Struct, frozen=True):
+    """The report that a node prints when it is ready."""
+
+    port: int
+    peer_port: int
+    versions: dict[str, str]
+
+
+@contextlib.contextmanager
+def _running_phoenix(setup: Setup, *, options: tuple[str, ...] = ()) -> Iterator[Running]:
+    elixir = shutil.which("elixir")
+    if elixir is None:
+        raise Skipped(f"elixir is not installed; install it, and {_REMEDY}")
+    # In a file of the private folder, because any local user can read a command line.
+    cookie = setup.build_dir / "cookie"
+    cookie.write_text(secrets.token_hex())
+    script = SOURCES / "phoenix_presence.exs"
+    command = [elixir, "--erl", _VM_FLAGS, str(script), "--cookie-file", str(cookie), *options]
+    with (
+        _running_elixir(command) as (first, first_id),
+        _running_elixir([*command, "--peer-port", str(first.peer_port)]) as (second, second_id),
+    ):
+        yield Running(
+            ports=[first.port, second.port],
+            process_ids=[first_id, second_id],
+            versions=first.versions,
+        )
+
+
+@contextlib.contextmanager
+def _running_elixir(command: list[str]) -> Iterator[tuple[_ElixirNode, int]]:
+    with child_process(command) as process:
+        line = wait_for_line(process, "elixir", containing=b"node: ")
+        state, _, detail = line.decode().removeprefix("node: ").strip().partition(" ")
+        if state == "missing":
+            raise Skipped(f"Elixir does not find the package {detail}; {_REMEDY}")
+        yield msgspec.json.decode(detail, type=_ElixirNode), process.pid
+
+
+PHOENIX: Final = System(
+    name="phoenix",
+    title="Phoenix",
+    setup=(
+        "Two clustered nodes with Phoenix.Presence on Bandit. By default a node sends its changes "
+        "to the other every 1.5 s, so the p99 is near 1.5 s even at a low rate."
+    ),
+    lacks="No grace period, resumed session, user status, permissions or storage.",
+    dialect="phoenix",
+    heartbeat=Heartbeat(
+        description="a heartbeat message from the client, and its reply",
+        interval_s=30.0,
+        from_server=False,
+    ),
+    run=_running_phoenix,
+)
+
+PHOENIX_TUNED: Final = msgspec.structs.replace(
+    PHOENIX,
+    name="phoenix-tuned",
+    title="Phoenix, tuned",
+    setup=(
+        "Two clustered nodes with Phoenix.Presence on Bandit, and a broadcast_period of "
+        f"{_TUNED_PERIOD_MS} ms instead of 1.5 s."
+    ),
+    run=partial(_running_phoenix, options=("--broadcast-period", str(_TUNED_PERIOD_MS))),
+)
+
+
+# --- all systems, in the order of the report's columns --------------------------------------------
+
+SYSTEMS: Final = (OURS, OURS_SMALLEST, NODE_REDIS, SOCKET_IO, PHOENIX, PHOENIX_TUNED)
+DAY_SYSTEMS: Final = (OURS_DAY, NODE_REDIS_DAY)
+#: The system to which ratios refer.
+BASELINE: Final = NODE_REDIS

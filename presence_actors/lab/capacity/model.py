@@ -1,4 +1,9 @@
-"""The capacity model: its inputs, the work that they cause, and the cost of that work."""
+"""The capacity model: its inputs, the work that they cause, and the measured cost of that work.
+
+The work of a zone is counted in events per second and objects in memory. The counts follow from the
+architecture and hold on any machine. Clients are spread over all gateways at random, and events
+arrive independently of each other.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ __all__ = [
     "replica_skew",
 ]
 
-# The inputs of the model: what the clients do, the machines, and the size of a cluster.
+# --- inputs ---------------------------------------------------------------------------------------
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,10 +99,7 @@ class Size(msgspec.Struct, frozen=True, kw_only=True):
     zones: int = 1
 
 
-# Counts the work of one zone: events per second, and objects in memory.
-#
-# The counts follow from the architecture and hold on any machine. Clients are spread over all
-# gateways at random, and events arrive independently of each other.
+# --- work -----------------------------------------------------------------------------------------
 
 #: {term: its count}. A missing term counts 0.
 Work = dict[str, float]
@@ -331,7 +333,7 @@ def _filled(items: float, slots: float) -> float:
     return -slots * math.expm1(-items / slots) if slots else 0.0
 
 
-# The measured cost of each term of the work, and the file that holds them.
+# --- costs ----------------------------------------------------------------------------------------
 
 #: The costs that come with the package, in this folder.
 FILE_NAME: Final = "costs.json"

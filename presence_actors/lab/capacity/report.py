@@ -14,7 +14,6 @@ from presence_actors.lab.capacity.planner import CONNECTIONS_MAX, MESH, Limit, P
 
 __all__ = ["Assumptions", "Report", "Result", "Shortfall", "lines_of", "report_on"]
 
-# The answer of `presence plan`. Its fields are the keys of the JSON output.
 
 #: {share in the report: its terms}.
 _CPU: Final = {
@@ -170,7 +169,7 @@ def _shares(use: dict[str, float], groups: dict[str, tuple[str, ...]]) -> dict[s
     return dict(sorted(shares.items(), key=lambda item: -item[1]))
 
 
-# Puts the report of `presence plan` into words.
+# --- the report in words --------------------------------------------------------------------------
 
 _WIDTH: Final = 88
 _LABEL: Final = 14

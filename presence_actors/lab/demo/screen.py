@@ -42,7 +42,7 @@ __all__ = [
     "people_table",
 ]
 
-# Tracks what the watching client of one zone has seen. Drawing is left to `screen`.
+# --- what a watching client has seen --------------------------------------------------------------
 
 #: The number of log lines to keep.
 LINES_MAX: Final = 200
@@ -226,7 +226,7 @@ def _clock(wall_ms: int) -> str:
     return time.strftime("%H:%M:%S", time.localtime(wall_ms / 1_000))
 
 
-# Renders the demo: a live table on a terminal, plain lines everywhere else.
+# --- drawing --------------------------------------------------------------------------------------
 
 _STATUS_STYLES: Final = {
     UserStatus.ONLINE: "green",

@@ -1,4 +1,8 @@
-"""Runs the demo: starts zones and users, partitions and heals the zones, and kills a gateway."""
+"""Runs the demo: starts zones and users, partitions and heals the zones, and kills a gateway.
+
+The display is fed by one ordinary watching client per zone, so it shows what any user there would
+see. Only the header uses the operator's inspections.
+"""
 
 from __future__ import annotations
 
@@ -31,70 +35,13 @@ from presence_actors.errors import Unavailable
 from presence_actors.lab.demo.crowd import Crowd
 from presence_actors.lab.demo.screen import PlainScreen, Scene, Screen, TableScreen, people_table
 from presence_actors.lab.demo.script import ROOMS, cues, homes, names
-from presence_actors.lab.demo.zones import Zones, ZoneSummary
+from presence_actors.lab.demo.zones import Zones, ZoneSummary, running_zones
 
-__all__ = ["KNOBS", "Interruption", "Plan", "run"]
+__all__ = ["KNOBS", "Plan", "run"]
 
-# Turns Ctrl-C into an orderly shutdown of the demo, whenever it arrives.
-#
-# The signal handler sets a flag instead of raising, because Ray does not survive an exception while
-# it connects. Running code checks the flag at its next safe point.
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
-
-class Interruption:
-    """Tracks whether a shutdown was requested by Ctrl-C, by `kill` or by closing the terminal."""
-
-    def __init__(self) -> None:
-        #: Set by the first signal, and never cleared.
-        self.requested = False
-        self._wake: Callable[[], object] | None = None
-        self._previous_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
-
-    def __enter__(self) -> Self:
-        self.listen()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        for number, handler in self._previous_handlers.items():
-            signal.signal(number, handler)
-
-    def listen(self) -> None:
-        """Install the signal handlers, replacing any that a library has installed."""
-        for number in _SIGNALS:
-            signal.signal(number, self._on_signal)
-
-    def wake(self, wake: Callable[[], object]) -> None:
-        """Call `wake` when a signal arrives, or immediately if one already has."""
-        self._wake = wake
-        if self.requested:
-            wake()
-
-    def stop_here(self) -> None:
-        """Mark a point where it is safe to stop.
-
-        Raises:
-            KeyboardInterrupt: A shutdown was requested.
-        """
-        if self.requested:
-            raise KeyboardInterrupt
-
-    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self.requested = True
-        if self._wake is not None:
-            self._wake()
-
-
-# Runs the demo: starts zones and users, partitions and heals the zones, and kills a gateway.
-#
-# The display is fed by one ordinary watching client per zone, so it shows what any user there would
-# see. Only the header uses the operator's inspections.
 
 #: Shorter timeouts than in production, so that a minute shows what would otherwise take an hour.
 KNOBS: Final = Knobs(
@@ -159,29 +106,27 @@ def run(plan: Plan, console: Console) -> None:
         PresenceError: A cluster could not start, or failed during the demo.
     """
     with Interruption() as end:
-        try:
-            zones = _start(plan, console, end)
-        except KeyboardInterrupt:
-            console.print("interrupted during startup")
-            return
-        try:
+        with contextlib.ExitStack() as running:
+            try:
+                zones = _start(plan, console, end, running)
+            except KeyboardInterrupt:
+                console.print("interrupted during startup")
+                return
             end.listen()
             show = Show(plan, zones, console)
             asyncio.run(show.run(end))
-        finally:
-            zones.stop()
         console.print(people_table(show.scenes, show.homes))
         console.print(show.summary, soft_wrap=True)
 
 
-def _start(plan: Plan, console: Console, end: Interruption) -> Zones:
+def _start(plan: Plan, console: Console, end: Interruption, running: contextlib.ExitStack) -> Zones:
     with console.status("Starting Ray") as line:
 
         def progress(stage: str) -> None:
             end.stop_here()
             line.update(f"Waiting for {stage}")
 
-        return Zones.start(
+        zones = running_zones(
             plan.zones,
             states=states_folder(),
             port=plan.port,
@@ -189,6 +134,7 @@ def _start(plan: Plan, console: Console, end: Interruption) -> Zones:
             apart=plan.apart,
             progress=progress,
         )
+        return running.enter_context(zones)
 
 
 class Show:
@@ -402,6 +348,58 @@ class Show:
             f"summary: {len(self._people)} users, {scene.joins} joins, {leaves}, {scene.updates} "
             f"updates, {crowd.losses} lost connections, {false_leaves}{failed}"
         )
+
+
+class Interruption:
+    """Tracks whether a shutdown was requested by Ctrl-C, by `kill` or by closing the terminal.
+
+    The signal handler sets a flag instead of raising, because Ray does not survive an exception
+    while it connects. Running code checks the flag at its next safe point.
+    """
+
+    def __init__(self) -> None:
+        #: Set by the first signal, and never cleared.
+        self.requested = False
+        self._wake: Callable[[], object] | None = None
+        self._previous_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
+
+    def __enter__(self) -> Self:
+        self.listen()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        for number, handler in self._previous_handlers.items():
+            signal.signal(number, handler)
+
+    def listen(self) -> None:
+        """Install the signal handlers, replacing any that a library has installed."""
+        for number in _SIGNALS:
+            signal.signal(number, self._on_signal)
+
+    def wake(self, wake: Callable[[], object]) -> None:
+        """Call `wake` when a signal arrives, or immediately if one already has."""
+        self._wake = wake
+        if self.requested:
+            wake()
+
+    def stop_here(self) -> None:
+        """Mark a point where it is safe to stop.
+
+        Raises:
+            KeyboardInterrupt: A shutdown was requested.
+        """
+        if self.requested:
+            raise KeyboardInterrupt
+
+    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
+        self.requested = True
+        if self._wake is not None:
+            self._wake()
 
 
 async def _until(condition: Callable[[], bool], timeout_s: float) -> bool:

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import string
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Self
 
 import msgspec
 
@@ -24,8 +23,9 @@ from presence_actors.config import NO_DATA, ClusterConfig, Knobs
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.views import GatewayView, WorkerView, zone_lags
 from presence_actors.errors import UsageError
+from presence_actors.lab.clusters import Launch, running_cluster, running_in_children
 
-__all__ = ["ZoneSummary", "Zones", "free_names"]
+__all__ = ["ZoneSummary", "Zones", "running_zones"]
 
 #: Fewer than the default, so that a small machine can run two zones.
 _SHARDS = 8
@@ -59,85 +59,16 @@ class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Zones:
-    """The zones of one demo, by name. Create them with `start`."""
+    """The zones of one demo, by name. Create them with `running_zones`."""
 
     def __init__(self, first: Cluster, others: Sequence[ClusterProcess]) -> None:
         self._first = first
         self._others = others
-        self._running = contextlib.ExitStack()
         self._all: list[Cluster | ClusterProcess] = [first, *others]
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
         #: The gateway that the demo kills: the last one of the first zone.
         self._victim = Seat(first.config.zone, "gateway", first.config.gateways - 1)
-
-    @classmethod
-    def start(
-        cls,
-        count: int,
-        *,
-        states: Path,
-        port: int,
-        knobs: Knobs,
-        apart: bool = False,
-        progress: Callable[[str], None],
-    ) -> Self:
-        """Start the zones one after another. They all stop when this process exits.
-
-        Args:
-            count: The number of zones.
-            states: The folder in which this machine records its clusters.
-            port: The port of the first gateway; the others use the following ports.
-            knobs: The settings of all zones.
-            apart: Whether workers and gateways are separate processes instead of nodes.
-            progress: Called with the stage being waited for. If it raises, the start is aborted.
-
-        Raises:
-            PresenceError: A zone could not start. No zone is left running.
-        """
-        names = free_names(states, count)
-        # Simulated users must not mix with the records of a real cluster of the same name.
-        config_of = partial(
-            ClusterConfig,
-            nodes=0 if apart else 2,
-            shards=_SHARDS,
-            faults=True,
-            data=NO_DATA,
-            knobs=knobs,
-        )
-        with contextlib.ExitStack() as started:
-            logs = {
-                one: started.enter_context(StateFolder(states / one).borrowed()) for one in names
-            }
-            first = Cluster.start(
-                config_of(zone=names[0], port=port, logs=logs[names[0]]),
-                state_dir=states / names[0],
-                tied=True,
-                progress=progress,
-            )
-            started.callback(first.stop)
-            others: list[ClusterProcess] = []
-            for name in names[1:]:
-                config = config_of(
-                    zone=name,
-                    port=port + first.config.gateways * (1 + len(others)),
-                    join=first.link_addresses,
-                    logs=logs[name],
-                )
-                other = ClusterProcess.start(
-                    config,
-                    state_dir=states / name,
-                    progress=partial(progress, f"zone {name}"),
-                )
-                started.callback(other.stop)
-                others.append(other)
-            zones = cls(first, others)
-            zones._running = started.pop_all()
-        return zones
-
-    def stop(self) -> None:
-        """Stop all zones, and leave their state folders as they were."""
-        self._running.close()
 
     @property
     def victim(self) -> str:
@@ -171,6 +102,57 @@ class Zones:
             cluster.config.zone: _summarise(cluster.config, cluster.inspect())
             for cluster in self._all
         }
+
+
+@contextlib.contextmanager
+def running_zones(
+    count: int,
+    *,
+    states: Path,
+    port: int,
+    knobs: Knobs,
+    apart: bool = False,
+    progress: Callable[[str], None],
+) -> Iterator[Zones]:
+    """Start the zones one after another. On exit, stop them and restore their state folders.
+
+    Args:
+        count: The number of zones.
+        states: The folder in which this machine records its clusters.
+        port: The port of the first gateway; the others use the following ports.
+        knobs: The settings of all zones.
+        apart: Whether workers and gateways are separate processes instead of nodes.
+        progress: Called with the stage being waited for. If it raises, the start is aborted.
+
+    Raises:
+        PresenceError: A zone could not start. No zone is left running.
+    """
+    names = free_names(states, count)
+    # Simulated users must not mix with the records of a real cluster of the same name.
+    config_of = partial(
+        ClusterConfig,
+        nodes=0 if apart else 2,
+        shards=_SHARDS,
+        faults=True,
+        data=NO_DATA,
+        knobs=knobs,
+    )
+    with contextlib.ExitStack() as started:
+        logs = {one: started.enter_context(StateFolder(states / one).borrowed()) for one in names}
+        config = config_of(zone=names[0], port=port, logs=logs[names[0]])
+        first = started.enter_context(running_cluster(config, states, progress=progress))
+        others: list[ClusterProcess] = []
+
+        def report(_share: float) -> None:
+            progress(f"zone {names[1 + len(others)]}")
+
+        for name in names[1:]:
+            port += first.config.gateways
+            config = config_of(zone=name, port=port, join=first.link_addresses, logs=logs[name])
+            others += started.enter_context(
+                running_in_children([Launch(config)], states, progress=report)
+            )
+        yield Zones(first, others)
 
 
 def free_names(states: Path, count: int) -> list[str]:

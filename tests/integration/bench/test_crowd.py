@@ -1,8 +1,8 @@
 """A slow system is not reported as wrong."""
 
-from presence_actors.lab.bench.commands import Connect
 from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.rooms_load import Crowd, ExpectedState
+from presence_actors.lab.bench.systems import OURS, Running
 
 
 class SlowLoad:
@@ -11,7 +11,7 @@ class SlowLoad:
     def __init__(self):
         self.states = [[1, 1], [1, 2], ExpectedState(first=0, clients=2, room_size=2).checksums()]
 
-    def __call__(self, _command):
+    def connect(self, *_arguments, **_options):
         pass
 
     def checksums(self):
@@ -20,5 +20,7 @@ class SlowLoad:
 
 def test_a_state_that_still_changes_is_awaited_beyond_the_patience():
     load = SlowLoad()
-    Crowd(load, Connect([1], 2, 2), None, Plan(patience_s=0))
+    Crowd(
+        load, OURS, Running(ports=[1], process_ids=[]), Plan(clients=2, room_size=2, patience_s=0)
+    )
     assert load.states == []

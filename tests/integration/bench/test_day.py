@@ -14,7 +14,7 @@ import pytest
 from presence_actors.config import Knobs
 from presence_actors.core.session.connection import ReconnectPolicy
 from presence_actors.core.vocabulary import Err, ErrorCode
-from presence_actors.lab.bench import node_redis
+from presence_actors.lab.bench import systems
 from presence_actors.lab.bench.day import measure_day
 from presence_actors.lab.bench.day_schedule import make_schedule
 from presence_actors.lab.bench.plan import DayPlan
@@ -44,8 +44,10 @@ def day_with(monkeypatch):
             program.write_text(program.read_text().replace(start, start + fault))
             return command
 
-        monkeypatch.setattr(node_redis, "build_node", build)
-        day = measure_day([node_redis.DAY], make_schedule(msgspec.structs.replace(TINY, **plan), 0))
+        monkeypatch.setattr(systems, "build_node", build)
+        day = measure_day(
+            [systems.NODE_REDIS_DAY], make_schedule(msgspec.structs.replace(TINY, **plan), 0)
+        )
         return day.systems[0], day.expected_checksum
 
     return measure

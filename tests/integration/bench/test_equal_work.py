@@ -9,11 +9,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from presence_actors.lab.bench.errors import Skipped
-from presence_actors.lab.bench.plan import Plan
+from presence_actors.lab.bench.alternation import alternate
+from presence_actors.lab.bench.plan import Plan, Turns
 from presence_actors.lab.bench.programs import build_c, child_process, wait_for_line
+from presence_actors.lab.bench.results import Skipped
 from presence_actors.lab.bench.rooms import Deadlines, measure_system
-from presence_actors.lab.bench.system import Heartbeat, Running, System
+from presence_actors.lab.bench.systems import Heartbeat, Running, System
 
 pytestmark = [pytest.mark.sockets]
 
@@ -94,3 +95,15 @@ def test_the_deadline_interrupts_a_wait_for_deliveries_and_leaves_the_system_out
     outcome = measure_system(system_with("drop", []), plan, generator, deadlines=soon)
     assert outcome.status == "left out"
     assert "time" in outcome.reason
+
+
+@pytest.mark.usefixtures("generator")
+def test_alternating_systems_start_once_and_their_runs_add_up():
+    servers, skipped = [], []
+    systems = [system_with("none", servers)] * 2
+    plan, turns = msgspec.structs.replace(PLAN, rates=(30, 99)), Turns(parts=("changes",), runs=2)
+    figures = alternate(*systems, plan, turns, step=lambda _what: None, skip=skipped.append)
+    (p50,) = (one for one in figures if one.name.endswith("p50"))
+    assert (p50.name, p50.n, len(servers)) == ("30 changes/s, p50", 2 * 24, 2)
+    assert p50.ratio > 0
+    assert skipped == ["99 changes/s: 8 clients are too few"]

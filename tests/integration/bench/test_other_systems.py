@@ -11,11 +11,10 @@ import msgspec
 import psutil
 import pytest
 
-from presence_actors.lab.bench import phoenix, socket_io
 from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.programs import build_c, child_process, wait_for_line
 from presence_actors.lab.bench.rooms import measure_system
-from presence_actors.lab.bench.system import Running
+from presence_actors.lab.bench.systems import PHOENIX, PHOENIX_TUNED, SOCKET_IO, Running
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets]
@@ -72,7 +71,7 @@ def measured(system, generator):
 @pytest.mark.slow
 def test_socket_io_delivers_every_change_across_its_two_servers(generator):
     require("node", "npm", "redis-server")
-    assert measured(socket_io.SYSTEM, generator).versions["socket.io"].startswith("4.")
+    assert measured(SOCKET_IO, generator).versions["socket.io"].startswith("4.")
 
 
 def test_socket_io_is_left_out_with_a_redis_that_is_too_old(tmp_path, monkeypatch):
@@ -80,7 +79,7 @@ def test_socket_io_is_left_out_with_a_redis_that_is_too_old(tmp_path, monkeypatc
     redis.write_text("#!/bin/sh\necho Redis server v=6.2.14 bits=64\n")
     redis.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    outcome = measure_system(socket_io.SYSTEM, PLAN, [])
+    outcome = measure_system(SOCKET_IO, PLAN, [])
     assert outcome.status == "left out"
     assert outcome.reason == "Redis 6.2.14 has no sharded Pub/Sub; install 7 or newer"
 
@@ -93,12 +92,12 @@ def test_the_phoenix_dialect_follows_rooms_at_our_own_gateways(generator, monkey
             yield Running(ports=[urlsplit(url).port for url in urls], process_ids=[cluster.pid])
 
     monkeypatch.chdir(ROOT)
-    measured(msgspec.structs.replace(phoenix.DEFAULT, run=run), generator)
+    measured(msgspec.structs.replace(PHOENIX, run=run), generator)
 
 
 @needs_phoenix
 @pytest.mark.slow
-@pytest.mark.parametrize("system", [phoenix.DEFAULT, phoenix.TUNED], ids=lambda one: one.name)
+@pytest.mark.parametrize("system", [PHOENIX, PHOENIX_TUNED], ids=lambda one: one.name)
 def test_phoenix_delivers_every_change_across_its_two_nodes(generator, system):
     assert {"Elixir", "phoenix"} <= measured(system, generator).versions.keys()
 
@@ -106,13 +105,13 @@ def test_phoenix_delivers_every_change_across_its_two_nodes(generator, system):
 @needs_phoenix
 def test_phoenix_is_left_out_without_its_packages(tmp_path, monkeypatch):
     monkeypatch.setenv("ERL_LIBS", str(tmp_path))
-    outcome = measure_system(phoenix.DEFAULT, PLAN, [])
+    outcome = measure_system(PHOENIX, PLAN, [])
     assert outcome.status == "left out"
     assert outcome.reason.startswith("Elixir does not find the package phoenix; set ERL_LIBS")
 
 
 def test_phoenix_is_left_out_without_elixir(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
-    outcome = measure_system(phoenix.DEFAULT, PLAN, [])
+    outcome = measure_system(PHOENIX, PLAN, [])
     assert outcome.status == "left out"
     assert outcome.reason.startswith("elixir is not installed; install it, and set ERL_LIBS")

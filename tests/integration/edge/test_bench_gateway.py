@@ -7,18 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from benchmarks.gateway_rows import Aim, Row
-
 pytestmark = [pytest.mark.sockets]
-
-
-def test_a_target_applies_to_the_ratio_to_a_baseline_or_else_to_the_value() -> None:
-    """If the baseline was not measured, the target is neither met nor missed."""
-    assert Row("x", 1, 12.0, "us", "C", 10.0, Aim(1.25)).is_met is True
-    assert Row("x", 1, 13.0, "us", "C", 10.0, Aim(1.25)).is_met is False
-    assert Row("x", 1, 13.0, "us", "C", None, Aim(1.25)).is_met is None
-    assert Row("x", 1, 13.0, "ms", aim=Aim(13.0)).is_met is True
-    assert Row("x", 1, 13.0, "ms").is_met is None
 
 
 @pytest.mark.ray

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
@@ -20,6 +19,7 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
+from presence_actors.lab.clusters import Launch, running_in_children
 from presence_actors.lab.experiments.ours import cluster_config, gateway_of, processes_of, zones_of
 from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule, SiteFault
 from presence_actors.runtime.clock import SystemClock
@@ -156,42 +156,21 @@ def running_zones(
     Raises:
         PresenceError: A zone could not start.
     """
-    link_secret, token_key = secrets.token_bytes(_SECRET_BYTES), secrets.token_hex(_SECRET_BYTES)
-
-    ending = threading.Event()
-
-    def require_wanted() -> None:
-        if ending.is_set():
-            raise CancelledError
-
-    def start(config: ClusterConfig, place: Place) -> ClusterProcess:
-        with place.entered():
-            return ClusterProcess.start(
-                config,
-                state_dir=folder / config.zone,
-                link_secret=link_secret,
-                token_key=token_key.encode(),
-                environment=place.environment,
-                progress=require_wanted,
-            )
-
-    def stop(starting: Future[ClusterProcess]) -> None:
-        if starting.exception() is None:
-            starting.result().stop()
-
-    starts: list[Future[ClusterProcess]] = []
-    with ThreadPoolExecutor(2 * len(places)) as pool:
-        try:
-            for config, place in zip(_configs(schedule.layout, knobs, places), places, strict=True):
-                starts.append(pool.submit(start, config, place))
-            while pending := wait(starts, _POLL_SECONDS).not_done:
-                progress("starting Ray", 1 - len(pending) / len(starts))
-            zones = Zones(schedule, [starting.result() for starting in starts], token_key.encode())
-            zones.wait_until_linked()
-            yield zones
-        finally:
-            ending.set()
-            list(pool.map(stop, starts))
+    token_key = secrets.token_hex(_SECRET_BYTES).encode()
+    launches = [
+        Launch(config, place.environment, place.entered)
+        for config, place in zip(_configs(schedule.layout, knobs, places), places, strict=True)
+    ]
+    with running_in_children(
+        launches,
+        folder,
+        link_secret=secrets.token_bytes(_SECRET_BYTES),
+        token_key=token_key,
+        progress=lambda share: progress("starting Ray", share),
+    ) as clusters:
+        zones = Zones(schedule, clusters, token_key)
+        zones.wait_until_linked()
+        yield zones
 
 
 def _configs(layout: Layout, knobs: Knobs, places: Sequence[Place]) -> Iterator[ClusterConfig]:

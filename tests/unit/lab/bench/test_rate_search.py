@@ -2,8 +2,8 @@
 
 import pytest
 
-from presence_actors.lab.bench.errors import InvalidRun
 from presence_actors.lab.bench.plan import Plan
+from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.bench.rooms import search_highest_rate
 from tests.unit.lab.bench.samples import changes
 

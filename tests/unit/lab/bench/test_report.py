@@ -4,6 +4,7 @@ import io
 
 from rich.console import Console
 
+from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.plan import DayPlan, Plan
 from presence_actors.lab.bench.report import as_markdown, print_comparison
 from presence_actors.lab.bench.results import (
@@ -121,3 +122,11 @@ def test_the_day_comes_first_with_medians_and_ratios():
     assert "| Kill: users falsely offline, no mark | 6 | 0 |" in lines
     assert "| Kill: all back with their lists, s | never | 4 |" in lines
     assert "| CPU of the day, % of a core | 600 (1.50×) | 400 |" in lines
+
+
+def test_a_target_applies_to_the_ratio_to_a_baseline_or_else_to_the_value():
+    assert Figure("x", 1, 12.0, "us", 10.0, aim=1.25).met is True
+    assert Figure("x", 1, 13.0, "us", 10.0, aim=1.25).met is False
+    assert Figure("x", 1, 13.0, "us", 0.0, aim=1.25).met is None
+    assert Figure("x", 1, 13.0, "ms", aim=13.0).met is True
+    assert Figure("x", 1, 13.0, "ms").met is None

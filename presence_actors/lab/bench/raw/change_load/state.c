@@ -1,4 +1,4 @@
-/* Each client's copy of its room. `checksums.py` computes the same checksum from the schedule. */
+/* Each client's copy of its room. `rooms_load.py` gets the same checksum from the schedule. */
 #include "generator.h"
 
 #define FNV_OFFSET UINT64_C(0xcbf29ce484222325)

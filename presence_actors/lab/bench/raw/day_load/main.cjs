@@ -122,7 +122,7 @@ const COMMANDS = {
     tally = newTally();
   },
 
-  /** Returns what has happened since `reset`; see `Tally` in `day_load.py`. */
+  /** Returns what has happened since `reset`; see `Tally` in `day.py`. */
   async tally() {
     probe?.postMessage(0);
     return {

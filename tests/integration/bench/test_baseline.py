@@ -1,21 +1,18 @@
-"""The cluster benchmark skips what is not installed, and its load generators count correctly."""
+"""The baseline is skipped if it is not installed, and the load on it is counted correctly."""
 
 import contextlib
 import os
-import random
 import time
 
 import psutil
 import pytest
 
-from benchmarks.bench_cluster import c_generator, feasible, parse_options
-from benchmarks.load import Load
-from presence_actors.lab.bench.commands import ChangeLoad, Connect
-from presence_actors.lab.bench.errors import InvalidRun, Skipped
 from presence_actors.lab.bench.meters import Processes
-from presence_actors.lab.bench.node_redis import SYSTEM as NODE_REDIS
+from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.programs import build_c, build_node
-from presence_actors.lab.bench.rooms_load import account, random_senders, running_c_load
+from presence_actors.lab.bench.results import InvalidRun, Skipped
+from presence_actors.lab.bench.rooms_load import running_crowd
+from presence_actors.lab.bench.systems import NODE_REDIS
 
 pytestmark = [pytest.mark.sockets]
 
@@ -61,15 +58,6 @@ def test_a_hanging_npm_is_a_reason_to_skip(install, tmp_path):
         build_node("node_redis", tmp_path, timeout_s=0.1)
 
 
-def test_without_a_compiler_only_the_highest_rate_is_skipped(install, tmp_path):
-    skipped = []
-    assert c_generator(tmp_path, skipped.append) is None
-    plan, _ = parse_options([])
-    assert feasible(plan, has_c=False, skip=skipped.append).rates == (50, 200, 500)
-    assert "no C compiler" in skipped[0]
-    assert skipped[1].startswith("2,000 changes/s")
-
-
 def test_a_process_that_is_named_twice_counts_once():
     before = time.process_time()
     processes = Processes([os.getpid(), os.getpid()])
@@ -77,29 +65,22 @@ def test_a_process_that_is_named_twice_counts_once():
     assert 0 < processes.used().cpu_s <= time.process_time() - before
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("language", ["C", "Python"])
-def test_a_generator_counts_each_delivery_and_reports_a_lost_server(tmp_path, language):
+def test_the_generator_counts_each_delivery_and_reports_a_lost_server(tmp_path):
     with contextlib.ExitStack() as stack:
         try:
             baseline = stack.enter_context(NODE_REDIS.start(tmp_path))
-            load = stack.enter_context(
-                running_c_load(build_c("change_load", tmp_path))
-                if language == "C"
-                else contextlib.closing(Load())
-            )
+            generator = build_c("change_load", tmp_path)
         except Skipped as reason:
             pytest.skip(str(reason))
-        load(Connect(baseline.ports, 40, 20))
-        for seed in (1, 2):
-            senders = random_senders(40, 100, random.Random(seed))
-            result = load(ChangeLoad(500, senders))
-            found = account(senders, 500, result.latencies)
-            assert result.received == result.expected == 20 * len(set(senders))
-            assert (len(found.latencies_ms), found.merged) == (2_000, 0)
-            assert found.latencies_ms.min() > 0
+        crowd = stack.enter_context(
+            running_crowd(generator, NODE_REDIS, baseline, Plan(clients=40))
+        )
+        for _ in range(2):
+            found = crowd.change(500, 0.2)
+            assert (found.deliveries, found.merged) == (2_000, 0)
+            assert found.p50_ms > 0
 
         psutil.Process(baseline.process_ids[0]).kill()
         with pytest.raises(InvalidRun, match="the load generator failed"):
-            load(ChangeLoad(500, senders))
+            crowd.change(500, 0.2)
     assert not any(map(psutil.pid_exists, baseline.process_ids))

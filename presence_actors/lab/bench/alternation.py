@@ -1,0 +1,162 @@
+"""Lets our service and the baseline take turns in busy rooms, while both keep running.
+
+A machine's speed drifts. Sections that follow each other at once feel the same drift, so their
+ratio varies less than that of two whole runs. The load and its checks are those of `rooms.py`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Final, NamedTuple
+
+import msgspec
+
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.meters import Meter, Usage
+from presence_actors.lab.bench.plan import Plan, Turns
+from presence_actors.lab.bench.programs import allow_clients
+from presence_actors.lab.bench.results import Skipped
+from presence_actors.lab.bench.rooms_load import Crowd, build_generator, running_crowd
+from presence_actors.lab.bench.systems import System
+
+__all__ = ["alternate"]
+
+#: A longer section of idle clients shows nothing new.
+_IDLE_S_MAX: Final = 10.0
+
+
+def alternate(
+    system: System,
+    baseline: System,
+    plan: Plan,
+    turns: Turns,
+    *,
+    step: Callable[[str], None],
+    skip: Callable[[str], None],
+) -> list[Figure]:
+    """Give both systems the same sections in turns, and return the medians of the runs.
+
+    Args:
+        step: Called with the name of each section.
+        skip: Called with each part that is left out, and the reason.
+
+    Raises:
+        UsageError: This machine cannot generate the load.
+        Skipped: `system` cannot start.
+        InvalidRun: A delivery, connection or process was lost, or a state was wrong.
+    """
+    allow_clients(plan.clients, "--clients")
+    sections = _sections(plan, turns, skip)
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="presence-bench-")))
+        start = partial(_started, plan=plan, folder=folder, generator=build_generator(folder))
+        step("starting")
+        sides = [stack.enter_context(start(system))]
+        try:
+            sides.append(stack.enter_context(start(baseline)))
+        except Skipped as reason:
+            skip(f"{baseline.title}: {reason}")
+        step("warming up")
+        for side in sides:
+            side.crowd.warm_up()
+        found: list[dict[str, list[Figure]]] = [{} for _ in sides]
+        for run in range(1, turns.runs + 1):
+            for name, section in sections.items():
+                step(f"run {run} of {turns.runs}: {name}")
+                for side, figures in zip(sides, found, strict=True):
+                    for figure in section(side):
+                        figures.setdefault(f"{name}, {figure.name}", []).append(figure)
+    ours, theirs = found[0], found[1] if len(found) > 1 else {}
+    return [
+        msgspec.structs.replace(
+            runs[0],
+            name=name,
+            n=sum(one.n for one in runs),
+            value=median(one.value for one in runs),
+            baseline=median(one.value for one in theirs[name]) if name in theirs else None,
+        )
+        for name, runs in ours.items()
+    ]
+
+
+class _Side(NamedTuple):
+    """A running system with its clients."""
+
+    system: System
+    meter: Meter
+    crowd: Crowd
+    #: Runs a second instance with this interval of heartbeats.
+    again: Callable[[float], contextlib.AbstractContextManager[_Side]]
+
+
+@contextlib.contextmanager
+def _started(
+    system: System,
+    heartbeat_s: float | None = None,
+    *,
+    plan: Plan,
+    folder: Path,
+    generator: list[str],
+) -> Iterator[_Side]:
+    again = partial(_started, system, plan=plan, folder=folder, generator=generator)
+    with (
+        system.start(Path(tempfile.mkdtemp(dir=folder)), heartbeat_s=heartbeat_s) as running,
+        running_crowd(generator, system, running, plan) as crowd,
+    ):
+        yield _Side(system, Meter(running), crowd, again)
+
+
+_Section = Callable[[_Side], Iterator[Figure]]
+
+
+def _sections(plan: Plan, turns: Turns, skip: Callable[[str], None]) -> dict[str, _Section]:
+    sections: dict[str, _Section] = {}
+    if "idle" in turns.parts:
+        sections["idle"] = partial(_idle, min(plan.seconds, _IDLE_S_MAX))
+    for rate in plan.rates if "changes" in turns.parts else ():
+        if rate > plan.rate_max:
+            skip(f"{rate:,g} changes/s: {plan.clients:,} clients are too few")
+        else:
+            sections[f"{rate:,g} changes/s"] = partial(_changes, rate, plan.seconds)
+    if "heartbeats" in turns.parts:
+        interval_s = plan.clients / turns.heartbeat_rate
+        sections["heartbeat"] = partial(_heartbeats, interval_s, plan.short_s)
+    return sections
+
+
+def _at_rest(side: _Side, seconds: float) -> tuple[Usage, Usage]:
+    side.meter.start()
+    time.sleep(seconds)
+    return side.meter.used()
+
+
+def _idle(seconds: float, side: _Side) -> Iterator[Figure]:
+    used, ray = _at_rest(side, seconds)
+    yield Figure("CPU", 1, 100 * used.share, "%")
+    yield Figure("Ray's CPU", 1, 100 * ray.share, "%")
+
+
+def _changes(rate: float, seconds: float, side: _Side) -> Iterator[Figure]:
+    one = side.crowd.change(rate, seconds)
+    yield Figure("CPU per change", one.changes, one.cpu_s * 1e6 / one.changes, "us")
+    yield Figure("Ray's CPU per change", one.changes, one.ray_cpu_s * 1e6 / one.changes, "us")
+    yield Figure("p50", one.deliveries, one.p50_ms, "ms")
+    yield Figure("p99", one.deliveries, one.p99_ms, "ms")
+    yield Figure("merged", one.deliveries, 100 * one.merged / one.deliveries, "%")
+    yield Figure("the load, late by, p99", one.changes, one.load_lag_p99_ms, "ms")
+    yield Figure("the load, busy", one.changes, one.load_cpu_s / one.seconds, "cores")
+
+
+def _heartbeats(interval_s: float, seconds: float, side: _Side) -> Iterator[Figure]:
+    idle, _ = _at_rest(side, seconds)
+    # If the server starts the heartbeats, their interval is a setting of its start.
+    from_server = side.system.heartbeat.from_server
+    with side.again(interval_s) if from_server else contextlib.nullcontext(side) as beating:
+        cpu_us = beating.crowd.heartbeat_us(interval_s, idle)
+    yield Figure("CPU", 1, cpu_us, "us")

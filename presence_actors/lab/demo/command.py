@@ -1,0 +1,75 @@
+"""`presence demo`: reads the options, and runs the show."""
+
+import contextlib
+import os
+import secrets
+import sys
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from presence_actors.config import parse_duration
+from presence_actors.errors import ConfigError
+from presence_actors.lab.demo.script import PEOPLE_MAX
+
+_SEEDS: Final = 10_000
+#: More zones would overload a machine with a few cores.
+_ZONES_MAX: Final = 3
+_PLAIN_WIDTH: Final = 160
+
+
+def register(app: typer.Typer) -> None:
+    """Add the `demo` command to `app`."""
+    app.command()(demo)
+
+
+def demo(
+    *,
+    duration: Annotated[
+        str | None, typer.Option("--for", help="Duration, such as 20s. Default: until Ctrl-C.")
+    ] = None,
+    people: Annotated[int, typer.Option(min=1, max=PEOPLE_MAX, help="Number of users.")] = 36,
+    port: Annotated[
+        int, typer.Option(help="Port of the first gateway; the others use the following ports.")
+    ] = 4000,
+    zones: Annotated[
+        int, typer.Option(min=1, max=_ZONES_MAX, help="Number of clusters that form the service.")
+    ] = 2,
+    seed: Annotated[
+        int | None, typer.Option(help="The same seed repeats the same actions.")
+    ] = None,
+    table: Annotated[bool, typer.Option(help="Show a live table on a terminal.")] = True,
+    drama: Annotated[bool, typer.Option(help="Partition the zones, then kill a gateway.")] = True,
+    apart: Annotated[
+        bool, typer.Option("--apart", help="Run workers and gateways apart instead of as nodes.")
+    ] = False,
+) -> None:
+    """Start two zones and watch users join, go idle, lose their connection and reconnect."""
+    for_s: float | None = None
+    if duration is not None:
+        for_s = parse_duration("--for", duration) / 1_000
+        if for_s <= 0:
+            raise ConfigError("--for", duration, "must be greater than zero")
+    from rich.console import Console  # keeps --help fast
+
+    from presence_actors.lab.demo.show import Plan, run  # loads Ray
+
+    plan = Plan(
+        for_s=for_s,
+        people=people,
+        zones=zones,
+        port=port,
+        seed=secrets.randbelow(_SEEDS) if seed is None else seed,
+        table=table and sys.stdout.isatty(),
+        drama=drama,
+        apart=apart,
+    )
+    # The console keeps the real stdout, and other output is discarded. Otherwise Ray would print
+    # its own message about the killed gateway.
+    console = Console(file=sys.stdout, highlight=False)
+    if not console.is_terminal:
+        # A file or pipe has no width limit, so avoid truncating lines.
+        console.width = _PLAIN_WIDTH
+    with Path(os.devnull).open("w") as devnull, contextlib.redirect_stdout(devnull):
+        run(plan, console)
