@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from benchmarks.lone_gateway import Gateway, LoneGateway
-from benchmarks.runner import Context, Runner
+from benchmarks.runner import RunContext, Runner
 from presence_actors.core.commands import Hide
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub
@@ -88,7 +88,7 @@ class Hall(Gateway):
         return cpu, self.machine.inspect().deliveries_out - before.deliveries_out
 
 
-def blocks(context: Context) -> Iterator[Figure]:
+def blocks(context: RunContext) -> Iterator[Figure]:
     """Give two gateways the same changes, in turns. One has blocks."""
     members, seconds, runs = (1_000, 0.5, 1) if context.options.quick else (10_000, 2.0, 10)
     with LoneGateway(Hall) as blocking, LoneGateway(Hall) as plain:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import uvloop
 
-from benchmarks.runner import Context, Runner
+from benchmarks.runner import RunContext, Runner
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
@@ -233,7 +233,7 @@ def run_command(command: str, states: Path) -> None:
 
 
 async def observe(
-    context: Context, urls: list[str], states: Path, keys: dict[str, bytes]
+    context: RunContext, urls: list[str], states: Path, keys: dict[str, bytes]
 ) -> tuple[list[Step], int]:
     """Run the commands under load. Return the steps, and how many clients end with a wrong view."""
     commands, steps = _NODES if context.options.nodes else _APART, []
@@ -271,7 +271,7 @@ def total_of(steps: list[Step]) -> Step:
     return Step("(whole run)", sum(step.seconds for step in steps), observed)
 
 
-def changes(context: Context) -> Iterator[Figure]:
+def changes(context: RunContext) -> Iterator[Figure]:
     """Measure each command and the whole run. Then fail after a false event or a wrong view."""
     keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
     form = {"nodes": 2} if context.options.nodes else {"workers": 2, "gateways": 2}

@@ -17,7 +17,7 @@ import numpy as np
 from benchmarks.crowd import Crowd, Done
 from benchmarks.lone_gateway import LoneGateway
 from benchmarks.own_process import OwnProcess
-from benchmarks.runner import Context, Runner
+from benchmarks.runner import RunContext, Runner
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.meters import Processes
 from presence_actors.lab.bench.programs import build_c, build_node, child_process, wait_for_line
@@ -58,7 +58,7 @@ _QUICK: Final = Sizes(
 )
 
 
-def _sizes(context: Context) -> Sizes:
+def _sizes(context: RunContext) -> Sizes:
     return _QUICK if context.options.quick else Sizes()
 
 
@@ -95,7 +95,7 @@ def _crowd() -> OwnProcess:
     return OwnProcess(Crowd, "crowd")
 
 
-def _each_server(context: Context) -> Iterator[tuple[str, LoneGateway | _RawServer, OwnProcess]]:
+def _each_server(context: RunContext) -> Iterator[tuple[str, LoneGateway | _RawServer, OwnProcess]]:
     """Run the gateway and then each baseline, with a new crowd."""
     with _crowd() as clients, LoneGateway() as gateway:
         yield _OURS, gateway, clients
@@ -128,7 +128,7 @@ def _p99_ms(done: Done) -> float:
 # --- sections with a baseline -------------------------------------------------------------------
 
 
-def fan_out(context: Context) -> Iterator[Figure]:
+def fan_out(context: RunContext) -> Iterator[Figure]:
     """Measure delivering one change to all subscribers of a room, and ten in one tick."""
     count, rounds = _sizes(context).subscribers, _sizes(context).rounds
     each, tenfold, size = {}, [], 0
@@ -161,7 +161,7 @@ def fan_out(context: Context) -> Iterator[Figure]:
     yield Figure(name, _AUTHORS * n, median(tenfold), "us", each[_OURS], "one per frame", 0.15)
 
 
-def heartbeats(context: Context) -> Iterator[Figure]:
+def heartbeats(context: RunContext) -> Iterator[Figure]:
     """Measure bursts of heartbeats from all clients, without and with replies."""
     sizes = _sizes(context)
 
@@ -199,7 +199,7 @@ def heartbeats(context: Context) -> Iterator[Figure]:
     yield Figure(name, n, at[count], "us", at[sizes.few], f"{sizes.few:,} clients", 1.4)
 
 
-def connections(context: Context) -> Iterator[Figure]:
+def connections(context: RunContext) -> Iterator[Figure]:
     """Measure the cost of accepting a connection, of keeping an idle one, and of a drain."""
     accept, memory_kb = {}, {}
     for name, server, clients in _each_server(context):
@@ -236,7 +236,7 @@ def connections(context: Context) -> Iterator[Figure]:
 # --- sections without one -----------------------------------------------------------------------
 
 
-def fleet(context: Context) -> Iterator[Figure]:
+def fleet(context: RunContext) -> Iterator[Figure]:
     """Measure the memory of three gateways on one machine, with one session per connection."""
     count = _sizes(context).fleet
     with contextlib.ExitStack() as stack:
@@ -249,7 +249,7 @@ def fleet(context: Context) -> Iterator[Figure]:
     yield Figure(name, count, memory / 1e6, "MB", aim=600)
 
 
-def storm(context: Context) -> Iterator[Figure]:
+def storm(context: RunContext) -> Iterator[Figure]:
     """Measure all clients connecting at once, then reconnecting at once after a disconnect."""
     count = _sizes(context).storm
     with _crowd() as clients, _crowd() as bystanders, LoneGateway() as gateway:
@@ -268,7 +268,7 @@ def storm(context: Context) -> Iterator[Figure]:
     yield Figure(name, len(busy.latencies_ms), _p99_ms(busy), "ms", _p99_ms(calm), "no storm", 2)
 
 
-def slow_reader(context: Context) -> Iterator[Figure]:
+def slow_reader(context: RunContext) -> Iterator[Figure]:
     """Measure the buffers of a client that stops reading a busy room while others keep up."""
     seconds = _sizes(context).seconds
     with _crowd() as clients, LoneGateway() as gateway:
@@ -284,7 +284,7 @@ def slow_reader(context: Context) -> Iterator[Figure]:
         yield Figure("stalled client, throttling steps", 1, gateway("throttling_steps"), "")
 
 
-def slices(context: Context) -> Iterator[Figure]:
+def slices(context: RunContext) -> Iterator[Figure]:
     """Measure how long a fan-out to a large room blocks the event loop."""
     count = _sizes(context).storm
     with _crowd() as clients, LoneGateway() as gateway:
@@ -296,7 +296,7 @@ def slices(context: Context) -> Iterator[Figure]:
         yield Figure(f"loop blocked by a fan-out to {count:,}", 1, gateway.finish(), "ms", aim=10)
 
 
-def joins(_context: Context) -> Iterator[Figure]:
+def joins(_context: RunContext) -> Iterator[Figure]:
     """Measure 300 users joining and watching one room at once."""
     with _crowd() as clients, LoneGateway() as gateway:
         clients("open", port=gateway.port, count=300, topic=_ROOM)
@@ -306,7 +306,7 @@ def joins(_context: Context) -> Iterator[Figure]:
     yield Figure("300 join at once, all in sync", 300, done.seconds, "s", aim=1.5)
 
 
-def huge_room(context: Context) -> Iterator[Figure]:
+def huge_room(context: RunContext) -> Iterator[Figure]:
     """Measure a large room of users without sockets, watched by 100 clients."""
     people, churn_s = _sizes(context).people, _sizes(context).churn_s
     with _crowd() as clients, LoneGateway() as gateway:

@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 
 from benchmarks.plan_trials import CALIBRATION, CHECKS, Run, Sample, measure
-from benchmarks.runner import Context, Runner
+from benchmarks.runner import RunContext, Runner
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
@@ -145,7 +145,7 @@ def _write(path: Path, value: msgspec.Struct) -> None:
     print(f"wrote {path}")
 
 
-def calibration(context: Context) -> Iterator[Figure]:
+def calibration(context: RunContext) -> Iterator[Figure]:
     """Write the costs, and yield each prediction beside its measurement. Fail if one misses."""
     path = context.options.costs
     if path is not None and (path.is_dir() or not os.access(path.parent, os.W_OK)):

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from benchmarks.runner import Context, Runner, cpu_ns
+from benchmarks.runner import RunContext, Runner, cpu_ns
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.instants import Instant
@@ -206,7 +206,7 @@ def profile(prefix: str, shape: Shape, *, span_ms: int) -> Iterator[Figure]:
     pstats.Stats(profiler).sort_stats("tottime").print_stats(35)
 
 
-def worlds(context: Context) -> Iterator[Figure]:
+def worlds(context: RunContext) -> Iterator[Figure]:
     """Measure or profile each world."""
     quick = context.options.quick
     for prefix, shape in (("", BIG), ("idle_", IDLE), ("small_", SMALL)):

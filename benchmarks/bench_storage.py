@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from benchmarks.runner import Context, Runner
+from benchmarks.runner import RunContext, Runner
 from crdt import Origin, Row, Stamp, VersionVector, pack_epoch
 from crdt.hlc import pack_stamp
 from presence_actors.actors.backup import read_backup, restore
@@ -70,7 +70,7 @@ class Sizes(msgspec.Struct, frozen=True):
 QUICK: Final = Sizes(users=2_000, users_at_start=20_000, seconds=1.0, runs=1, starts=1)
 
 
-def cpu(context: Context) -> list[Figure]:
+def cpu(context: RunContext) -> list[Figure]:
     """Give two clusters the same users and the same load, in turns. One has no storage."""
     sizes, folder = QUICK if context.options.quick else Sizes(), context.folder
     generator = build_c("change_load", folder)
@@ -120,7 +120,7 @@ def _cpu_share(crowd: Crowd, urls: list[str], sizes: Sizes, run: int) -> float:
     return asyncio.run(load())
 
 
-def start(context: Context) -> list[Figure]:
+def start(context: RunContext) -> list[Figure]:
     """Start a cluster without records, then with many, then with other numbers of everything."""
     sizes, folder = QUICK if context.options.quick else Sizes(), context.folder
     users, data, plain = sizes.users_at_start, folder / "data", folder / "plain"

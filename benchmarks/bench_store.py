@@ -20,7 +20,7 @@ from typing import Any
 
 import numpy as np
 
-from benchmarks.runner import Context, Runner, cpu_ns
+from benchmarks.runner import RunContext, Runner, cpu_ns
 from benchmarks.store_load import (
     EPOCH,
     HOLDERS,
@@ -312,7 +312,7 @@ class Bench:
             index.insert(keys.take(rows, axis=0), rows)
         self.note("index_after_turnovers", median(look_up, 31), "ns/row", fresh)
 
-    def run(self, context: Context) -> list[Figure]:
+    def run(self, context: RunContext) -> list[Figure]:
         """Run all measurements."""
         steps = [
             self.bootstrap,
@@ -346,14 +346,14 @@ def memory(kind: str, entries: int) -> float:
     return float(done.stdout)
 
 
-def _sizes(context: Context) -> Sequence[int]:
+def _sizes(context: RunContext) -> Sequence[int]:
     sizes: Sequence[int] = context.options.entries or (QUICK if context.options.quick else FULL)
     if min(sizes) < BATCH:
         raise UsageError(f"--entries must be at least {BATCH:,}, the size of one batch")
     return sizes
 
 
-def ours_and_dict(context: Context) -> Iterator[Figure]:
+def ours_and_dict(context: RunContext) -> Iterator[Figure]:
     """Measure our map and the dict at each size."""
     for size in _sizes(context):
         yield from Bench(size).run(context)
@@ -370,7 +370,7 @@ def _installed(name: str) -> Any:  # noqa: ANN401  # optional, so without types
     return importlib.import_module(name)
 
 
-def loro(context: Context) -> Iterator[Figure]:
+def loro(context: RunContext) -> Iterator[Figure]:
     """Measure applying 10,000 newer rows to an `EphemeralStore`."""
     entries = min(OTHERS_MAX, max(_sizes(context)))
     new_store = partial(_installed("loro").EphemeralStore, 1 << 40)
@@ -387,7 +387,7 @@ def loro(context: Context) -> Iterator[Figure]:
         yield Figure("loro_bytes_per_entry", entries, memory("loro", entries), "B")
 
 
-def pycrdt(context: Context) -> Iterator[Figure]:
+def pycrdt(context: RunContext) -> Iterator[Figure]:
     """Measure applying one user's new state to an `Awareness`, over 2,000 updates."""
     library, entries = _installed("pycrdt"), min(OTHERS_MAX, max(_sizes(context)))
     source, target, blobs = library.Awareness(library.Doc()), library.Awareness(library.Doc()), []
@@ -398,7 +398,7 @@ def pycrdt(context: Context) -> Iterator[Figure]:
     yield Figure("pycrdt_apply_one", entries, spent / len(blobs), "ns/row")
 
 
-def redis(context: Context) -> Iterator[Figure]:
+def redis(context: RunContext) -> Iterator[Figure]:
     """Measure the server's CPU time per pipelined EXPIRE, on 10,000 of its keys."""
     entries = min(OTHERS_MAX, max(_sizes(context)))
     with (

@@ -19,10 +19,10 @@ from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.figures import Figure, grid_of, json_of
 from presence_actors.lab.bench.results import InvalidRun, Skipped
 
-__all__ = ["Context", "Runner", "cpu_ns"]
+__all__ = ["RunContext", "Runner", "cpu_ns"]
 
 
-class Context(NamedTuple):
+class RunContext(NamedTuple):
     """What the runner gives to a section."""
 
     options: argparse.Namespace
@@ -33,7 +33,7 @@ class Context(NamedTuple):
 
 
 #: Raises `Skipped` if it cannot run on this machine, and `InvalidRun` to fail the benchmark.
-Section = Callable[[Context], Iterable[Figure]]
+Section = Callable[[RunContext], Iterable[Figure]]
 
 
 class Runner(argparse.ArgumentParser):
@@ -74,7 +74,7 @@ class Runner(argparse.ArgumentParser):
                 for section in sections:
                     step(section.__name__)
                     try:
-                        figures.extend(section(Context(options, Path(folder), step)))
+                        figures.extend(section(RunContext(options, Path(folder), step)))
                     except Skipped as reason:
                         print(f"skipping {section.__name__}: {reason}")
         except (InvalidRun, PresenceError) as error:
