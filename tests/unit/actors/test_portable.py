@@ -16,6 +16,10 @@ from presence_actors.actors.directory import (
     WorkerEntry,
     cluster_changed,
 )
+from presence_actors.actors.node import NodeActor
+from presence_actors.actors.seats.gateway import HostedGateway
+from presence_actors.actors.seats.worker import HostedWorker
+from presence_actors.actors.supervisor import SupervisorActor
 from presence_actors.config import Knobs
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.replica.worker import WorkerMachine
@@ -47,17 +51,17 @@ SHARED_NAMES = {
 }
 #: {class: the methods that another release unpickles or calls}
 SHARED_METHODS = {
-    "actors.node:NodeActor": """
+    NodeActor: """
         _descriptions ask describe directory save_and_close set_directory settings stop
         wait_for_change""",
-    "actors.supervisor:SupervisorActor": """
+    SupervisorActor: """
         _actors_at _ask _call _carry_out _check_actor _clear_machines _end _fetch_file
         _find_or_create _plan _poll _publish_directory _recover _require_faults _send_directory
         _take_over _wait_for_change _wait_for_first_round _watch _watch_machines describe directory
         heal inject overview process_id remove_machine restore_zone retire_zone set_faults settings
         stop""",
-    "actors.seats.gateway:HostedGateway": "describe drain end_drain inspect sample_links",
-    "actors.seats.worker:HostedWorker": """
+    HostedGateway: "describe drain end_drain inspect sample_links",
+    HostedWorker: """
         ask_zone describe export inspect open_shards read_arrived_files report restore
         sample_links""",
 }
@@ -98,4 +102,4 @@ def test_what_other_releases_name_stays_in_place() -> None:
         for name in names.split():
             assert pkgutil.resolve_name(f"{module}:{name}").__module__ == module, name
     for kind, methods in SHARED_METHODS.items():
-        assert {*methods.split()} <= {*dir(pkgutil.resolve_name(f"presence_actors.{kind}"))}
+        assert {*methods.split()} <= {*dir(kind)}
