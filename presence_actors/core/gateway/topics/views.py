@@ -75,7 +75,8 @@ def blocks_in(records: Iterable[Row]) -> Blocks:
 
 _USER: Final = "user:"
 #: Shared by all views that have no row, and never written.
-NO_ROWS: Final[tuple[dict[Key, Row], dict[Key, Row]]] = ({}, {})
+#: The type has no fixed length, because mypyc would copy such a tuple and lose its identity.
+NO_ROWS: Final[tuple[dict[Key, Row], ...]] = ({}, {})
 #: A status without any detail, as most are, needs no frame.
 Status = StatusFrame | UserStatus
 
@@ -94,7 +95,7 @@ class TopicView:
         self.topic = topic
         self.shard = shard
         #: Per map, the newest row of each key, including tombstones.
-        self.rows = NO_ROWS
+        self.rows: tuple[dict[Key, Row], ...] = NO_ROWS
         #: Set when a replica has sent the whole topic; cleared if it must be requested again.
         self.loaded = False
         #: The number of connections, sessions, queries and commands that need the topic.
