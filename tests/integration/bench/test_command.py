@@ -17,7 +17,7 @@ from tests.project_files import ROOT
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 TINY = """
-from presence_actors.bench import plan
+from presence_actors.lab.bench import plan
 from presence_actors.cli import main
 plan.QUICK = plan.Plan(
     clients=40, rates=(40.0, 2000.0), seconds=0.2, short_s=0.5, silent=False,

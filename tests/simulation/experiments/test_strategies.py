@@ -239,9 +239,9 @@ def test_ttl_reads_the_store_once_although_it_repeats_the_request_on_a_slow_link
 
 def test_a_history_does_not_depend_on_the_hash_seed():
     program = """if True:
-        from presence_actors.experiments.definition import Experiment
-        from presence_actors.experiments.strategies import variants
-        from presence_actors.experiments.workload import draw_schedule
+        from presence_actors.lab.experiments.definition import Experiment
+        from presence_actors.lab.experiments.strategies import variants
+        from presence_actors.lab.experiments.workload import draw_schedule
         experiment = Experiment(topology="islands", users=40, skew_ms=1000, ttl_ms=(30_000,))
         schedule = draw_schedule(experiment, seed=7)
         for variant in variants(experiment):
