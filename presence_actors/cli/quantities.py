@@ -33,10 +33,10 @@ __all__ = [
     "unit_warning",
 ]
 
+_DIGITS: Final = r"\d+(?:_\d+)*"
 #: A comma only groups thousands. Otherwise 0,2 would be read as 2.
-_NUMBER: Final = (
-    r"\+?((?:[1-9][0-9]*(?:[,_ ][0-9]{3})+|[0-9]+)(?:\.[0-9]*)?|\.[0-9]+)(e[+-]?[0-9]{1,2})?"
-)
+_WHOLE: Final = rf"(?!0)\d+(?:[,_ ]\d{{3}})+|{_DIGITS}"
+_NUMBER: Final = rf"\+?((?:{_WHOLE})(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(e[+-]?0*\d{{1,2}})?"
 _COUNTS: Final = {
     "": 1,
     **dict.fromkeys(("k", "thousand"), 1e3),
@@ -200,7 +200,7 @@ def parse_end(option: str, text: str, now_ms: int) -> int:
 
 
 def _scaled(name: str, text: str, units: dict[str, float], expected: str) -> float:
-    match = re.fullmatch(rf"{_NUMBER} *(\S*)", text.strip().lower())
+    match = re.fullmatch(rf"{_NUMBER}\s*(\S*)", text.strip().lower())
     if match is None or match[3] not in units:
         raise ConfigError(name, text, f"must be {expected}")
     # In binary arithmetic, 35% would not be 0.35.

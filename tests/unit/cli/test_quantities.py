@@ -76,3 +76,10 @@ def test_a_bare_number_is_a_percentage_only_on_request():
     assert [parse_share("s", text, bare_percent=True) for text in ("35", "1")] == [0.35, 0.01]
     with pytest.raises(ConfigError, match="from 0 to 100%"):
         parse_share("s", "35")
+
+
+@pytest.mark.parametrize(
+    "text", ["5\N{NO-BREAK SPACE}%", "\N{FULLWIDTH DIGIT FIVE}%", "0.050_0", "5e-002"]
+)
+def test_a_share_may_be_spelled_like_a_float(text):
+    assert parse_share("s", text) == 0.05
