@@ -15,7 +15,7 @@ from benchmarks.runner import RunContext, Runner
 from presence_actors.core.commands import Hide
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub
-from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE
+from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.lab.bench.figures import Figure

@@ -22,7 +22,7 @@ from benchmarks.runner import RunContext, Runner
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import BeatAck, Worker

@@ -23,7 +23,7 @@ from presence_actors.actors.directory import (
     Seat,
     WorkerEntry,
 )
-from presence_actors.actors.seats.process import Process
+from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.effects import Send, WorkerEffect
@@ -32,7 +32,8 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Hello, Identity, Patch, Set
-from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenVerifier
+from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE
+from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.connection import Conn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
@@ -62,10 +63,10 @@ def _settings() -> Settings:
     return Settings(config=config, link_secret=Secret(b"the secret of a benchmark"))
 
 
-def _process_at(role: str) -> Process:
+def _process_at(role: str) -> SeatRuntime:
     """Return a new `Process` for the only seat with this role."""
     seat = Seat("a", "worker" if role == "worker" else "gateway", 0)
-    return Process(seat=seat, settings=_settings(), ray_node="here", link_host=_HOST)
+    return SeatRuntime(seat=seat, settings=_settings(), ray_node="here", link_host=_HOST)
 
 
 def _directory_of(worker: Description, gateway: Description, *, version: int) -> Directory:

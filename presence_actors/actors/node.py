@@ -25,7 +25,7 @@ from presence_actors.actors.ray.context import (
     token_file,
 )
 from presence_actors.actors.seats.gateway import HostedGateway
-from presence_actors.actors.seats.process import Process, exit_on_failure
+from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
 from presence_actors.runtime.gc_tuning import collect_in_slices
@@ -144,7 +144,7 @@ def _host(
     ticker = Ticker(settings.config.knobs)
     own_worker = next((seat.node_name for seat in seats if seat.role == "worker"), None)
     for seat in seats:
-        process = Process(
+        process = SeatRuntime(
             seat=seat, settings=settings, ray_node=ray_node(), link_host=link_host(settings.config)
         )
         for other in hosted.values():

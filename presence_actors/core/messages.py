@@ -317,7 +317,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: The synced shards.
     ready: list[ShardId]
     lags: dict[ZoneId, _Number | None] = {}
-    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.upstream.failover`.
+    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.upstream.upstreams`.
     beat_sent: _Instant = Instant(0)
     wall: _Wall | None = None
     #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of

@@ -2,7 +2,8 @@
 
 To add a route, write a function of a `Call` in `http/commands.py` or `http/queries.py`, and give it
 an `ApiRoute` in `_TABLE`. Then add a valid request to `tests/integration/edge/test_openapi.py`,
-which provokes each of the route's answers.
+which provokes each of the route's answers. A new kind of query or command also needs its half in
+the machine, `core/gateway/http`.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from aiohttp import http_exceptions, web
 
 from presence_actors.config import SocketLibrary
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback, is_loopback_host
-from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.calls import Api, AskSeats
 from presence_actors.edge.http.commands import new_beat_rates

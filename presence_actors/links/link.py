@@ -38,19 +38,16 @@ from presence_actors.links.handshake import (
 
 __all__ = [
     "HELLO",
-    "PROTOCOL",
     "TLS_HANDSHAKE",
     "FrameArrived",
     "FrameReader",
     "LinkClosed",
     "LinkEffect",
-    "LinkIdentity",
     "LinkLimits",
     "LinkMachine",
     "LinkOpened",
     "LinkPeer",
     "LinkState",
-    "Side",
     "WriteBytes",
     "frame",
 ]

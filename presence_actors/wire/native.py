@@ -5,7 +5,7 @@ checks that need only the frame: its structure, its values and the limits in `co
 gateway machine makes the checks that need the session, such as room membership and rate limits.
 `wire.native_msgpack` encodes the same frames in MessagePack.
 
-Gateways use `decode_client` and `encode_server`; clients use `encode_client` and `decode_server`.
+Gateways use `NativeAdapter`; clients use `encode_client` and `decode_server`.
 Unknown fields are ignored in both directions, so that either side may be older. docs/protocol.md
 describes every frame.
 """

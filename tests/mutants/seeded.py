@@ -314,17 +314,17 @@ MUTANTS: Final = (
     ),
     Mutant(
         "send an intent to a replica that is about to sync",
-        "presence_actors/core/gateway/upstream/failover.py",
+        "presence_actors/core/gateway/upstream/upstreams.py",
         "holds_intents=is_young and not is_synced",
         "holds_intents=False",
         "tests/unit/core/gateway/upstream/test_shared_stream.py",
     ),
     Mutant(
         "attach again on every beat while the own worker is not synced",
-        "presence_actors/core/gateway/upstream/failover.py",
+        "presence_actors/core/gateway/upstream/upstreams.py",
         "is_better = not is_synced or best == self._own_worker",
         "is_better = True",
-        "tests/unit/core/gateway/upstream/test_failover.py",
+        "tests/unit/core/gateway/upstream/test_upstreams.py",
         "own_worker",
     ),
     Mutant(
@@ -414,7 +414,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "treat clients as gone while they reconnect after a restart",
-        "presence_actors/core/gateway/upstream/failover.py",
+        "presence_actors/core/gateway/upstream/upstreams.py",
         "return began > max(",
         "return False and began > max(",
         "tests/simulation/test_whole_restarts.py",
@@ -549,7 +549,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "ignore that another gateway turns clients away",
-        "presence_actors/core/gateway/upstream/failover.py",
+        "presence_actors/core/gateway/upstream/upstreams.py",
         "self.awaited.note(message.awaits_ms, now.instant)",
         "pass",
         "tests/simulation/test_overload.py",

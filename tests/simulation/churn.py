@@ -20,7 +20,7 @@ from typing import Final
 from crdt import Stamp, pack_stamp
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import LeaveHappened, StatusHappened
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -28,7 +28,6 @@ from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session import Phase
 from presence_actors.core.session.presence_state import REASON_UNKNOWN
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import (
     Bye,
     Intent,

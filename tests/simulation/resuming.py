@@ -39,7 +39,7 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
 )
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -47,7 +47,7 @@ from presence_actors.core.session import Phase
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import IntentStatus, decode_entry
+from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Intent, KeyRange, Patch, Set, Sub, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of

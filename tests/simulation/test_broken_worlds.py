@@ -15,6 +15,7 @@ import pytest
 from crdt import Origin, Row, Stamp, pack_epoch
 from crdt.hlc import pack_stamp
 from presence_actors.core.effects import JoinHappened
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway.sessions import intents
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
@@ -28,7 +29,6 @@ from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
-from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import is_worker

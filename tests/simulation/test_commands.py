@@ -11,11 +11,11 @@ import pytest
 
 from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import CommandResult, SessionEnded
+from presence_actors.core.entries import Meta
 from presence_actors.core.events import ActRequested, DrainRequested
 from presence_actors.core.ids import Namespace, RequestId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
-from presence_actors.core.values import Meta
 from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World

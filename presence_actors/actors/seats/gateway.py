@@ -11,12 +11,7 @@ from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
 from presence_actors.actors.local.addresses import bracketed
 from presence_actors.actors.ray.context import public_host
-from presence_actors.actors.seats.process import (
-    SEATS_SECONDS,
-    HostedSeat,
-    Process,
-    end_process,
-)
+from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime, end_process
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
@@ -39,7 +34,7 @@ class HostedGateway(HostedSeat):
 
     def __init__(
         self,
-        process: Process,
+        process: SeatRuntime,
         seat: Seat,
         settings: Settings,
         ticker: Ticker,

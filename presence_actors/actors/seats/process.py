@@ -3,8 +3,8 @@
 The path of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
 frame -> link hub. Ray is not on this path, and this module does not import Ray.
 
-The two seats of a node have a `Process` each. Between them there is no link and no frame: `Send`
-becomes `MessagesReceived` with the same objects.
+The two seats of a node have a `SeatRuntime` each. Between them there is no link and no frame:
+`Send` becomes `MessagesReceived` with the same objects.
 """
 
 import asyncio
@@ -86,7 +86,7 @@ class Host(Protocol):
         ...
 
 
-class Process:
+class SeatRuntime:
     """Runs one incarnation at a seat: everything that the seat needs besides its machine.
 
     `node` is the id of this incarnation and `born` its start time. Create the machine with both,
@@ -145,7 +145,7 @@ class Process:
         #: Workers of other zones that the machine has requested links to.
         self._remote_targets: dict[str, tuple[str, int]] = {}
         #: {name: the other seat of this node}; empty if workers and gateways are apart.
-        self._paired: dict[str, Process] = {}
+        self._paired: dict[str, SeatRuntime] = {}
         self._actor = actor_of(config, seat)
         self._directory = Directory()
         self._link_address: tuple[str, int] | None = None
@@ -177,7 +177,7 @@ class Process:
         self._host = host
         self._inspect = inspect
 
-    def pair_with(self, other: "Process") -> None:
+    def pair_with(self, other: "SeatRuntime") -> None:
         """Send to another seat of this event loop by reference, without a link. Pair both ways."""
         self._paired[name_of(other.node)] = other
 
@@ -380,7 +380,7 @@ class HostedSeat:
     Other releases call the public methods by name, also those of the subclasses.
     """
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: SeatRuntime) -> None:
         self.process = process
 
     def serve_inquiries(self, machine: Reporter, state: Callable[[], SeatState]) -> None:

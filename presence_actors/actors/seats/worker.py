@@ -8,12 +8,7 @@ import msgspec
 
 from crdt import KeyHasher, Row
 from presence_actors.actors.directory import Description, Directory, Inspection
-from presence_actors.actors.seats.process import (
-    SEATS_SECONDS,
-    HostedSeat,
-    Process,
-    end_process,
-)
+from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime, end_process
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import (
     SEAT_SUBJECT,
@@ -64,7 +59,7 @@ class HostedWorker(HostedSeat):
     """Hosts a `WorkerMachine`. With `first`, the worker has no earlier state to recover."""
 
     def __init__(
-        self, process: Process, settings: Settings, ticker: Ticker, *, first: bool
+        self, process: SeatRuntime, settings: Settings, ticker: Ticker, *, first: bool
     ) -> None:
         super().__init__(process)
         config = settings.config

@@ -26,9 +26,9 @@ from presence_actors.client import (
     Update,
     View,
 )
+from presence_actors.core.entries import Meta
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
-from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import Entry
 
 __all__ = [

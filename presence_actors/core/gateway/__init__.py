@@ -15,7 +15,7 @@ A change goes out to a replica, and comes back like a change of any other gatewa
 
 1. A `set` reaches `_on_set` in `clients.requests`, and a login `on_hello` in `clients.admission`.
 2. `set_entry` in `sessions.registry` makes a row in the room, or in the user's own topic. The rows
-   of a new session wait for the user's intent, until `_announce`.
+   of a new session wait for the user's intent, until `_release_entries`.
 3. `ShardQueue` in `upstream.shard` keeps the row, and the machine's `_tick` sends it.
 4. The row returns to `_on_changed` in `machine`, and `merge` in `topics.subscriptions` stores it.
 5. On a tick, `publish` there sends a room's diff (`take_diff` in `topics.rooms`), or a user's

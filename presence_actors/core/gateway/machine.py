@@ -448,7 +448,7 @@ class GatewayMachine:
         return outgoing
 
     def _publish(self) -> None:
-        """Send the frames of the topics that are due, and then the marks of event streams."""
+        """Send the frames of the topics that are due, and then the cursors of event streams."""
         frames, connections = self._gateway.subscriptions.publish(), self._connections
         connections.doubts.deliver(frames)
         for stream in connections.stream_cursors.take_due(frames):

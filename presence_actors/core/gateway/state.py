@@ -10,8 +10,8 @@ from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import SessionTable
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import PendingAcks
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.shared.lease import StallGuard

@@ -20,6 +20,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from crdt import REMOVED, Key, Row
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import attachment_of, is_same_resume
 from presence_actors.core.ids import NodeId, is_newer, zone_of
 from presence_actors.core.instants import WallMs
@@ -35,7 +36,6 @@ from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.values import (
     FOR_ALL,
     EndValue,
-    IntentStatus,
     LeaveReason,
     decode_end,
     decode_entry,

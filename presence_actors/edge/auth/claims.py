@@ -24,7 +24,6 @@ __all__ = [
     "DEFAULT_NAMESPACE",
     "LIFETIME_RULE",
     "NAMESPACE_RULE",
-    "PERMIT_AUDIENCE",
     "Claims",
     "TokenRefused",
     "is_namespace",

@@ -16,12 +16,12 @@ from presence_actors.edge.auth.claims import (
     DEFAULT_NAMESPACE,
     LIFETIME_RULE,
     NAMESPACE_RULE,
-    PERMIT_AUDIENCE,
     is_namespace,
     permission_claims,
 )
 from presence_actors.edge.auth.keys import signing_key
 from presence_actors.errors import UsageError
+from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [

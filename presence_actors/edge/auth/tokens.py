@@ -30,7 +30,6 @@ from presence_actors.edge.auth.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
     NAMESPACE_RULE,
-    PERMIT_AUDIENCE,
     Claims,
     TokenRefused,
     is_namespace,
@@ -38,7 +37,6 @@ from presence_actors.edge.auth.claims import (
 )
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.edge.auth.keys import (
-    KEY_BYTES_MIN,
     PUBLIC_ALGORITHMS,
     SECRET_ALGORITHM,
     Key,
@@ -49,26 +47,16 @@ from presence_actors.edge.auth.minting import (
     OPEN_SERVER_PREFIX,
     PERMIT_CHARACTERS_MAX,
     TOKEN_CHARACTERS_MAX,
-    mint,
-    mint_permit,
 )
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock
+from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
-    "AUDIENCE",
-    "DEFAULT_NAMESPACE",
-    "KEY_BYTES_MIN",
-    "OPEN_PREFIX",
-    "OPEN_SERVER_PREFIX",
     "PERMITS_PER_SECOND_MAX",
-    "PERMIT_AUDIENCE",
     "PermitGate",
-    "TokenRefused",
     "TokenVerifier",
-    "mint",
-    "mint_permit",
 ]
 
 #: The claims that say whether `email` is verified: that of OpenID Connect, and that of Entra ID.

@@ -227,7 +227,7 @@ class Client:
         self.dirty = False
 
     @property
-    def shared(self) -> Adapter:
+    def codec(self) -> Adapter:
         """The adapter of a connection without a dialog."""
         if self.adapter is None:
             raise TypeError("a connection with a dialog has no adapter")

@@ -166,7 +166,7 @@ class Delivery:
         if client.dialog is not None:
             self._apply_turn(client, client.dialog.on_message(message))
         else:
-            adapter = client.shared
+            adapter = client.codec
             self.buffer(client, adapter.encode(message), binary=adapter.binary)
 
     def write_turn(self, client: Client, turn: Turn) -> None:

@@ -62,7 +62,8 @@ from presence_actors.core.vocabulary import (
     ShowPermit,
     Sub,
 )
-from presence_actors.edge.auth.tokens import PermitGate, TokenRefused, TokenVerifier
+from presence_actors.edge.auth.claims import TokenRefused
+from presence_actors.edge.auth.tokens import PermitGate, TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.admission import AdmissionGate, Lane, Load
 from presence_actors.edge.driver.arrivals import FairQueue, UnauthenticatedClients
@@ -85,7 +86,7 @@ __all__ = ["GatewayDriver"]
 _GATHER_SECONDS: Final = 0.5
 
 
-class GatewayState(Protocol):
+class GatewaySummary(Protocol):
     """The result of `inspect`: a Struct with at least this field."""
 
     @property
@@ -97,7 +98,7 @@ class GatewayState(Protocol):
 class GatewayLike(Machine[GatewayEvent, GatewayEffect], Load, Protocol):
     """The part of the gateway machine that the edge uses."""
 
-    def inspect(self) -> GatewayState:
+    def inspect(self) -> GatewaySummary:
         """Return a summary of the machine's state, for operators."""
         ...
 
@@ -201,7 +202,7 @@ class GatewayDriver:
         """Return a verifier for the permits of one connection."""
         return PermitGate(self.verifier, self._clock)
 
-    def inspect(self) -> GatewayState:
+    def inspect(self) -> GatewaySummary:
         """Return a summary of the machine's state."""
         return self._machine.inspect()
 
@@ -403,7 +404,7 @@ class GatewayDriver:
             if client.dialog is not None:
                 self._apply_turn(client, client.dialog.receive(frame), from_client=True)
                 return
-            message = client.shared.decode(frame)
+            message = client.codec.decode(frame)
         except FrameRefused as refused:
             self._refuse(client, refused)
             return
@@ -463,7 +464,7 @@ class GatewayDriver:
         client.awaits_admission = True
         self.admission.enter(
             Lane.RESUMING if hello.session else Lane.NEW,
-            partial(self._welcome, client, identity, hello),
+            partial(self._admit, client, identity, hello),
             partial(self._refuse_admission, client),
         )
 
@@ -476,11 +477,11 @@ class GatewayDriver:
         self._delivery.write(client, err)
         self._disconnect(client, CloseCode.TOO_MANY, reason)
 
-    def _welcome(self, client: Client, identity: Identity, hello: Hello) -> bool:
+    def _admit(self, client: Client, identity: Identity, hello: Hello) -> bool:
         if client.closing:
             return False
         client.registered, client.awaits_admission = True, False
-        client.heartbeat = client.shared.heartbeat
+        client.heartbeat = client.codec.heartbeat
         client.authorization = None
         self.counts["greeted"] += 1
         self.host.post(ClientConnected(client.id, identity))

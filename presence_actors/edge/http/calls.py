@@ -26,8 +26,8 @@ from presence_actors.core.ids import NodeName, UserId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
+from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE, TokenRefused
 from presence_actors.edge.auth.headers import bearer
-from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenRefused
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.responses import refusal
 from presence_actors.errors import GatewayBusy, PresenceError, Unavailable

@@ -13,8 +13,8 @@ from presence_actors.core.grants import Action
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.vocabulary import Broadcast, ErrorCode, Identity
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.headers import bearer
-from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.http.calls import REFUSALS, Api, Call, body_in_time, refusal_of
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.responses import encode, failure

@@ -8,8 +8,8 @@ from typing import ClassVar
 
 from presence_actors.core.limits import STOCK_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.headers import bearer
-from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.connection import Dialog
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.sockets.upgrades import Upgrades

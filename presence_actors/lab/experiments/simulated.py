@@ -16,6 +16,7 @@ from itertools import permutations
 from random import Random
 from typing import Final, assert_never
 
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.events import (
     ClientConnected,
     ClientSent,
@@ -40,7 +41,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.values import EntryStatus, entry_status
+from presence_actors.core.values import entry_status
 from presence_actors.core.vocabulary import Bye, Hello, Identity, Set, StatusFrame, Sub
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Experiment

@@ -16,13 +16,14 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, pack_stamp
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeId, NodeName, ShardId, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.shared.cursors import write_cursor
-from presence_actors.core.values import EntryStatus, EntryValue, encode_value
+from presence_actors.core.values import EntryValue, encode_value
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.network import (
     Clog,

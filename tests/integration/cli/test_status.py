@@ -21,7 +21,7 @@ from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.actors.seats.gateway import HostedGateway
-from presence_actors.actors.seats.process import Process
+from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.examine.checks import check_ports, check_socket
@@ -29,7 +29,7 @@ from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.config import ClusterConfig
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.timers import Ticker
 from tests.command_line import run_here
@@ -70,7 +70,7 @@ class Zone:
         settings = Settings(config=self.config, link_secret=Secret(SECRET), token_key=Secret(KEY))
         supervision = Supervision(self.config, started=0)
         for seat in seats_of(self.config):
-            process = Process(
+            process = SeatRuntime(
                 seat=seat, settings=settings, ray_node="127.0.0.1", link_host="127.0.0.1"
             )
             ticker = Ticker(self.config.knobs)

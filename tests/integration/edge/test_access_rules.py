@@ -14,7 +14,7 @@ import jwt
 import pytest
 
 from presence_actors.core.grants import Scope
-from presence_actors.edge.auth.tokens import mint, mint_permit
+from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.http.calls import PERMITS_MAX
 from presence_actors.edge.routes import ROUTES
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway

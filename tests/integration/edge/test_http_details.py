@@ -7,7 +7,7 @@ import pytest
 import yarl
 
 from presence_actors.core.events import ActRequested
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import KEY, Gateway, Play

@@ -10,7 +10,8 @@ import time
 import pytest
 
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
+from presence_actors.edge.auth.claims import TokenRefused
+from presence_actors.edge.auth.tokens import TokenVerifier
 from tests.command_line import run_here
 from tests.key_pairs import ISSUER, KeyPair, KeyServer, jwks, provider
 

@@ -16,7 +16,7 @@ from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
 from presence_actors.edge.auth.headers import operator_token
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
 from presence_actors.edge.http.openapi import Operation

@@ -18,7 +18,7 @@ from presence_actors.cli.examine.checks import check_socket
 from presence_actors.client import connect
 from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import PresenceError
 from tests.integration.edge.scripted import KEY
 from tests.integration.nginx import self_signed

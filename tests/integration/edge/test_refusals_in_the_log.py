@@ -10,7 +10,7 @@ import pytest
 
 from presence_actors.core.events import ClientDisconnected
 from presence_actors.core.vocabulary import Hello, Set
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token

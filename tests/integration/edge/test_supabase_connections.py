@@ -22,7 +22,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, expired_token, witness
 from tests.integration.small_cluster import SmallCluster

@@ -11,7 +11,7 @@ from presence_actors.actors.control.change_rules import (
     require_zones_follow_layouts,
 )
 from presence_actors.actors.directory import Directory, Seat
-from presence_actors.actors.seats.process import HostEvent, Process
+from presence_actors.actors.seats.process import HostEvent, SeatRuntime
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import MessagesReceived, PeerLinked
@@ -40,7 +40,7 @@ class Worker:
     """The `Process` of a worker, which queues the events for its machine."""
 
     def __init__(self, settings: Settings, versions: range) -> None:
-        self.process = Process(
+        self.process = SeatRuntime(
             seat=Seat(settings.config.zone, "worker", 0),
             settings=settings,
             ray_node="",

@@ -9,7 +9,7 @@ import pytest
 from presence_actors.core.effects import CloseClient, Deliver, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Snap, Sub
-from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.http import queries
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, expired_token
 from tests.integration.node.stock_client import FOLDER

@@ -143,8 +143,10 @@ def _is_expected(event: Event) -> bool:
             return entry.meta["n"] > previous.meta["n"] and entry.status == previous.status
         case Connected(resumed=resumed):
             return resumed
-        case View(quality=quality):
+        case View(quality=quality, silent=[gateway]):
             # A client calls its own view stale if a busy machine delays its reconnect.
-            return quality in (Quality.STALE, Quality.COMPLETE)
+            return quality is Quality.PARTIAL and "://" in gateway
+        case View(quality=quality):
+            return quality is Quality.COMPLETE
         case _:
             return isinstance(event, Interrupted | Snapshot)

@@ -17,6 +17,7 @@ from crdt import (
     VersionVector,
 )
 from crdt.hlc import pack_stamp
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.ids import NodeId, NodeName, SessionId, ShardId, Topic, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -24,7 +25,6 @@ from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
     EndValue,
-    EntryStatus,
     EntryValue,
     Goodbye,
     IntentValue,

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import (
     EndValue,
-    EntryStatus,
     EntryValue,
     IntentValue,
     LastSeenValue,

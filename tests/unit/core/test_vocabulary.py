@@ -7,7 +7,7 @@ import typing
 import msgspec
 import pytest
 
-from presence_actors.core.values import EntryStatus, IntentStatus
+from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Diff,

@@ -8,7 +8,7 @@ from typing import Final
 
 from crdt import Key, Row
 from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.instants import WallMs

@@ -1,10 +1,15 @@
-"""Admits clients into sessions: connect, `hello`, `welcome`, or `goaway` during a drain."""
+"""Admits clients into sessions: connect, `hello`, `welcome`, or `goaway` during a drain.
+
+A *guest* is a stock client, which keeps no session id. `sessions.guest_slots` derives one from its
+*family* (the device) and a *slot* (the tab). Clients have queued in `edge.driver.admission` before.
+"""
 
 from __future__ import annotations
 
 from itertools import islice
 from typing import NamedTuple
 
+from presence_actors.core.entries import Device, EntryStatus
 from presence_actors.core.events import ClientConnected, GuestConnected
 from presence_actors.core.explanation import Cause
 from presence_actors.core.gateway.access.credentials import Credentials
@@ -33,7 +38,7 @@ from presence_actors.core.ids import ConnectionId, SessionId, Topic, name_of, us
 from presence_actors.core.limits import DUE_AT_ONCE, GUEST_LEASE_MS_MIN, RESUME_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.values import Device, EntryStatus, decode_entry
+from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
     OTHER_USER,

@@ -12,7 +12,8 @@ from presence_actors.core.explanation import Cause
 from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED
 from presence_actors.core.gateway.clients.broadcasts import Broadcaster
 from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
-from presence_actors.core.gateway.clients.friend_lists import Doubts, FriendLists
+from presence_actors.core.gateway.clients.doubts import Doubts
+from presence_actors.core.gateway.clients.friend_lists import FriendLists
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.core.gateway.sessions.registry import cause_of_close

@@ -1,17 +1,18 @@
 """Checks each frame of a client, and passes it to its handler.
 
 The handler of a frame is `on_` or `_on_` with the frame's name. Those that change presence are
-here. A new frame needs an arm in `_dispatch`, and one in `_is_allowed` if it opens a topic.
+here. A new frame needs an arm in `_dispatch`, and one in `_is_allowed`; mypy insists on both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
+from typing import assert_never
 
 import msgspec
 
-from presence_actors.core.entries import merge_patch, meta_size
+from presence_actors.core.entries import EntryStatus, merge_patch, meta_size
 from presence_actors.core.explanation import Cause
 from presence_actors.core.gateway.clients.admission import Admission
 from presence_actors.core.gateway.clients.connection import Connection
@@ -30,7 +31,7 @@ from presence_actors.core.limits import (
     REQUESTS_PER_SECOND_MAX,
     ROOMS_PER_SESSION_MAX,
 )
-from presence_actors.core.values import EntryStatus, LeaveReason
+from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import (
     Broadcast,
     Bye,
@@ -152,8 +153,12 @@ class ClientRequests:
                 action, topics = Action.WATCH, [message.topic]
             case Broadcast():
                 action, topics = Action.SAY, [message.topic]
-            case _:
+            case Set() | Patch() | Unset() | Unsub() | Unlisten() | Intent() | Bye():
+                return True  # These touch only the own user, or what the client has opened.
+            case Hello() | Ping() | ShowPermit():
                 return True
+            case _:
+                assert_never(message)
         err = self._gateway.revocations.refusal(connection.credentials, action, topics, message.id)
         if err is not None:
             self._gateway.send(connection.id, err)

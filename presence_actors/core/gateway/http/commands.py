@@ -31,7 +31,7 @@ from presence_actors.core.commands import (
     Withdraw,
 )
 from presence_actors.core.effects import CommandResult
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import EntryStatus, Meta, entry_ref
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.clients.lifecycle import Connections
@@ -52,7 +52,7 @@ from presence_actors.core.shared.end_requests import (
     matching_end_request,
 )
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.values import EntryStatus, LeaveReason, Meta, decode_end, decode_entry
+from presence_actors.core.values import LeaveReason, decode_end, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]

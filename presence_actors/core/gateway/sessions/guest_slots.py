@@ -25,6 +25,7 @@ from itertools import chain, count, islice
 from typing import Final
 
 from crdt import Row, epoch_resume
+from presence_actors.core.entries import Device, Meta
 from presence_actors.core.gateway.sessions.session import VACANT, Session, State
 from presence_actors.core.gateway.topics.views import TopicView
 from presence_actors.core.ids import NodeId, SessionId, Topic, UserId
@@ -32,7 +33,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import end_requests_in, matching_end_request
-from presence_actors.core.values import Device, EntryValue, Meta, decode_entry
+from presence_actors.core.values import EntryValue, decode_entry
 
 __all__ = [
     "SLOTS_SEARCHED",

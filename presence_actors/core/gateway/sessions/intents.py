@@ -6,16 +6,17 @@ The client gets `ok` once a replica has stored the record, so the intent survive
 from __future__ import annotations
 
 from crdt import Key, Origin, Row, Stamp
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import intent_epoch, made_at, ordered_after
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import Topic, UserId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.rules import generation_of
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import INTENT_KEY, IntentStatus, IntentValue, encode_value
+from presence_actors.core.values import INTENT_KEY, IntentValue, encode_value
 from presence_actors.core.vocabulary import Intent
 
 __all__ = ["Intents", "intent_error"]

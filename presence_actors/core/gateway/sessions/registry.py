@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from crdt import Row, epoch_resume
+from presence_actors.core.entries import Device, EntryStatus, IntentStatus, Meta
 from presence_actors.core.epochs import refuting_epoch
 from presence_actors.core.explanation import Cause, Recorded
 from presence_actors.core.gateway.context import Context
@@ -34,8 +35,8 @@ from presence_actors.core.gateway.sessions.session import (
 )
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.topics.views import TopicView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
     RequestId,
@@ -56,7 +57,7 @@ from presence_actors.core.shared.end_requests import (
 )
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.shared.transition_ring import TransitionRing
-from presence_actors.core.values import Device, EntryStatus, IntentStatus, LeaveReason, Meta
+from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, Hello, Identity, Intent
 
 __all__ = ["SessionRegistry", "cause_of_close"]
@@ -301,7 +302,7 @@ class SessionRegistry:
         self.history.note_end(session, reason, cause)
         if not session.is_announced and session.resume:
             # Otherwise its entries from the previous gateway would stay until they time out.
-            self._announce(session)
+            self._release_entries(session)
         for topic in list(session.entries):
             self.end_entry(session, topic, reason)
         self._forget(session)
@@ -369,7 +370,7 @@ class SessionRegistry:
     def _unlist(self, session: Session, topic: Topic) -> None:
         self._entries[self._upstreams.of(topic).shard].pop((session, topic), None)
 
-    def _announce(self, session: Session) -> None:
+    def _release_entries(self, session: Session) -> None:
         self._table.cancel(session, Deadline.ANNOUNCE)
         view = self._subscriptions.get(session.topic)
         is_sure = view is not None and self._subscriptions.is_authoritative(view)
@@ -434,7 +435,7 @@ class SessionRegistry:
         intent = self._intents.status(own, sessions[0].user)
         for session in sessions:
             if not session.is_announced:
-                self._announce(session)
+                self._release_entries(session)
             if session.intent == intent and session.announcement is Announcement.SURE:
                 continue
             if intent == IntentStatus.INVISIBLE != session.intent:
@@ -552,7 +553,7 @@ class SessionRegistry:
                 case Deadline.CONFIRM_ROOMS:
                     self._end_unconfirmed(session)
                 case Deadline.ANNOUNCE:
-                    self._announce(session)
+                    self._release_entries(session)
                 case Deadline.IDLE:
                     self._set_idle(session, idle=True)
 

@@ -12,6 +12,7 @@ from zlib import crc32
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.core.commands import http_session_name
 from presence_actors.core.contract import Rng
+from presence_actors.core.entries import Device, EntryStatus, IntentStatus, Meta
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.ids import (
@@ -27,13 +28,9 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, ROOMS_PER_SESSION_MAX
 from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
 from presence_actors.core.values import (
-    Device,
     EndValue,
-    EntryStatus,
     EntryValue,
-    IntentStatus,
     LeaveReason,
-    Meta,
     as_overdue,
     encode_value,
     pack_status,

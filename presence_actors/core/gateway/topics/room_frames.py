@@ -25,8 +25,8 @@ from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.statuses import TopicReporter
 from presence_actors.core.gateway.topics.subscribers import Mask, PendingSubscriber
 from presence_actors.core.gateway.topics.views import Hidden
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE

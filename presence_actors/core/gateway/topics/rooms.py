@@ -16,6 +16,7 @@ from typing import Final
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, pack_stamp, stamp_wall
 from presence_actors.config import Knobs
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.gateway.topics.subscribers import (
     PendingSubscriber,
     ResumedSubscribers,
@@ -32,14 +33,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import after_changes, superseded_since, without_dead
-from presence_actors.core.values import (
-    IntentStatus,
-    decode_end,
-    decode_entry,
-    entry_of,
-    leave_of,
-    overdue_since,
-)
+from presence_actors.core.values import decode_end, decode_entry, entry_of, leave_of, overdue_since
 from presence_actors.core.vocabulary import (
     Count,
     Diff,

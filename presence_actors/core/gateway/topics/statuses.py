@@ -25,8 +25,8 @@ from presence_actors.core.gateway.topics.views import (
     TopicView,
     UserView,
 )
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, Namespace, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE

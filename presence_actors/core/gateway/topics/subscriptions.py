@@ -45,8 +45,8 @@ from presence_actors.core.gateway.topics.subscribers import (
 )
 from presence_actors.core.gateway.topics.table import ROWS_PER_WORK, TopicTable, View
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicView, UserView
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,

@@ -12,19 +12,20 @@ from typing import Final, cast
 from crdt import REMOVED, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core import limits
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.rooms import RoomView, floor_at, refresh_ms
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK, Sweeps
 from presence_actors.core.gateway.topics.statuses import IntentExpiry, TopicReporter
 from presence_actors.core.gateway.topics.views import TopicView, UserView, is_of_user
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import ShardId, Topic
 from presence_actors.core.instants import Instant, WallClock
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye, IntentStatus
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye
 
 __all__ = ["ROWS_PER_WORK", "TopicTable", "View"]
 

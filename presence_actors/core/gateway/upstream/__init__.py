@@ -1,4 +1,4 @@
 """The gateway's side of its attachments to replicas.
 
-`shard` has one attachment. `failover` chooses the replicas, and keeps the streams to their workers.
+`shard` has one attachment. `upstreams` chooses the replicas, and keeps the streams to workers.
 """

@@ -18,6 +18,7 @@ import numpy as np
 
 from crdt import Key, LWWMap, Row, VersionVector
 from crdt.hlc import stamp_wall
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import intent_epoch, made_at, turn_of
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import WallMs
@@ -31,7 +32,6 @@ from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
-    IntentStatus,
     LeaveReason,
     decode_intent,
     decode_last_seen,

@@ -8,6 +8,7 @@ from itertools import filterfalse
 import msgspec
 
 from crdt import Key, LWWMap, Origin, Row, Stamp, VersionVector
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HANDOVER_ROWS_MAX
@@ -17,7 +18,6 @@ from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
     LAST_SEEN_KEY,
-    IntentStatus,
     LastSeenValue,
     decode_end,
     decode_intent,

@@ -23,12 +23,13 @@ from typing import Final
 
 from crdt import Key, Row
 from crdt.rows import order_of
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.grants import Action, Grants, Names, Permit
 from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared import rules
-from presence_actors.core.values import INTENT_KEY, IntentStatus, decode_intent
+from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Count, Entry, Identity, Leave, StatusFrame, UserStatus
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World

@@ -8,9 +8,10 @@ from typing import Final
 
 from crdt import Row, epoch_resume
 from presence_actors.core.effects import LeaveHappened, Notify, SessionEnded
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.records.notifications import DISPUTED
-from presence_actors.core.values import NOTIFIED_KEY, IntentStatus, decode_notified
+from presence_actors.core.values import NOTIFIED_KEY, decode_notified
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, is_worker

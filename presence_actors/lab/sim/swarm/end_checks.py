@@ -15,7 +15,7 @@ import msgspec
 from crdt import Key, Row
 from crdt.hlc import stamp_wall
 from presence_actors.core.effects import Presence, StatusHappened, ViewHappened
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.ids import ShardId, UserId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -25,7 +25,7 @@ from presence_actors.core.session import Phase
 from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.shared.user_status import fold_user, intent_of
-from presence_actors.core.values import INTENT_KEY, IntentStatus, decode_entry, decode_intent
+from presence_actors.core.values import INTENT_KEY, decode_entry, decode_intent
 from presence_actors.core.vocabulary import Intent, Quality, StatusFrame, UserStatus
 from presence_actors.lab.sim.history import Device, Gone
 from presence_actors.lab.sim.plan import Behaviour

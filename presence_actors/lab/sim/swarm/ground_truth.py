@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final
 
 from crdt import stamp_wall
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import NodeName, zone_of
-from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import Intent, Patch, Set, StatusFrame, Unset, UserStatus
 from presence_actors.lab.sim.history import Call, CallOutcome, Device, Op
 from presence_actors.lab.sim.plan import is_gateway, is_worker

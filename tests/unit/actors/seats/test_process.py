@@ -1,4 +1,4 @@
-"""How an actor's `Process` applies a directory, tested without Ray or sockets."""
+"""How an actor's `SeatRuntime` applies a directory, tested without Ray or sockets."""
 
 import asyncio
 import logging
@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from presence_actors.actors.directory import Directory, Fault, Seat, WorkerEntry
-from presence_actors.actors.seats.process import HostEvent, Process
+from presence_actors.actors.seats.process import HostEvent, SeatRuntime
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Dial, Report
@@ -40,11 +40,11 @@ class ScriptedHost:
 
 def process_of(
     seat: Seat, *, faults: bool = True, join: tuple[str, ...] = ()
-) -> tuple[Process, ScriptedHost]:
+) -> tuple[SeatRuntime, ScriptedHost]:
     """Return a process that has not started, and its host."""
     config = ClusterConfig(faults=faults, join=list(join))
     settings = Settings(config=config, link_secret=Secret(b"s" * 32))
-    process = Process(seat=seat, settings=settings, ray_node="ray-node", link_host="127.0.0.1")
+    process = SeatRuntime(seat=seat, settings=settings, ray_node="ray-node", link_host="127.0.0.1")
     host = ScriptedHost()
     process.drive(host, lambda: "view")
     return process, host
@@ -58,7 +58,7 @@ def directory_of(version: int, *faults: Fault) -> Directory:
     return Directory(version=version, workers=workers, faults=faults)
 
 
-def faults_of(process: Process) -> list[LinkFault]:
+def faults_of(process: SeatRuntime) -> list[LinkFault]:
     """Return the faults that the process applies to its links."""
     assert process._faults is not None
     return process._faults.describe()
@@ -217,7 +217,7 @@ def test_a_frame_becomes_an_event_and_garbage_becomes_nothing() -> None:
     assert host.events == [MessagesReceived(sender, list(messages))]
 
 
-def node_of(*faults: Fault) -> tuple[Process, ScriptedHost, Process, ScriptedHost]:
+def node_of(*faults: Fault) -> tuple[SeatRuntime, ScriptedHost, SeatRuntime, ScriptedHost]:
     """Return the worker and the gateway of a node with their hosts, after the first directory."""
     worker, worker_host = process_of(Seat("a", "worker", 0))
     gateway, gateway_host = process_of(Seat("a", "gateway", 0))

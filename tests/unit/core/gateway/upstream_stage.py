@@ -9,8 +9,8 @@ from crdt import Origin, Row, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.failover import Upstreams
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName, RequestId, ShardId, Topic
 from presence_actors.core.messages import (
     Attach,

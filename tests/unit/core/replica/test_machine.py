@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from crdt import Origin, Row, epoch_resume, pack_epoch
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import name_of, user_topic
@@ -24,7 +25,6 @@ from presence_actors.core.replica.store import MergeResult, ShardStore
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
-    EntryStatus,
     Goodbye,
     LastSeenValue,
     decode_end,

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from crdt import Row
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.store import MergeResult
 from presence_actors.core.shared.rules import Marker, marker_row
-from presence_actors.core.values import EntryStatus
 from tests.unit.core.builders import G0, G1, W0, WALL, at, end, entry, intent, last_seen
 
 ALICE = "default/user:alice"

@@ -3,11 +3,11 @@
 import pytest
 
 from crdt import Row
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import intent_epoch
 from presence_actors.core.shared import rules
 from presence_actors.core.shared.rules import Marker, Markers, generation_of, marker_row
 from presence_actors.core.values import (
-    EntryStatus,
     EntryValue,
     LastSeenValue,
     NotifiedValue,

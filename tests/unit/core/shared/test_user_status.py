@@ -6,9 +6,10 @@ import msgspec
 import pytest
 
 from crdt import Row
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.user_status import fold_user, goodbye_of, intent_of
-from presence_actors.core.values import EntryStatus, Goodbye
+from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import StatusFrame, Sub, UserStatus
 from tests.unit.core.builders import G1, WALL, end, entry, intent, last_seen, user
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage

@@ -11,8 +11,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from presence_actors.core.grants import Grants, Names, Scope
 from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.keys import public_keys
-from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint, mint_permit
+from presence_actors.edge.auth.minting import mint, mint_permit
+from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError
 from tests.key_pairs import ISSUER, KeyPair, jwks, provider
 

@@ -15,7 +15,9 @@ from hypothesis import strategies as st
 
 from presence_actors.core.grants import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
-from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint
+from presence_actors.edge.auth.claims import TokenRefused
+from presence_actors.edge.auth.minting import mint
+from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 from tests.project_files import ROOT, text_of
 

@@ -7,6 +7,7 @@ from itertools import islice
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, GatewayEffect
+from presence_actors.core.entries import EntryStatus, Meta
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import GuestConnected
 from presence_actors.core.gateway.sessions.guest_slots import (
@@ -27,9 +28,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN, RESUME_MAX, ROOMS_PER_SESSION_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import (
-    EntryStatus,
     EntryValue,
-    Meta,
     decode_end,
     decode_entry,
     encode_value,

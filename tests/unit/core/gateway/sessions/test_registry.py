@@ -8,25 +8,19 @@ from crdt import Row
 from crdt.hlc import pack_stamp
 from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.events import DeadlineReached
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import Deadline, SessionTable, mint_session
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
-from presence_actors.core.gateway.upstream.failover import Upstreams
+from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.placement import shard_of
-from presence_actors.core.values import (
-    UNSURE,
-    EntryStatus,
-    decode_end,
-    decode_entry,
-    entry_intent,
-    entry_status,
-)
+from presence_actors.core.values import UNSURE, decode_end, decode_entry, entry_intent, entry_status
 from presence_actors.core.vocabulary import (
     Bye,
     CloseCode,

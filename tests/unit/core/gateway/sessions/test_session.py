@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import epoch_resume
-from presence_actors.core.entries import merge_patch, meta_size
+from presence_actors.core.entries import EntryStatus, merge_patch, meta_size
 from presence_actors.core.epochs import attachment_of, entry_epoch
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.sessions.session import (
@@ -19,13 +19,7 @@ from presence_actors.core.gateway.sessions.session import (
 from presence_actors.core.ids import Namespace, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
-from presence_actors.core.values import (
-    EntryStatus,
-    LeaveReason,
-    decode_end,
-    decode_entry,
-    entry_status,
-)
+from presence_actors.core.values import LeaveReason, decode_end, decode_entry, entry_status
 from presence_actors.core.vocabulary import Identity, Set, Unset
 from tests.unit.core.builders import G0, LOBBY, at, session, user
 

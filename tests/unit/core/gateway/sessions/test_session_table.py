@@ -2,6 +2,7 @@
 
 import pytest
 
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway.sessions.session import (
     Announcement,
     Deadline,
@@ -9,7 +10,6 @@ from presence_actors.core.gateway.sessions.session import (
     SessionTable,
     State,
 )
-from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Identity
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import G0, LOBBY

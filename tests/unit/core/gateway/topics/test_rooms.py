@@ -6,7 +6,7 @@ import pytest
 
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
-from presence_actors.core.entries import checksum_of, entry_ref
+from presence_actors.core.entries import EntryStatus, checksum_of, entry_ref
 from presence_actors.core.gateway.topics import rooms as module
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.subscribers import PendingSubscriber
@@ -14,7 +14,7 @@ from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.values import EntryStatus, pack_status
+from presence_actors.core.values import pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from tests.unit.core.builders import (
     LOBBY,

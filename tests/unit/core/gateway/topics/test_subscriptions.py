@@ -8,14 +8,13 @@ from msgspec.structs import replace
 from crdt import Origin, Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import EntryStatus, entry_ref
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
 from presence_actors.core.ids import ConnectionId, NodeId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX, LAG_BRIEF_MS, LAG_STATE_MS
 from presence_actors.core.messages import Reach
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
-from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
     Bye,
     Diff,

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from crdt import Row
 from presence_actors.core.effects import Notify, Send
+from presence_actors.core.entries import EntryStatus
 from presence_actors.core.events import DeadlineReached, NoticeAnswered, ReplicaEvent
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
@@ -20,13 +21,7 @@ from presence_actors.core.limits import (
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.shared.rules import Marker, marker_row
-from presence_actors.core.values import (
-    NOTIFIED_KEY,
-    EndValue,
-    EntryStatus,
-    decode_notified,
-    encode_value,
-)
+from presence_actors.core.values import NOTIFIED_KEY, EndValue, decode_notified, encode_value
 from tests.unit.core.builders import G0, SHARD, WALL, at, end, entry, intent, unstamped
 from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, attach
 
