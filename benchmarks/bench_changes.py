@@ -247,7 +247,7 @@ async def observe(
             if command:
                 context.step(command)
                 await asyncio.to_thread(run_command, command, states)
-            seconds = time.monotonic() - start
+            seconds = round(time.monotonic() - start, 1)
             await asyncio.sleep(_LAST_S if command == commands[-1] else _AFTER_S)
             steps.append(Step(command or "(none)", seconds, audience.take_observed()))
         load.cancel()

@@ -29,6 +29,8 @@ __all__ = ["alternate"]
 
 #: A longer section of idle clients shows nothing new.
 _IDLE_S_MAX: Final = 10.0
+#: A server drops a client that has not answered by its next ping, which a busy machine can cause.
+_SERVER_HEARTBEAT_S_MIN: Final = 1.0
 
 
 def alternate(
@@ -155,8 +157,10 @@ def _changes(rate: float, seconds: float, side: _Side) -> Iterator[Figure]:
 
 def _heartbeats(interval_s: float, seconds: float, side: _Side) -> Iterator[Figure]:
     idle, _ = _at_rest(side, seconds)
-    # If the server starts the heartbeats, their interval is a setting of its start.
-    from_server = side.system.heartbeat.from_server
-    with side.again(interval_s) if from_server else contextlib.nullcontext(side) as beating:
-        cpu_us = beating.crowd.heartbeat_us(interval_s, idle)
+    with contextlib.ExitStack() as stack:
+        if side.system.heartbeat.from_server:
+            # The interval is then a setting of the server's start.
+            interval_s = max(interval_s, _SERVER_HEARTBEAT_S_MIN)
+            side = stack.enter_context(side.again(interval_s))
+        cpu_us = side.crowd.heartbeat_us(interval_s, idle)
     yield Figure("CPU", 1, cpu_us, "us")

@@ -31,16 +31,7 @@ from presence_actors.client import (
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 from presence_actors.lab.demo.zones import ZoneSummary
 
-__all__ = [
-    "LINES_MAX",
-    "Line",
-    "Person",
-    "PlainScreen",
-    "Scene",
-    "Screen",
-    "TableScreen",
-    "people_table",
-]
+__all__ = ["PlainScreen", "Scene", "Screen", "TableScreen", "people_table"]
 
 # --- what a watching client has seen --------------------------------------------------------------
 
