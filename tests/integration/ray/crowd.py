@@ -10,8 +10,7 @@ from http import HTTPStatus
 import aiohttp
 
 from presence_actors import connect
-from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update, View
-from presence_actors.core.vocabulary import Quality
+from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
 from presence_actors.edge.auth.minting import mint
 from tests.integration.ray.ray_stage import RayPerson
 
@@ -143,10 +142,5 @@ def _is_expected(event: Event) -> bool:
             return entry.meta["n"] > previous.meta["n"] and entry.status == previous.status
         case Connected(resumed=resumed):
             return resumed
-        case View(quality=quality, silent=[gateway]):
-            # A client calls its own view stale if a busy machine delays its reconnect.
-            return quality is Quality.PARTIAL and "://" in gateway
-        case View(quality=quality):
-            return quality is Quality.COMPLETE
         case _:
             return isinstance(event, Interrupted | Snapshot)
