@@ -166,7 +166,7 @@ def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
 ) -> None:
     before = processes(cluster)
     broken = OtherRelease(tmp_path, states, "raise RuntimeError('a bad build')")
-    module = broken.actors / "gateway.py"
+    module = broken.actors / "seats" / "gateway.py"
     source = module.read_text()
     module.write_text(f"{source}import not_installed\n")
     assert "fails on 127.0.0.1: ModuleNotFoundError" in broken.run("restart", "--rolling").stderr
