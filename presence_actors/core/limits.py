@@ -11,6 +11,7 @@ __all__ = [
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
+    "BROADCAST_EVENT_BYTES_MAX",
     "BURST_DELAY_MS",
     "BURST_ENTRIES",
     "CLIENT_FRAME_BYTES_MAX",
@@ -225,6 +226,8 @@ BROADCASTS_PER_SECOND_MAX: Final = 100
 BROADCAST_BYTES_PER_SECOND_MAX: Final = 1024 * 1024
 #: Nesting of one broadcast. Some parsers accept far less than encoders can write. Beyond: refused.
 BROADCAST_DEPTH_MAX: Final = 64
+#: The name of a broadcast's event, whose length is one byte in Supabase's frames. Beyond: refused.
+BROADCAST_EVENT_BYTES_MAX: Final = 255
 #: Rate and burst of broadcast bytes from one process to another, so that links keep capacity for
 #: presence. Beyond: the listeners behind that link miss the broadcast.
 RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024

@@ -464,6 +464,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     sender: str | None = None
     #: The sender's whole JSON message, if it has data outside `payload`.
     whole: bytes = b""
+    #: Whether listeners may be told `sender`. A release that ignores invisibility never sets it.
+    is_named: bool = False
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

@@ -248,6 +248,9 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             ],
         )
     ],
+    "broadcasts-named": [
+        Broadcasts(shard=SHARD, said=[Said(LOBBY, "cursor", b"3", sender="alice", is_named=True)])
+    ],
     "zone-report": [
         ZoneReport(
             zone=ZoneId("a"),
