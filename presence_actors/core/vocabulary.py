@@ -21,6 +21,7 @@ from presence_actors.core.instants import WallMs
 
 __all__ = [
     "DOUBT_CAP",
+    "MESSAGES_CAP",
     "OTHER_USER",
     "STATUSES_CAP",
     "Broadcast",
@@ -41,6 +42,7 @@ __all__ = [
     "Lag",
     "Leave",
     "Listen",
+    "MessageFrame",
     "Ok",
     "Patch",
     "Ping",
@@ -50,6 +52,7 @@ __all__ = [
     "Set",
     "ShowPermit",
     "Snap",
+    "Speak",
     "StatusFrame",
     "Statuses",
     "Sub",
@@ -66,6 +69,8 @@ __all__ = [
 DOUBT_CAP: Final = "doubt"
 #: In `Hello.caps`: the client takes `Statuses`.
 STATUSES_CAP: Final = "statuses"
+#: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
+MESSAGES_CAP: Final = "messages"
 #: Why a session ends when its client's login has changed.
 OTHER_USER: Final = "the token is of another user than the session"
 
@@ -278,12 +283,29 @@ class Listen(msgspec.Struct, frozen=True, tag="listen", kw_only=True, omit_defau
 
     topic: str
     id: int | str | None = None
+    #: As in `ShowPermit`.
+    permit: str | None = None
 
 
 class Unlisten(msgspec.Struct, frozen=True, tag="unlisten", kw_only=True, omit_defaults=True):
     """Stop receiving the broadcasts of a room."""
 
     topic: str
+    id: int | str | None = None
+
+
+class Speak(msgspec.Struct, frozen=True, tag="say", kw_only=True, omit_defaults=True):
+    """The `Broadcast` of the native protocol. It arrives with its user's name, or not at all."""
+
+    topic: str
+    event: str
+    #: Any JSON value.
+    payload: object = None
+    #: As in `Broadcast`.
+    echo: bool = False
+    id: int | str | None = None
+    #: As in `ShowPermit`.
+    permit: str | None = None
 
 
 class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit_defaults=True):
@@ -311,9 +333,23 @@ class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True, omit_defaults=Tr
     linger_ms: int = 0
 
 
-ClientMessage = Hello | Sub | Unsub | Set | Patch | Unset | Intent | ShowPermit | Ping | Bye
-#: The messages for broadcasts, which the native protocol does not support.
-Talk = Listen | Unlisten | Broadcast
+ClientMessage = (
+    Hello
+    | Sub
+    | Unsub
+    | Set
+    | Patch
+    | Unset
+    | Intent
+    | ShowPermit
+    | Listen
+    | Unlisten
+    | Speak
+    | Ping
+    | Bye
+)
+#: The messages for broadcasts. Only stock clients send `Broadcast`.
+Talk = Listen | Unlisten | Speak | Broadcast
 
 
 # --- gateway to client --------------------------------------------------------------------------
@@ -484,6 +520,16 @@ class ViewFrame(msgspec.Struct, frozen=True, tag="view", kw_only=True, omit_defa
     unreachable: list[str] = []
 
 
+class MessageFrame(msgspec.Struct, frozen=True, tag="message", kw_only=True, omit_defaults=True):
+    """A broadcast in a room, as a native listener gets it."""
+
+    topic: str
+    event: str
+    payload: object = None
+    #: The sender, if its gateway knew that the user is visible.
+    user: UserId | None = None
+
+
 class Pong(msgspec.Struct, frozen=True, tag="pong", kw_only=True, omit_defaults=True):
     """The answer to a ping."""
 
@@ -517,6 +563,7 @@ ServerMessage = (
     | Statuses
     | Doubt
     | ViewFrame
+    | MessageFrame
     | Pong
     | Goaway
 )

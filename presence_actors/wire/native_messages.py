@@ -12,9 +12,10 @@ from typing import Final, TypeVar, cast, get_args
 
 import msgspec
 
-from presence_actors.core.entries import EntryStatus, IntentStatus, Meta
+from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.ids import SessionId
 from presence_actors.core.limits import (
+    BROADCAST_DEPTH_MAX,
     CLIENT_FRAME_BYTES_MAX,
     DEVICE_CHARACTERS_MAX,
     EMOJI_CHARACTERS_MAX,
@@ -32,18 +33,22 @@ from presence_actors.core.vocabulary import (
     Hello,
     Intent,
     KeyRange,
+    Listen,
     Patch,
     Ping,
     ServerMessage,
     Set,
     ShowPermit,
+    Speak,
     Sub,
+    Unlisten,
     Unset,
     Unsub,
 )
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.validation import (
     FrameRefused,
+    check_event,
     check_exact,
     identifier,
     is_representable,
@@ -170,19 +175,20 @@ def message_of(fields: dict[str, object]) -> ClientMessage | None:
         raise
 
 
-def check_values(fields: dict[str, object]) -> None:
+def check_values(fields: dict[str, object], *, exact: bool = True) -> None:
     """Check the nesting depth, and that every receiver can represent the numbers.
 
     Top-level fields return only to the sender. Nested values reach other clients, so their integers
-    must also be exact in a browser.
+    must also be `exact` in a browser.
     """
+    depth_max = BROADCAST_DEPTH_MAX if fields.get("type") == "say" else META_DEPTH_MAX
     level: list[object] = [fields]
     depth = 0
     while level:
-        if depth > META_DEPTH_MAX:
+        if depth > depth_max:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME,
-                f"a value is nested more than {META_DEPTH_MAX} levels deep",
+                f"a value is nested more than {depth_max} levels deep",
                 _request_id(fields),
             )
         below: list[object] = []
@@ -199,7 +205,7 @@ def check_values(fields: dict[str, object]) -> None:
                         "a number is NaN, infinite or has more than 64 bits",
                         _request_id(fields),
                     )
-                elif depth:
+                elif depth and exact:
                     check_exact(value, _request_id(fields))
         level = below
         depth += 1
@@ -244,7 +250,7 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
     return _checked(message)
 
 
-def _checked(message: ClientMessage) -> ClientMessage:
+def _checked(message: ClientMessage) -> ClientMessage:  # noqa: PLR0911  # one for each frame
     if isinstance(message, Set | Patch | Unset | Intent):
         message = msgspec.structs.replace(message, age_ms=_span(message.age_ms, "age_ms"))
     elif isinstance(message, Bye):
@@ -263,9 +269,14 @@ def _checked(message: ClientMessage) -> ClientMessage:
         case Set():
             return _checked_set(message)
         case Patch():
-            _check_meta(message.meta)
+            _check_json(message.meta, META_BYTES_MAX, "meta")
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
-        case Unset():
+        case Unset() | Listen() | Unlisten():
+            return msgspec.structs.replace(message, topic=room_topic(message.topic))
+        case Speak():
+            check_event(message.event)
+            check_exact(message.payload)
+            _check_json(message.payload, CLIENT_FRAME_BYTES_MAX, "payload")
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Intent():
             return _checked_intent(message)
@@ -329,7 +340,7 @@ def _checked_set(message: Set) -> Set:
             raise FrameRefused(ErrorCode.BAD_FRAME, "set: give a topic to join, a status, or both")
         return message
     if message.meta is not None:
-        _check_meta(message.meta)
+        _check_json(message.meta, META_BYTES_MAX, "meta")
     return msgspec.structs.replace(message, topic=room_topic(message.topic))
 
 
@@ -379,12 +390,12 @@ def _check_until(until: int | None) -> None:
     )
 
 
-def _check_meta(meta: Meta) -> None:
+def _check_json(value: object, bytes_max: int, what: str) -> None:
     # Measured as JSON in either encoding, so that all clients of a room have the same limit.
-    size = len(msgspec.json.encode(meta))
-    if size > META_BYTES_MAX:
+    size = len(msgspec.json.encode(value))
+    if size > bytes_max:
         raise FrameRefused(
-            ErrorCode.TOO_LONG, f"meta has {size} bytes; at most {META_BYTES_MAX} are allowed"
+            ErrorCode.TOO_LONG, f"{what} has {size} bytes; at most {bytes_max} are allowed"
         )
 
 

@@ -13,7 +13,7 @@ import math
 import unicodedata
 from typing import Final
 
-from presence_actors.core.limits import ID_CHARACTERS_MAX
+from presence_actors.core.limits import BROADCAST_EVENT_BYTES_MAX, ID_CHARACTERS_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.errors import PresenceError
 
@@ -22,6 +22,7 @@ __all__ = [
     "ROOM",
     "USER",
     "FrameRefused",
+    "check_event",
     "check_exact",
     "identifier",
     "is_representable",
@@ -142,6 +143,15 @@ def plain_text(text: str, *, what: str, characters_max: int) -> str:
             ErrorCode.BAD_FRAME, f"{what} has a control character; leave such characters out"
         )
     return normal
+
+
+def check_event(name: str) -> None:
+    """Raise `FrameRefused` if the event of a broadcast is too long."""
+    if len(name.encode()) > BROADCAST_EVENT_BYTES_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_LONG,
+            f"the event of a broadcast may have at most {BROADCAST_EVENT_BYTES_MAX} bytes",
+        )
 
 
 def room_topic(text: str, *, what: str = "topic") -> str:

@@ -69,6 +69,7 @@ from presence_actors.core.vocabulary import (
     Hello,
     Intent,
     Lag,
+    MessageFrame,
     Ok,
     Patch,
     Ping,
@@ -497,6 +498,8 @@ class SessionMachine:
                 return []
             case Pong():
                 self._clock.note_pong(message, now.instant)
+                return []
+            case MessageFrame():
                 return []
             case frame:
                 return self._on_presence(frame, now)

@@ -29,6 +29,7 @@ from presence_actors.edge.driver.connection import Adapter, Client
 from presence_actors.edge.driver.io_uring import ARENA_BYTES, SendRing, find_ring
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.refusals import Refusals
+from presence_actors.wire.native_broadcasts import message_frame
 from presence_actors.wire.stock.channels import Turn
 
 __all__ = ["Delivery", "SlowReaderDetector"]
@@ -148,14 +149,19 @@ class Delivery:
     def deliver_broadcast(self, effect: PassOn) -> None:
         """Deliver a broadcast. Slow readers miss it, since it is not worth a backlog."""
         lag_bytes_max = self._limits().lag_bytes_max
+        native: list[ConnectionId] = []
         for connection in effect.connections:
             client = self._clients.get(connection)
-            if client is None or client.closing or client.dialog is None:
+            if client is None or client.closing:
                 continue
             if client.conn.unsent_bytes > lag_bytes_max:
                 self._counts["broadcasts_missed"] += 1
+            elif client.dialog is None:
+                native.append(connection)
             else:
                 self._apply_turn(client, client.dialog.on_broadcast(effect.said))
+        if native and (frame := message_frame(effect.said)) is not None:
+            self._fan_out(Deliver(native, frame))
 
     def write(self, client: Client, message: ServerMessage) -> None:
         """Send a message to one client, in the client's protocol."""

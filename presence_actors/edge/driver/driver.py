@@ -57,9 +57,11 @@ from presence_actors.core.vocabulary import (
     Goaway,
     Hello,
     Identity,
+    Listen,
     Ping,
     Set,
     ShowPermit,
+    Speak,
     Sub,
 )
 from presence_actors.edge.auth.claims import TokenRefused
@@ -84,6 +86,8 @@ __all__ = ["GatewayDriver"]
 
 #: How long heartbeats are collected, unless a tick comes first.
 _GATHER_SECONDS: Final = 0.5
+
+_WithPermit = Set | Sub | Listen | Speak | ShowPermit
 
 
 class GatewaySummary(Protocol):
@@ -418,14 +422,14 @@ class GatewayDriver:
         if not client.registered:
             self._fail(client, Err(code=ErrorCode.UNAUTHORIZED, message="send hello first"))
             return
-        if isinstance(message, Set | Sub | ShowPermit) and message.permit is not None:
+        if isinstance(message, _WithPermit) and message.permit is not None:
             self._handle_permit(client, message, message.permit)
             return
         self.host.post(ClientSent(client.id, message))
         if isinstance(message, Bye):
             self._disconnect(client, CloseCode.NORMAL, "bye", orderly=True)
 
-    def _handle_permit(self, client: Client, message: Set | Sub | ShowPermit, text: str) -> None:
+    def _handle_permit(self, client: Client, message: _WithPermit, text: str) -> None:
         """Verify a permit, and post it before the request that carries it."""
         client.permit_gate = client.permit_gate or self.new_permit_gate()
         try:

@@ -29,7 +29,14 @@ from presence_actors.wire.stock.frames import (
     encode_json,
     tail,
 )
-from presence_actors.wire.validation import ROOM, USER, FrameRefused, json_error_reason, room_topic
+from presence_actors.wire.validation import (
+    ROOM,
+    USER,
+    FrameRefused,
+    check_event,
+    json_error_reason,
+    room_topic,
+)
 
 __all__ = [
     "POSTED_MAX",
@@ -78,10 +85,7 @@ def checked_broadcast(payload: object, *, topic: str) -> BroadcastPayload:
         if data.keys() - {"payload"}:
             whole = _json(event, {**fields, "type": BROADCAST}).payload
             broadcast = msgspec.structs.replace(broadcast, whole=whole)
-    if len(broadcast.event.encode()) > TEXT_BYTES_MAX:
-        raise FrameRefused(
-            ErrorCode.TOO_LONG, f"the event of a broadcast may have at most {TEXT_BYTES_MAX} bytes"
-        )
+    check_event(broadcast.event)
     if broadcast.binary and len(topic.encode()) > TEXT_BYTES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_LONG,

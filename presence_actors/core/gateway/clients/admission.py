@@ -41,6 +41,7 @@ from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
+    MESSAGES_CAP,
     OTHER_USER,
     STATUSES_CAP,
     CloseCode,
@@ -189,6 +190,7 @@ class Admission:
             server_ms=gateway.now.wall,
             gateway=name_of(gateway.node),
             gateways=list(gateway.urls.values()),
+            caps=[MESSAGES_CAP],
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
         )
         gateway.send(connection_id, welcome)

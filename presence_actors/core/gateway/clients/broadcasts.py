@@ -10,6 +10,10 @@ behind a partition, a full link or a shard without a replica.
 
 A sender gets `ok` as soon as the gateway accepts the broadcast. A listener gets `ok` once the
 gateway watches the room at the replica, and from then on receives broadcasts from all gateways.
+
+A broadcast is *named* only if the sender's gateway knows that its user is visible. Otherwise that
+of a native client is dropped, and that of a stock client or an HTTP request has no name. Listeners'
+gateways drop the named broadcasts of invisible users too, because they may have the intent first.
 """
 
 from __future__ import annotations
@@ -20,10 +24,12 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from presence_actors.core.effects import PassOn
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.sessions.session import Announcement, Session
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant
@@ -35,11 +41,16 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.messages import Broadcasts, Said
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
-from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Unlisten
+from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Speak, Unlisten
 
 __all__ = ["Broadcaster"]
 
 _RETRY_MS = 1_000
+_NOT_LOADED = Err(
+    code=ErrorCode.UNAVAILABLE,
+    message="the gateway does not know yet whether the user is invisible; the message was dropped",
+    retry_after_ms=_RETRY_MS,
+)
 
 
 class _Quota:
@@ -79,6 +90,7 @@ class Broadcaster:
             error = f"a connection may listen in {SUBSCRIPTIONS_PER_CONNECTION_MAX} rooms"
             gateway.refuse(connection.id, message.id, ErrorCode.TOO_MANY, error)
             return
+        self._end_wait(connection.id, topic)
         connection.listening[topic] = None
         view = gateway.subscriptions.want_room(topic)
         view.subscribers.listeners[connection.id] = None
@@ -91,17 +103,27 @@ class Broadcaster:
     def on_unlisten(self, connection: Connection, message: Unlisten) -> None:
         """Remove a listener from a room."""
         topic = connection.topic_of(message.topic)
+        self._end_wait(connection.id, topic)
         connection.listening.pop(topic, None)
         self._unlisten(topic, connection.id)
+        self._gateway.accept(connection.id, message.id)
 
-    def on_broadcast(self, connection: Connection, message: Broadcast) -> None:
-        """Deliver a client's broadcast, if it is within the limits."""
-        topic = connection.topic_of(message.topic)
-        broadcast = _to_broadcast(topic, message, connection.identity.user)
+    def on_broadcast(
+        self, connection: Connection, session: Session, message: Speak | Broadcast
+    ) -> None:
+        """Deliver a client's broadcast, if the limits and its user's visibility allow."""
+        topic, user = connection.topic_of(message.topic), connection.identity.user
+        is_sure = session.announcement is Announcement.SURE
+        # A stock client's token may turn to another user, whose intent the session does not have.
+        is_named = is_sure and user == session.user and not self._is_invisible(session)
+        broadcast = _to_broadcast(topic, message, user, is_named=is_named)
         err = self._rate_refusal(connection, size_of([broadcast]))
+        if err is None and isinstance(message, Speak) and not is_sure:
+            err = _NOT_LOADED
         self.counts["said" if err is None else "refused"] += 1
         if err is None:
-            self._fan_out(broadcast, exclude=None if message.echo else connection.id)
+            if is_named or isinstance(message, Broadcast):
+                self._fan_out(broadcast, exclude=None if message.echo else connection.id)
             self._gateway.accept(connection.id, message.id)
         elif message.id is not None:
             self._gateway.send(connection.id, msgspec.structs.replace(err, id=message.id))
@@ -110,7 +132,7 @@ class Broadcaster:
         """Deliver broadcasts that were posted over HTTP."""
         for message in event.broadcasts:
             topic = Topic(f"{event.namespace}/{message.topic}")
-            broadcast = _to_broadcast(topic, message, event.sender)
+            broadcast = _to_broadcast(topic, message, event.sender, is_named=False)
             self.counts["said"] += 1
             self._fan_out(broadcast, exclude=None)
 
@@ -119,6 +141,17 @@ class Broadcaster:
         self._quotas.pop(connection.id, None)
         for topic in connection.listening:
             self._unlisten(topic, connection.id)
+
+    def _is_invisible(self, session: Session) -> bool:
+        """Return whether the session's intent, its `hello` or a replica says so."""
+        restated = None if session.restated is None else session.restated[0].status
+        is_reported = self._gateway.subscriptions.is_invisible(session.namespace, session.user)
+        return is_reported or IntentStatus.INVISIBLE in (session.intent, restated)
+
+    def _end_wait(self, connection_id: ConnectionId, topic: Topic) -> None:
+        """Answer the `listen` that waits for a room, if any."""
+        if (waiting := self._waiting.pop((connection_id, topic), None)) is not None:
+            self._gateway.accept(connection_id, waiting[0])
 
     def _unlisten(self, topic: Topic, connection_id: ConnectionId) -> None:
         self._waiting.pop((connection_id, topic), None)
@@ -162,11 +195,16 @@ class Broadcaster:
         self._deliver(message.said, exclude=None)
 
     def _deliver(self, batch: Iterable[Said], *, exclude: ConnectionId | None) -> None:
+        subscriptions = self._gateway.subscriptions
         for broadcast in batch:
-            view = self._gateway.subscriptions.room(broadcast.topic)
+            view, namespace = subscriptions.room(broadcast.topic), broadcast.topic.partition("/")[0]
+            if view is None or (
+                broadcast.is_named and subscriptions.is_invisible(namespace, broadcast.sender or "")
+            ):
+                continue
             recipients = [
                 listener
-                for listener in (() if view is None else view.subscribers.listeners)
+                for listener in view.subscribers.listeners
                 if listener != exclude
                 and not self._slow_readers.is_paused(listener)
                 and self._watchers.may_hear(listener, broadcast.sender)
@@ -183,12 +221,11 @@ class Broadcaster:
     def run_due(self) -> None:
         """Answer each `listen` once its room has loaded or its deadline has passed."""
         now = self._gateway.now
-        for (connection_id, topic), (request, until) in list(self._waiting.items()):
+        for (connection_id, topic), (_, until) in list(self._waiting.items()):
             view = self._gateway.subscriptions.room(topic)
             is_loaded = view is not None and view.loaded
             if (is_loaded and not self._watchers.is_held(connection_id)) or now.instant >= until:
-                del self._waiting[connection_id, topic]
-                self._gateway.accept(connection_id, request)
+                self._end_wait(connection_id, topic)
 
     def take(self) -> Iterator[tuple[NodeName, Broadcasts]]:
         """Yield the broadcasts since the last tick, with the worker of each shard."""
@@ -199,5 +236,11 @@ class Broadcaster:
                 yield upstream.worker, Broadcasts(shard, batch)
 
 
-def _to_broadcast(topic: Topic, message: Broadcast, sender: str | None) -> Said:
-    return Said(topic, message.event, message.payload, message.binary, sender, message.whole)
+def _to_broadcast(
+    topic: Topic, message: Speak | Broadcast, sender: str | None, *, is_named: bool
+) -> Said:
+    if isinstance(message, Speak):
+        payload, binary, whole = msgspec.json.encode(message.payload), False, b""
+    else:
+        payload, binary, whole = message.payload, message.binary, message.whole
+    return Said(topic, message.event, payload, binary, sender, whole, is_named)

@@ -45,6 +45,7 @@ from presence_actors.core.vocabulary import (
     Ping,
     Set,
     ShowPermit,
+    Speak,
     Sub,
     Talk,
     Unlisten,
@@ -90,7 +91,9 @@ class ClientRequests:
             gateway.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
             return
         # Frames that end something are exempt. Broadcasts have their own limits.
-        is_exempt = isinstance(message, Bye | Unset | Unsub | Talk)
+        is_exempt = isinstance(message, Bye | Unset | Unsub | Unlisten | Speak | Broadcast) or (
+            isinstance(message, Listen) and not session.is_native  # It is part of a stock join.
+        )
         if not is_exempt and (err := self._rate_refusal(connection)):
             request = getattr(message, "id", None)
             gateway.send(connection_id, msgspec.structs.replace(err, id=request))
@@ -124,8 +127,8 @@ class ClientRequests:
                 self._connections.broadcaster.on_listen(connection, message)
             case Unlisten():
                 self._connections.broadcaster.on_unlisten(connection, message)
-            case Broadcast():
-                self._connections.broadcaster.on_broadcast(connection, message)
+            case Speak() | Broadcast():
+                self._connections.broadcaster.on_broadcast(connection, session, message)
             case Bye():
                 self._on_bye(connection.id, session, message)
             case Hello() | Ping() | ShowPermit():
@@ -151,7 +154,7 @@ class ClientRequests:
                 action, topics = Action.WATCH, chain(message.topics, users)
             case Listen():
                 action, topics = Action.WATCH, [message.topic]
-            case Broadcast():
+            case Speak() | Broadcast():
                 action, topics = Action.SAY, [message.topic]
             case Set() | Patch() | Unset() | Unsub() | Unlisten() | Intent() | Bye():
                 return True  # These touch only the own user, or what the client has opened.

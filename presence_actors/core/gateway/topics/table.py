@@ -198,6 +198,10 @@ class TopicTable:
         """
         return view.loaded and self._upstream(view).health.reach.ready
 
+    def is_invisible(self, namespace: str, user: str) -> bool:
+        """Return whether a replica has reported a user as invisible, whatever is watched here."""
+        return user in self._invisible.of(namespace)
+
     def cursor_floor(self) -> Stamp:
         """Return the floor for the cursors of watchers with blocks."""
         return floor_at(self._context.now.wall, self._context.knobs)

@@ -32,6 +32,7 @@ from presence_actors.core.effects import (
     Discard,
     GatewayEffect,
     Notify,
+    PassOn,
     Save,
     Send,
     WorkerEffect,
@@ -92,6 +93,7 @@ from presence_actors.lab.sim.cluster.process import (
 from presence_actors.lab.sim.cluster.supervisors import Rollout, Supervisors
 from presence_actors.lab.sim.plan import is_worker
 from presence_actors.wire.native import decode_client, decode_server, encode_server
+from presence_actors.wire.native_broadcasts import message_frame
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["Client", "World"]
@@ -529,6 +531,9 @@ class World:
                 self._send(process, to, messages)
             case Deliver(connections=connections, message=message):
                 self._deliver(process, connections, message)
+            case PassOn(connections=connections, said=said):
+                if (frame := message_frame(said)) is not None:
+                    self._deliver(process, connections, frame)
             case CloseClient(connection=connection, code=code, reason=reason):
                 client = process.clients.pop(connection, None)
                 if client is not None:
