@@ -14,9 +14,9 @@ from typing import Final
 import msgspec
 
 from presence_actors.core.ids import RequestId
-from presence_actors.core.limits import META_DEPTH_MAX
+from presence_actors.core.limits import BROADCAST_DEPTH_MAX, META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
-from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit
+from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit, Speak
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import check_values
@@ -41,6 +41,8 @@ _FETCH_S: Final = 10.0
 
 def checked(message: ClientMessage) -> ClientMessage:
     """Return the message as a gateway will decode it. Raise `UsageError` if it is invalid."""
+    is_speak = isinstance(message, Speak)
+    what, depth_max = ("payload", BROADCAST_DEPTH_MAX) if is_speak else ("meta", META_DEPTH_MAX)
     try:
         # Check before encoding: JSON encodes NaN as `null`, which would remove the field.
         check_values(msgspec.to_builtins(message, str_keys=True))
@@ -48,9 +50,9 @@ def checked(message: ClientMessage) -> ClientMessage:
     except FrameRefused as error:
         raise UsageError(error.message) from error
     except RecursionError:
-        raise UsageError(f"a value is nested more than {META_DEPTH_MAX} levels deep") from None
+        raise UsageError(f"a value is nested more than {depth_max} levels deep") from None
     except (TypeError, ValueError, OverflowError) as error:
-        raise UsageError(f"meta cannot be written as JSON: {error}") from error
+        raise UsageError(f"{what} cannot be written as JSON: {error}") from error
     return message if decoded is None else decoded
 
 

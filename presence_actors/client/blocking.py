@@ -31,7 +31,7 @@ from presence_actors.client import client as asyncio_client
 from presence_actors.client import events as asyncio_events
 from presence_actors.client import room as asyncio_room
 from presence_actors.client.arguments import PermitSource
-from presence_actors.client.events import Event, RoomEvent, Status
+from presence_actors.client.events import Count, Event, RoomEvent, Status
 from presence_actors.config import Knobs
 from presence_actors.core.entries import Meta
 from presence_actors.core.session.interface import SessionView
@@ -235,6 +235,38 @@ class Room:
         """This device's meta in the room, or None if it has not joined."""
         return self._loop.call(lambda: self._room.meta)
 
+    @property
+    def count(self) -> Count:
+        """The number of users and devices. With `keys`, only those in the range count."""
+        return self._loop.call(lambda: self._room.count)
+
+    @property
+    def typists(self) -> list[str]:
+        """The other users that are typing. Empty unless this client listens."""
+        return self._loop.call(lambda: self._room.typists)
+
+    def listen(self) -> None:
+        """Add `Message` and `Typing` to the room's events, also after reconnects."""
+        self._loop.run(self._room.listen())
+
+    def unlisten(self) -> None:
+        """Stop receiving messages and typing."""
+        self._loop.run(self._room.unlisten())
+
+    def send(
+        self, event: str, payload: object = None, *, echo: bool = False, throttle_ms: int = 0
+    ) -> None:
+        """Send a message to the room's listeners at most once; see `presence_actors.Room`."""
+        self._loop.run(self._room.send(event, payload, echo=echo, throttle_ms=throttle_ms))
+
+    def keystroke(self) -> None:
+        """Show this user as typing. Call it for every key."""
+        self._loop.run(self._room.keystroke())
+
+    def stop_typing(self) -> None:
+        """Stop showing this user as typing now, instead of within 5 s."""
+        self._loop.run(self._room.stop_typing())
+
     def update(self, /, **fields: object) -> None:
         """Update fields of this device's meta. A value of None removes the field."""
         self._loop.run(self._room.update(**fields))
@@ -384,16 +416,17 @@ class PresenceClient:
         room: str,
         *,
         keys: tuple[str, str | None] | None = None,
+        counts: bool = False,
         permit: str | Callable[[], str] | None = None,
     ) -> Room:
         """Watch a room without joining it, and wait for its member list.
 
-        ``keys=(start, end)`` limits the room to users with ``start <= name < end``.
+        ``keys=(start, end)`` limits the room to users with ``start <= name < end``, and
+        `counts` to its `count`.
         """
-        return Room(
-            self._loop,
-            self._loop.run(self._client.observe(room, keys=keys, permit=_source_of(permit))),
-        )
+        loop = self._loop
+        observing = self._client.observe(room, keys=keys, counts=counts, permit=_source_of(permit))
+        return Room(loop, loop.run(observing))
 
     def watch(
         self, users: Iterable[str], *, permit: str | Callable[[], str] | None = None

@@ -34,9 +34,11 @@ from presence_actors.client.events import (
     Join,
     Lagging,
     Leave,
+    Message,
     Refused,
     Snapshot,
     Status,
+    Typing,
     Update,
     View,
     translate,
@@ -48,6 +50,7 @@ from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.interface import (
+    LISTEN,
     AppAsked,
     CloseConnection,
     FetchPermit,
@@ -71,7 +74,9 @@ from presence_actors.core.vocabulary import (
     KeyRange,
     Ok,
     Set,
+    Speak,
     Sub,
+    Unlisten,
     Unset,
     Unsub,
     UserStatus,
@@ -297,11 +302,10 @@ class PresenceClient:
         await self._offer(permit, [topic])
         was_joined = self.machine.meta(topic) is not None
         await self.ask(Set(topic=topic, meta=dict(meta or {}), status=status))
-        was_watched = topic in self._rooms
+        was_watched, counts = topic in self._rooms, bool(self.machine.wants_counts(topic))
         try:
-            joined = await self._watched_room(
-                topic, self._rooms[topic].keys if was_watched else None
-            )
+            keys = self._rooms[topic].keys if was_watched else None
+            joined = await self._watched_room(topic, keys, counts=counts)
         except BaseException:
             # The caller sees the join fail, so the device must not stay visible in the room.
             if not was_joined:
@@ -311,7 +315,9 @@ class PresenceClient:
         # invisible user's entry never arrives, so the wait is short.
         with contextlib.suppress(Unavailable):
             await self._until(
-                lambda: self.user in self.machine.who(topic), _OWN_ENTRY_S, "the client's entry"
+                lambda: counts or self.user in self.machine.who(topic),
+                _OWN_ENTRY_S,
+                "the client's entry",
             )
         if not was_watched:
             joined.stream.clear()
@@ -322,18 +328,28 @@ class PresenceClient:
         room: str,
         *,
         keys: tuple[str, str | None] | None = None,
+        counts: bool = False,
         permit: PermitSource | None = None,
     ) -> Room:
         """Watch a room without joining it, and wait for its member list.
 
         ``keys=(start, end)`` limits the room to users with ``start <= name < end``. To change the
         range, call this again: users outside the new range leave with an empty reason.
-        `permit` is as for `join`.
+        With `counts`, the room has no members, only `count` and its events; a later `join` keeps
+        it so. `permit` is as for `join`.
+
+        Raises:
+            UsageError: `counts` is given with `keys`, or for a room whose members are watched.
         """
         key_range = keys and KeyRange(start=keys[0], end=keys[1])
         topic = topic_of(room)
         await self._offer(permit, [topic])
-        return await self._watched_room(topic, key_range)
+        if counts and (keys or self.machine.wants_counts(topic) is False):
+            raise UsageError(
+                f"{topic}: a client watches either the members of a room or only its counts",
+                remedy="read room.count, or leave the room first and give no keys",
+            )
+        return await self._watched_room(topic, key_range, counts=counts)
 
     async def watch(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Watch:
         """Watch users, independent of rooms, and wait for the status of each."""
@@ -386,8 +402,8 @@ class PresenceClient:
 
     # --- requests -------------------------------------------------------------------------------
 
-    async def ask(self, message: ClientMessage) -> Ok:
-        """Send a request and return the response. The request is resent after a reconnect.
+    async def ask(self, message: ClientMessage, *, throttle_ms: int = 0) -> Ok:
+        """Send a request and return the response. All but a `Speak` are resent after a reconnect.
 
         Raises:
             UsageError: The request is forbidden or invalid, and had no effect.
@@ -395,8 +411,8 @@ class PresenceClient:
             SessionLost: The session has ended.
         """
         message = checked(message)
-        what = type(message).__name__.lower()
-        return await self._request(what, AppAsked(next(self._request_ids), message))
+        what = "send" if isinstance(message, Speak) else type(message).__name__.lower()
+        return await self._request(what, AppAsked(next(self._request_ids), message, throttle_ms))
 
     async def _offer(self, source: PermitSource | None, topics: list[str]) -> None:
         """Show a permit for these topics, and keep it valid while any of them is in use."""
@@ -468,7 +484,7 @@ class PresenceClient:
         if isinstance(held, Room):
             if self._rooms.get(held.topic) is held:
                 del self._rooms[held.topic]
-                messages.append(Unsub(topics=[held.topic]))
+                messages += [Unlisten(topic=held.topic), Unsub(topics=[held.topic])]
             if held.meta is not None:
                 messages.append(Unset(topic=held.topic))
         elif held in self._watches:
@@ -492,15 +508,15 @@ class PresenceClient:
         for message in messages:
             self._host.post(AppAsked(request=RequestId(0), message=message))
 
-    async def _watched_room(self, topic: str, keys: KeyRange | None = None) -> Room:
-        room = self._rooms.get(topic)
-        if room is not None and room.keys == keys:
+    async def _watched_room(self, topic: str, keys: KeyRange | None, *, counts: bool) -> Room:
+        room, machine = self._rooms.get(topic), self.machine
+        if room is not None and room.keys == keys and machine.wants_counts(topic) == counts:
             return room
-        await self.ask(Sub(topics=[topic], keys=keys))
+        await self.ask(Sub(topics=[topic], keys=keys, counts=counts))
         await self._until(
-            lambda: self.machine.is_synced(topic),
+            lambda: machine.count(topic) is not None if counts else machine.is_synced(topic),
             self._request_timeout_s,
-            f"the snapshot of {topic}",
+            f"the {'count' if counts else 'snapshot'} of {topic}",
         )
         self._rooms.setdefault(topic, Room(self, topic)).keys = keys
         return self._rooms[topic]
@@ -581,7 +597,7 @@ class PresenceClient:
     def _route(self, event: Event) -> None:
         """Pass an event to the room or the watches that it concerns."""
         match event:
-            case Join() | Update() | Leave() | View() | Snapshot() | Count():
+            case Join() | Update() | Leave() | View() | Snapshot() | Count() | Message() | Typing():
                 room = self._rooms.get(event.topic)
                 if room is not None:
                     room.stream.put(event)
@@ -604,10 +620,11 @@ class PresenceClient:
         room = self._rooms.get(refused.topic)
         if room is not None:
             room.stream.put(refused)
-            # A client that may no longer join a room may still watch it.
-            if refused.action != Action.JOIN:
+            # A client that may no longer join a room, or talk in it, may still watch it.
+            if refused.action not in (Action.JOIN, Action.SAY, LISTEN):
                 del self._rooms[refused.topic]
                 room.stream.close()
+                self._post(Unlisten(topic=refused.topic))
         user = refused.topic.removeprefix(USER)
         for watch in self._watches:
             if refused.topic.startswith(USER) and watch.has(user):

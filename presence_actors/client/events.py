@@ -25,11 +25,13 @@ from presence_actors.core.session.interface import (
     JoinHappened,
     LagHappened,
     LeaveHappened,
+    MessageCame,
     Presence,
     RefusalHappened,
     SessionEnded,
     SnapshotCame,
     StatusHappened,
+    TypingHappened,
     UpdateHappened,
     ViewHappened,
     WelcomeHappened,
@@ -48,10 +50,12 @@ __all__ = [
     "Join",
     "Lagging",
     "Leave",
+    "Message",
     "Refused",
     "RoomEvent",
     "Snapshot",
     "Status",
+    "Typing",
     "Update",
     "View",
     "status_of",
@@ -132,6 +136,23 @@ class Count(msgspec.Struct, frozen=True):
     devices: int
 
 
+class Message(msgspec.Struct, frozen=True):
+    """A message arrived in a room in which this client listens."""
+
+    topic: str
+    event: str
+    payload: object
+    #: The sender, as the gateway has verified it. None for HTTP and some Supabase senders.
+    user: str | None
+
+
+class Typing(msgspec.Struct, frozen=True):
+    """The other users that are typing in a room changed. They are in the order of their start."""
+
+    topic: str
+    users: list[str]
+
+
 class Lagging(msgspec.Struct, frozen=True):
     """This client read changes more slowly than they arrived.
 
@@ -193,7 +214,8 @@ class Refused(msgspec.Struct, frozen=True):
     """The gateway has ended or refused a room or user that was previously allowed.
 
     If a permission has ended, `action` names it: after `join` the device is out of the room, and
-    after `watch` the client gets no more events of the topic.
+    after `watch` the client gets no more events of the topic. After `listen` only the room's
+    messages are missing, and `say` reports a throttled message or a keystroke that was forbidden.
     """
 
     topic: str
@@ -209,11 +231,11 @@ class Ended(msgspec.Struct, frozen=True):
     reason: str
 
 
-RoomEvent = Join | Update | Leave | View | Snapshot | Count | Refused
+RoomEvent = Join | Update | Leave | View | Snapshot | Count | Message | Typing | Refused
 Event = RoomEvent | Lagging | Status | Connected | Interrupted | Ended
 
 
-def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one case per event type
+def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one case per event type
     """Convert an event of the session machine to its public form."""
     match event:
         case JoinHappened():
@@ -228,6 +250,10 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one case per 
             return Snapshot(event.topic)
         case CountHappened():
             return Count(event.topic, event.users, event.devices)
+        case MessageCame(frame=frame):
+            return Message(frame.topic, frame.event, frame.payload, frame.user)
+        case TypingHappened():
+            return Typing(event.topic, list(event.users))
         case LagHappened():
             return Lagging(event.step, event.behind_ms)
         case StatusHappened():

@@ -7,10 +7,22 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol, Self, TypeVar, overload
 
 from presence_actors.client.arguments import PermitSource
-from presence_actors.client.events import EventStream, RoomEvent, Status, status_of
+from presence_actors.client.events import Count, EventStream, RoomEvent, Status, status_of
 from presence_actors.core.entries import Meta
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.vocabulary import Entry, KeyRange, Ok, Patch, Set, ViewFrame
+from presence_actors.core.session.typists import typing_message
+from presence_actors.core.vocabulary import (
+    ClientMessage,
+    Entry,
+    KeyRange,
+    Listen,
+    Ok,
+    Patch,
+    Set,
+    Speak,
+    Unlisten,
+    ViewFrame,
+)
 from presence_actors.errors import UsageError
 
 __all__ = ["Room", "Watch"]
@@ -47,7 +59,7 @@ class Session(Protocol):
 
     machine: SessionMachine
 
-    async def ask(self, message: Set | Patch) -> Ok:
+    async def ask(self, message: ClientMessage, *, throttle_ms: int = 0) -> Ok:
         """Send a request and return the response, or raise the corresponding error."""
         ...
 
@@ -102,6 +114,64 @@ class Room:
         """This device's meta in the room, or None if it has not joined."""
         return self._session.machine.meta(self.topic)
 
+    @property
+    def count(self) -> Count:
+        """The number of users and devices. With `keys`, only those in the range count."""
+        size = self._session.machine.count(self.topic)
+        return Count(self.topic, size.users, size.devices) if size else Count(self.topic, 0, 0)
+
+    @property
+    def typists(self) -> list[str]:
+        """The other users that are typing. Empty unless this client listens."""
+        return list(self._session.machine.typists(self.topic))
+
+    async def listen(self) -> None:
+        """Add `Message` and `Typing` to the room's events, also after reconnects.
+
+        Raises:
+            RemoteProtocolError: The gateway is too old for messages.
+        """
+        self._require_open()
+        await self._session.ask(Listen(topic=self.topic))
+
+    async def unlisten(self) -> None:
+        """Stop receiving messages and typing."""
+        self._require_open()
+        await self._session.ask(Unlisten(topic=self.topic))
+
+    async def send(
+        self, event: str, payload: object = None, *, echo: bool = False, throttle_ms: int = 0
+    ) -> None:
+        """Send a message to the room's listeners at most once, and wait for the gateway's answer.
+
+        Args:
+            event: The kind of message, such as ``cursor``.
+            payload: Any JSON value.
+            echo: Whether this client gets the message too, if it listens.
+            throttle_ms: Send the first message of this event at once, and then the latest of each
+                such period. The call does not wait, and a lost message raises nothing.
+
+        Raises:
+            UsageError: The message is invalid, or the permission `say` is missing.
+            Unavailable: The client is reconnecting or sends too much. Nothing is sent later.
+            RemoteProtocolError: The gateway is too old for messages.
+        """
+        self._require_open()
+        if isinstance(throttle_ms, bool) or not isinstance(throttle_ms, int) or throttle_ms < 0:
+            raise UsageError(f"throttle_ms = {throttle_ms!r}: give whole milliseconds, 0 or more")
+        message = Speak(topic=self.topic, event=event, payload=payload, echo=echo)
+        await self._session.ask(message, throttle_ms=throttle_ms)
+
+    async def keystroke(self) -> None:
+        """Show this user as typing. Call it for every key; like a throttle, it does not wait."""
+        self._require_open()
+        await self._session.ask(typing_message(self.topic, is_typing=True))
+
+    async def stop_typing(self) -> None:
+        """Stop showing this user as typing now, instead of within 5 s."""
+        self._require_open()
+        await self._session.ask(typing_message(self.topic, is_typing=False))
+
     async def update(self, /, **fields: object) -> None:
         """Update fields of this device's meta. A value of None removes the field.
 
@@ -122,6 +192,12 @@ class Room:
 
     def __aiter__(self) -> EventStream[RoomEvent]:
         return self.stream
+
+    def _require_open(self) -> None:
+        if self._session.machine.wants_counts(self.topic) is None:
+            raise UsageError(
+                f"{self.topic} is no longer watched", remedy="call client.join() or observe() again"
+            )
 
     def _require_joined(self) -> None:
         if self.meta is None:

@@ -20,9 +20,11 @@ from presence_actors.client import (
     Join,
     Lagging,
     Leave,
+    Message,
     Refused,
     Snapshot,
     Status,
+    Typing,
     Update,
     View,
 )
@@ -79,7 +81,7 @@ def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each k
             return clean(f"! too slow to read for {behind_ms} ms: {step}")
         case Refused(topic=topic, message=message):
             return clean(f"! {topic} is no longer granted: {message}")
-        case Snapshot() | Ended():
+        case Snapshot() | Message() | Typing() | Ended():
             return None
 
 

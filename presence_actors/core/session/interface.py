@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from typing import Final, Literal
 
 import msgspec
 
@@ -15,6 +16,7 @@ from presence_actors.core.vocabulary import (
     Entry,
     Err,
     ErrorCode,
+    MessageFrame,
     Ok,
     Quality,
     ServerMessage,
@@ -23,6 +25,7 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = [
+    "LISTEN",
     "AppAsked",
     "CloseConnection",
     "ConnectFailed",
@@ -35,6 +38,7 @@ __all__ = [
     "LagHappened",
     "LeaveHappened",
     "LogoutReported",
+    "MessageCame",
     "OpenConnection",
     "PermitFetched",
     "PermitOffered",
@@ -51,6 +55,7 @@ __all__ = [
     "SnapshotCame",
     "StatusHappened",
     "Tell",
+    "TypingHappened",
     "UpdateHappened",
     "ViewHappened",
     "WelcomeHappened",
@@ -105,6 +110,8 @@ class AppAsked(msgspec.Struct, frozen=True, tag=True):
 
     request: RequestId
     message: ClientMessage
+    #: For a `Speak`: send only the latest one of its room and event in each period of this length.
+    throttle_ms: int = 0
 
 
 class PermitOffered(msgspec.Struct, frozen=True, tag=True):
@@ -260,15 +267,32 @@ class ViewHappened(msgspec.Struct, frozen=True, tag=True):
     unreachable: list[str]
 
 
-class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
-    """The gateway has ended or refused a join or subscription that had been accepted."""
+class MessageCame(msgspec.Struct, frozen=True, tag=True):
+    """A message arrived in a room."""
 
-    #: The room or user that the client has dropped.
+    frame: MessageFrame
+
+
+class TypingHappened(msgspec.Struct, frozen=True, tag=True):
+    """The other users that are typing in a room changed."""
+
+    topic: str
+    users: list[UserId]
+
+
+#: The action of a `RefusalHappened` that concerns only the messages of a room.
+LISTEN: Final = "listen"
+
+
+class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
+    """The gateway has ended or refused what had been accepted, or a message without an id."""
+
+    #: The room or user. The client has dropped what was refused.
     topic: str
     code: ErrorCode
     message: str
     #: The missing permission, if that is the cause. Without `join`, a room may still be watched.
-    action: Action | None = None
+    action: Action | Literal["listen"] | None = None
 
 
 class SessionEnded(msgspec.Struct, frozen=True, tag=True):
@@ -289,6 +313,8 @@ Presence = (
     | LagHappened
     | StatusHappened
     | ViewHappened
+    | MessageCame
+    | TypingHappened
     | RefusalHappened
     | SessionEnded
 )

@@ -18,6 +18,7 @@ Rules:
 * If the driver can get new tokens, the client refreshes its token before expiry.
 * A session belongs to one user. It ends when the tokens turn to another user, or to none.
 * Unanswered requests are sent again, after the permits. All of them are idempotent.
+  Messages are not, and so are sent at most once.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from presence_actors.core.session.interface import (
     ConnectionLost,
     ConnectionOpened,
     InterruptionHappened,
+    LeaveHappened,
     LogoutReported,
     OpenConnection,
     PermitFetched,
@@ -53,6 +55,7 @@ from presence_actors.core.session.interface import (
     Tell,
     WelcomeHappened,
 )
+from presence_actors.core.session.messages import ID_PREFIX, Messages
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
 from presence_actors.core.vocabulary import (
@@ -69,6 +72,7 @@ from presence_actors.core.vocabulary import (
     Hello,
     Intent,
     Lag,
+    Listen,
     MessageFrame,
     Ok,
     Patch,
@@ -78,8 +82,10 @@ from presence_actors.core.vocabulary import (
     Set,
     ShowPermit,
     Snap,
+    Speak,
     Statuses,
     StatusFrame,
+    Unlisten,
     Unset,
     ViewFrame,
     Welcome,
@@ -139,6 +145,7 @@ class SessionMachine:
         self._rng = rng
         self._presence = PresenceState()
         self._requests = Requests(status, self._presence)
+        self._messages = Messages()
 
         self._phase = Phase.WAITING
         #: Whether a connection to an unresponsive gateway is still open.
@@ -148,7 +155,7 @@ class SessionMachine:
         #: When to resend temporarily refused requests.
         self._retry_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
-        self._permits = Permits(self._clock, rng, self._requests.is_in_use)
+        self._permits = Permits(self._clock, rng, self._is_in_use)
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
@@ -181,7 +188,7 @@ class SessionMachine:
                 self._permits.take(event)
                 return self._advance_permits(now)
             case DeadlineReached():
-                return self._on_deadline(now)
+                return [*self._advance_messages(now), *self._on_deadline(now)]
 
     def deadline(self) -> Instant | None:
         """Return when to wake the machine."""
@@ -191,7 +198,8 @@ class SessionMachine:
         if self._phase is Phase.STANDING:
             renewals = [self._token_refresh.due_at, self._permits.deadline()]
             due = [self._heartbeat.deadline(), *filter(None, renewals)]
-        return min([*due, *filter(None, (self._retry_at, self._report_stale_at))])
+        others = (self._retry_at, self._report_stale_at, self._messages.deadline())
+        return min([*due, *filter(None, others)])
 
     def check(self) -> None:
         """Raise `InvariantBroken` if the state is inconsistent."""
@@ -276,6 +284,18 @@ class SessionMachine:
         """Return whether a watched room was confirmed on the current connection."""
         return self._presence.is_synced(topic)
 
+    def count(self, topic: str) -> Count | None:
+        """Return the size of a watched room, if it is known."""
+        return self._presence.count(topic)
+
+    def wants_counts(self, topic: str) -> bool | None:
+        """Return whether only the counts of a room are watched, or None if it is not watched."""
+        return self._presence.wants_counts(topic) if self._presence.watches(topic) else None
+
+    def typists(self, topic: str) -> list[UserId]:
+        """Return the other users that are typing in a room in which the session listens."""
+        return self._messages.typists.of(topic)
+
     def meta(self, topic: str) -> Meta | None:
         """Return this session's meta in a room, or None if it has not joined the room."""
         return self._requests.meta(topic)
@@ -321,11 +341,10 @@ class SessionMachine:
         self._has_fallback = False
         if self._reaction_to(lost.code, was_established=True) is Reaction.END:
             return self._end(lost.code, lost.reason or _closed(lost.code))
-        self._note_disconnected()
         if self._phase is Phase.WAITING:
             wait_ms = self._gateways.wait_ms(now.instant, None, None)
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
-        return []
+        return self._note_disconnected()
 
     def _reaction_to(self, code: int, *, was_established: bool) -> Reaction:
         return self._gateways.reaction_to(
@@ -348,19 +367,20 @@ class SessionMachine:
         self._retry_at = None
         if self._has_fallback:
             return [Say(message=self._heartbeat.ask(now.instant))]
-        self._note_disconnected()
+        failed = self._note_disconnected()
         if not (was_established or refused):
-            return []
+            return failed
         # Delay the events for stale state, so that users do not see a short interruption.
         if was_established and (self._presence.topics or self._presence.users):
             self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
-        return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
+        return [*failed, Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
-    def _note_disconnected(self) -> None:
+    def _note_disconnected(self) -> list[SessionEffect]:
         """Record that no connection is left on which an answer could arrive."""
         self._mark_stale()
         self._requests.note_disconnected()
         self._presence.note_disconnected()
+        return self._messages.note_disconnected()
 
     def _mark_stale(self) -> None:
         received_wall = self._clock.at(self._heartbeat.received_at)
@@ -422,6 +442,7 @@ class SessionMachine:
         return [
             *[CloseConnection(code=code, reason=close_reason or reason)] * count,
             *self._requests.end(f"the session has ended: {reason}"),
+            *self._messages.end(f"the session has ended: {reason}"),
             *self._permits.end(ErrorCode.UNAVAILABLE, f"the session has ended: {reason}"),
             Tell(event=ended),
         ]
@@ -469,7 +490,17 @@ class SessionMachine:
         if self._requests.awaits_permits and not self._permits.is_holding:
             self._requests.awaits_permits = False
             effects += self._requests.send_unsent()
-        return self._track_sent(effects, now)
+        return [*self._track_sent(effects, now), *self._advance_messages(now)]
+
+    def _advance_messages(self, now: Now) -> list[SessionEffect]:
+        return self._track_sent(self._messages.advance(now.instant, is_ready=self._is_ready), now)
+
+    @property
+    def _is_ready(self) -> bool:
+        return self._phase is Phase.STANDING and not self._requests.awaits_permits
+
+    def _is_in_use(self, topic: str) -> bool:
+        return self._requests.is_in_use(topic) or self._messages.listens_in(topic)
 
     def _track_sent(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
         """Return `effects`, and postpone the next heartbeat if one of them sends a frame."""
@@ -500,7 +531,7 @@ class SessionMachine:
                 self._clock.note_pong(message, now.instant)
                 return []
             case MessageFrame():
-                return []
+                return self._messages.take(message, now.instant)
             case frame:
                 return self._on_presence(frame, now)
 
@@ -515,7 +546,12 @@ class SessionMachine:
             return [Tell(event=e) for frame in message.frames() for e in self._presence.take(frame)]
         if isinstance(message, Snap) and self._presence.has_gap(message):
             return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
-        effects: list[SessionEffect] = [Tell(event=event) for event in self._presence.take(message)]
+        events, typists = self._presence.take(message), self._messages.typists
+        for leave in [event for event in events if isinstance(event, LeaveHappened)]:
+            topic, user = leave.topic, leave.entry.key
+            if user in typists.of(topic) and not self._presence.has_user(topic, user):
+                events += typists.forget(topic, user)
+        effects: list[SessionEffect] = [Tell(event=event) for event in events]
         if isinstance(message, Diff) and self._presence.fails_checksum(message):
             effects.extend(self._requests.resubscribe(message.topic))
         return self._track_sent(effects, now)
@@ -531,7 +567,7 @@ class SessionMachine:
             self._has_fallback = False
             reason = f"{welcome.gateway} has the session"
             closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
-            self._note_disconnected()
+            closed += self._note_disconnected()
         self._phase = Phase.STANDING
         self._gateways.error = None
         resumed = self._handshake.note_welcome(welcome, self._gateways.url)
@@ -552,9 +588,12 @@ class SessionMachine:
             used_at=self._used_at or now.instant,
         )
         welcomed = Tell(event=WelcomeHappened(gateway=welcome.gateway, resumed=resumed))
-        return [*closed, welcomed, *self._track_sent(restated, now)]
+        self._messages.note_welcome(welcome)
+        return [*closed, welcomed, *self._track_sent(restated, now), *self._advance_messages(now)]
 
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
+        if isinstance(answer.id, str) and answer.id.startswith(ID_PREFIX):
+            return self._messages.answer(answer, now.instant)
         if isinstance(answer.id, str):
             return [*self._permits.answer(answer, now.instant), *self._advance_permits(now)]
         effects, retry_ms = self._requests.answer(answer)
@@ -567,7 +606,8 @@ class SessionMachine:
         if error.id is not None:
             return self._on_answer(error, now)
         if error.topic is not None:
-            return self._requests.lose_permission(error, error.topic)
+            unheard = self._messages.lose_permission(error, error.topic)
+            return [*unheard, *self._requests.lose_permission(error, error.topic)]
         is_established = self._phase is Phase.STANDING
         if error.code is ErrorCode.FORBIDDEN and is_established:
             # Of the frames without an id, only the renewal of a token can be forbidden.
@@ -594,6 +634,16 @@ class SessionMachine:
                     message="the session sends hello, ping and permit itself",
                 )
                 return [Resolve(request=asked.request, answer=error)]
+            case Listen(topic=topic):
+                return [*self._messages.listen(asked.request, topic), *self._advance_messages(now)]
+            case Unlisten(topic=topic):
+                effects = self._messages.unlisten(asked.request, topic)
+                return [*effects, *self._advance_messages(now)]
+            case Speak() as speak:
+                effects = self._messages.speak(
+                    asked.request, speak, asked.throttle_ms, now.instant, is_ready=self._is_ready
+                )
+                return self._track_sent(effects, now)
             case message:
                 effects = self._requests.take(
                     asked.request,

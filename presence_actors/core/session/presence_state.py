@@ -69,6 +69,8 @@ class _RoomState:
     #: The subscription's options: only counts, or only a range of users.
     counts: bool = False
     keys: KeyRange | None = None
+    #: The gateway's last count, until it sends entries again.
+    count: Count | None = None
     #: Whether a snapshot or a resumed diff arrived on the current connection. Until then other
     #: diffs have no base.
     is_synced: bool = False
@@ -143,6 +145,18 @@ class PresenceState:
         """Return the entries of a room by ref; empty if the room is not watched."""
         room = self._rooms.get(topic)
         return {} if room is None else dict(room.entries)
+
+    def count(self, topic: str) -> Count | None:
+        """Return the size of a room from the gateway or else from its entries, if it is known."""
+        room = self._rooms.get(topic)
+        if room is None or room.count is not None or room.counts:
+            return room and room.count
+        users = {entry.key for entry in room.entries.values()}
+        return Count(topic=topic, users=len(users), devices=len(room.entries))
+
+    def has_user(self, topic: str, user: str) -> bool:
+        """Return whether a user has an entry in a watched room."""
+        return any(entry.key == user for entry in self._rooms[topic].entries.values())
 
     def entries_count(self) -> int:
         """Return the number of entries in all rooms."""
@@ -338,9 +352,8 @@ class PresenceState:
         room = self._room_for_frame(count.topic)
         if room is None:
             return []
-        room.is_synced = False
-        self._stale_views.pop(count.topic, None)
-        return [CountHappened(count.topic, count.users, count.devices)]
+        room.is_synced, room.count = False, count
+        return [CountHappened(count.topic, count.users, count.devices), *self._confirm(count.topic)]
 
     def fails_checksum(self, diff: Diff) -> bool:
         """Return whether the room fails the checksum of `diff`, which is already applied."""
@@ -375,13 +388,17 @@ class PresenceState:
         return self._publish_view(frame.scope, frame)
 
     def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:
-        room.is_synced = True
+        room.is_synced, room.count = True, None
+        return [SnapshotCame(topic=topic), *self._confirm(topic)]
+
+    def _confirm(self, topic: str) -> list[Presence]:
+        """Clear a room's stale mark, and return the event if that changes its view."""
         self._stale_views.pop(topic, None)
         if topic not in self._views_received:
             # The view of an earlier gateway does not apply. This gateway would have sent its own
             # view before an incomplete snapshot.
             self._views.pop(topic, None)
-        return [SnapshotCame(topic=topic), *self._publish_view(topic, self.view(topic))]
+        return self._publish_view(topic, self.view(topic))
 
 
 def _complete(topic: str) -> ViewFrame:

@@ -22,9 +22,11 @@ from presence_actors.client import (
     Join,
     Lagging,
     Leave,
+    Message,
     Refused,
     Snapshot,
     Status,
+    Typing,
     Update,
     View,
 )
@@ -148,7 +150,7 @@ class Scene:
                 return f"{topic} is refused: {message}", "lost"
             case Ended(reason=reason):
                 return f"the watching client's session has ended: {reason}", "lost"
-            case Snapshot() | Count() | Lagging():
+            case Snapshot() | Count() | Lagging() | Message() | Typing():
                 return None
 
     def _on_view(self, event: View) -> tuple[str, str] | None:

@@ -32,6 +32,7 @@ CLIENTS = {
     "hello_presence.py": ["+ bob on mobile, curious", "~ bob is busy", "- bob (left)"],
     "many_devices.py": ["dana is away     on desktop, mobile, watch out for lunch"],
     "see_a_friend.py": ["bob is offline", "bob is online on mobile"],
+    "show_typing.py": ["typing: ['bob']", "bob: hello", "typing: []"],
     "watch_team.py": ["ann   offline", "ann   dnd reviewing"],
 }
 

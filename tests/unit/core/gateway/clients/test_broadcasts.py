@@ -12,20 +12,35 @@ from presence_actors.core.events import (
     DeadlineReached,
     MessagesReceived,
 )
-from presence_actors.core.ids import ConnectionId, ShardId
+from presence_actors.core.gateway.sessions.intents import intent_row
+from presence_actors.core.ids import ConnectionId, SessionId, ShardId
 from presence_actors.core.limits import (
     BROADCAST_BYTES_PER_SECOND_MAX,
     BROADCASTS_PER_SECOND_MAX,
     CLIENT_FRAME_BYTES_MAX,
+    REQUESTS_PER_SECOND_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Broadcasts, Said
-from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok, Unlisten
-from tests.unit.core.builders import LOBBY, SHARD, at
-from tests.unit.core.gateway.gateway_stage import Stage, only, told
+from presence_actors.core.values import FOR_ALL, INTENT_KEY
+from presence_actors.core.vocabulary import (
+    Broadcast,
+    Err,
+    ErrorCode,
+    Hello,
+    Intent,
+    Listen,
+    Ok,
+    Speak,
+    Unlisten,
+)
+from tests.unit.core.builders import LOBBY, SHARD, WALL, at
+from tests.unit.core.gateway.gateway_stage import NOT_READY, Stage, only, told
 
-HELLO = Said(LOBBY, "hello", b'{"n":1}', sender="alice")
+HELLO = Said(LOBBY, "hello", b'{"n":1}', sender="alice", is_named=True)
 WORD = Broadcast(topic="room:lobby", event="hello", payload=b'{"n":1}')
+SPOKEN = Speak(topic="room:lobby", event="hello", payload={"n": 1}, id=7)
+UNNAMED = replace(HELLO, is_named=False)
 
 
 def listening(stage: Stage, user: str) -> ConnectionId:
@@ -79,9 +94,8 @@ def test_broadcasts_within_one_tick_are_batched() -> None:
     alice = listening(stage, "alice")
     more = Broadcast(topic="room:lobby", event="stroke", payload=b"\x00", binary=True)
     said = sent(stage, ClientSent(alice, WORD), ClientSent(alice, more))
-    assert said == [
-        Broadcasts(SHARD, [HELLO, Said(LOBBY, "stroke", b"\x00", binary=True, sender="alice")])
-    ]
+    stroke = replace(HELLO, event="stroke", payload=b"\x00", binary=True)
+    assert said == [Broadcasts(SHARD, [HELLO, stroke])]
 
 
 def test_broadcasts_are_accepted_only_from_the_attached_replica() -> None:
@@ -177,15 +191,16 @@ def test_without_a_replica_a_broadcast_stays_local() -> None:
 
 
 def test_a_posted_broadcast_reaches_the_listeners_of_its_namespace() -> None:
+    """It has no name, because the gateway has not loaded its sender's intent."""
     stage = Stage()
     alice = listening(stage, "alice")
-    assert stage.happens(BroadcastPosted("default", [WORD], "alice")) == [PassOn([alice], HELLO)]
+    assert stage.happens(BroadcastPosted("default", [WORD], "alice")) == [PassOn([alice], UNNAMED)]
     assert stage.happens(BroadcastPosted("elsewhere", [WORD])) == []
 
 
 def test_the_rooms_that_a_connection_listens_in_are_limited() -> None:
     stage = Stage()
-    alice = stage.enters("alice")
+    alice = stage.seats("alice")
     for number in range(SUBSCRIPTIONS_PER_CONNECTION_MAX):
         stage.says(alice, Listen(topic=f"room:{number}"))
     assert stage.refuses(alice, Listen(id=1, topic="room:more")).code is ErrorCode.TOO_MANY
@@ -196,3 +211,67 @@ def test_a_broadcast_for_an_unknown_shard_is_ignored() -> None:
     stage = Stage()
     listening(stage, "alice")
     assert stage.hears(Broadcasts(ShardId(99), [HELLO])) == []
+
+
+def test_a_native_message_is_a_broadcast_with_its_senders_name() -> None:
+    stage = Stage()
+    alice, bob = listening(stage, "alice"), listening(stage, "bob")
+    assert stage.says(alice, SPOKEN) == [PassOn([bob], HELLO), Deliver([alice], Ok(id=7))]
+
+
+def test_s_invis_an_invisible_sender_is_dropped_or_if_stock_has_no_name() -> None:
+    """The intent of one device applies to the others at once, and nothing reaches a replica."""
+    stage = Stage()
+    phone, laptop = stage.enters("alice", session="phone"), stage.enters("alice", session="laptop")
+    stock, bob = stage.seats("alice"), listening(stage, "bob")
+    stage.says(phone, Intent(status="invisible"))
+    assert stage.says(laptop, SPOKEN) == [Deliver([laptop], Ok(id=7))]
+    assert stage.says(stock, WORD) == [PassOn([bob], UNNAMED)]
+    assert sent(stage) == [Broadcasts(SHARD, [UNNAMED])]
+
+
+def test_s_invis_no_sender_is_named_before_its_intent_has_loaded() -> None:
+    """That holds also after the gateway has stopped waiting, and has sent the entries as unsure."""
+    stage = Stage()
+    bob = listening(stage, "bob")
+    stage.replica.loads = False
+    alice, stock = stage.enters("alice"), stage.seats("alice")
+    for _ in range(2):
+        assert stage.refuses(alice, SPOKEN).code is ErrorCode.UNAVAILABLE
+        assert stage.says(stock, WORD) == [PassOn([bob], UNNAMED)]
+        stage.passes(2 * stage.knobs.snapshot_wait_ms)
+
+
+def test_s_invis_an_invisible_in_a_hello_silences_a_resumed_session_without_a_replica() -> None:
+    stage = Stage()
+    alice, _ = stage.enters("alice"), listening(stage, "bob")
+    stage.loses(alice)
+    stage.hears(stage.replica.says(reach=NOT_READY))
+    alice = stage.connects("alice")
+    stage.says(alice, Hello(session=SessionId("s1"), resume=1, intent=Intent(status="invisible")))
+    assert stage.says(alice, SPOKEN) == [Deliver([alice], Ok(id=7))]
+
+
+def test_s_invis_a_gateway_that_has_the_intent_first_drops_a_named_broadcast() -> None:
+    stage = Stage()
+    bob = listening(stage, "bob")
+    row = intent_row(("default/user:alice", "alice", INTENT_KEY), Intent(status="invisible"), WALL)
+    stage.hears(stage.replica.says(durable=[row._replace(holder=FOR_ALL)]))
+    assert stage.hears(Broadcasts(SHARD, [HELLO, UNNAMED])) == [PassOn([bob], UNNAMED)]
+
+
+def test_each_listen_and_unlisten_gets_its_answer() -> None:
+    stage = Stage()
+    stage.replica.loads = False
+    alice = stage.enters("alice")
+    assert stage.says(alice, Listen(id=1, topic="room:den")) == []
+    assert told(stage.says(alice, Listen(id=2, topic="room:den")), alice) == [Ok(id=1)]
+    assert told(stage.says(alice, Unlisten(id=3, topic="room:den")), alice) == [Ok(id=2), Ok(id=3)]
+
+
+def test_s_rate_a_native_listen_counts_as_a_request() -> None:
+    stage = Stage()
+    alice = stage.enters("alice")
+    for _ in range(REQUESTS_PER_SECOND_MAX):
+        stage.says(alice, Listen(topic="room:den"))
+    assert stage.refuses(alice, Listen(id=1, topic="room:den")).code is ErrorCode.RATE_LIMITED
