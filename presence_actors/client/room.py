@@ -157,7 +157,7 @@ class Room:
             RemoteProtocolError: The gateway is too old for messages.
         """
         self._require_open()
-        if isinstance(throttle_ms, bool) or not isinstance(throttle_ms, int) or throttle_ms < 0:
+        if type(throttle_ms) is not int or throttle_ms < 0:
             raise UsageError(f"throttle_ms = {throttle_ms!r}: give whole milliseconds, 0 or more")
         message = Speak(topic=self.topic, event=event, payload=payload, echo=echo)
         await self._session.ask(message, throttle_ms=throttle_ms)

@@ -571,4 +571,20 @@ MUTANTS: Final = (
         _PROMISE,
         "no_breach and 11",
     ),
+    Mutant(
+        "name an invisible sender",
+        "presence_actors/core/gateway/clients/broadcasts.py",
+        "user == session.user and not self._is_invisible(session)",
+        "user == session.user",
+        "tests/unit/core/gateway/clients/test_broadcasts.py",
+        "invisible_sender",
+    ),
+    Mutant(
+        "deliver the message of an invisible sender without its name",
+        "presence_actors/core/gateway/clients/broadcasts.py",
+        "if is_named or isinstance(message, Broadcast):",
+        "if True:",
+        "tests/simulation/test_messages.py",
+        "invisible_user",
+    ),
 )

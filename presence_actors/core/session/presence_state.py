@@ -150,7 +150,7 @@ class PresenceState:
         """Return the size of a room from the gateway or else from its entries, if it is known."""
         room = self._rooms.get(topic)
         if room is None or room.count is not None or room.counts:
-            return room and room.count
+            return None if room is None else room.count
         users = {entry.key for entry in room.entries.values()}
         return Count(topic=topic, users=len(users), devices=len(room.entries))
 

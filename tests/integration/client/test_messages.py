@@ -102,7 +102,8 @@ def test_a_throttle_ends_with_the_latest_message_and_listening_survives_a_reconn
 
 
 def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
-    token, permit = mint("alice", key=KEY, join=["lobby"]), mint_permit("alice", key=KEY, say=["*"])
+    token = mint("alice", key=KEY, join=["lobby"])
+    permit = mint_permit("alice", key=KEY, say=["lobby"])
 
     async def story() -> None:
         async with (
@@ -113,7 +114,7 @@ def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
         ):
             room = await alice.join("lobby")
             await room.listen()
-            with pytest.raises(UsageError, match="say"):
+            with pytest.raises(UsageError, match="allows broadcasting"):
                 await room.send("wave")
             await room.keystroke()
             assert (await first(room, Refused)).action == "say"

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect
+from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, PassOn
 from presence_actors.core.events import (
     ClientCaughtUp,
     ClientLagging,
@@ -16,7 +16,7 @@ from presence_actors.core.events import (
     GatewayEvent,
     HeartbeatsReceived,
 )
-from presence_actors.core.ids import ConnectionId, Namespace, UserId
+from presence_actors.core.ids import ConnectionId, Namespace, Topic, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import (
@@ -157,6 +157,20 @@ def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
         ]
 
     play(story)
+
+
+def test_a_broadcast_is_encoded_once_for_native_clients_and_a_slow_reader_misses_it() -> None:
+    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
+        adapter, conns = CountingAdapter(), [FakeConn(log, name) for name in "abc"]
+        connections = [greeted(driver, conn, adapter) for conn in conns]
+        conns[1].unsent_bytes = 101
+        machine.effects = [PassOn(connections, Said(Topic("default/room:a"), "e", b"1"))]
+        driver.drain("now")
+        assert (adapter.encoded, driver.counts["broadcasts_missed"]) == (1, 1)
+        frame = '{"type":"message","topic":"room:a","event":"e","payload":1}'
+        return [f"a write {frame}", f"c write {frame}", "a flush", "c flush"]
+
+    play(story, lag_bytes_max=100)
 
 
 def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> None:
