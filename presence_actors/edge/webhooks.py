@@ -1,20 +1,13 @@
 """Posts each notification to an app server as a signed request, and reports the result.
 
-The format is Standard Webhooks (standardwebhooks.com), so receivers can verify it with any of its
-libraries. The headers are `webhook-id`, `webhook-timestamp` (seconds) and `webhook-signature`. The
-last has one signature per key, separated by spaces: `v1,` and the base64 of the HMAC-SHA-256 of
-``ID.TIMESTAMP.BODY``. Retries are scheduled in `core/replica/records/notifications.py`.
+`signing/webhooks.py` describes the signature, and retries are scheduled in
+`core/replica/records/notifications.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
-import binascii
-import contextlib
 import datetime as dt
-import hashlib
-import hmac
 import logging
 import re
 from collections.abc import Callable, Sequence
@@ -27,22 +20,14 @@ import msgspec
 
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.http_proxy import via_proxy
-from presence_actors.runtime.operator_files import plain_key
+from presence_actors.signing.webhooks import signature
 
-__all__ = ["KEY_ADVICE", "WebhookSender", "body_of", "signature", "webhook_keys"]
+__all__ = ["WebhookSender", "body_of"]
 
 _log = logging.getLogger(__name__)
 
-#: The conventional prefix of a base64-encoded secret.
-_PREFIX: Final = b"whsec_"
-_ANY_CASE_PREFIX: Final = re.compile(b"^" + _PREFIX, re.IGNORECASE | re.MULTILINE)
-#: A shorter secret could be guessed.
-KEY_BYTES_MIN: Final = 24
-#: A shell command that generates a key that every Standard Webhooks library accepts.
-KEY_ADVICE: Final = 'echo "whsec_$(openssl rand -base64 32)"'
 #: The timeout of a request, and the number of concurrent requests.
 _TIMEOUT_S: Final = 15.0
 _CONCURRENCY: Final = 20
@@ -51,58 +36,6 @@ _OK_FIRST, _OK_END = 200, 300
 _MS_PER_SECOND: Final = 1_000
 #: The longest pause. Otherwise one wrong `Retry-After` could stop notifications for years.
 _PAUSE_MS_MAX: Final = 24 * 3_600 * _MS_PER_SECOND
-
-
-def webhook_keys(text: bytes) -> list[bytes]:
-    """Parse a key file. Each notification is signed with all of its keys.
-
-    A key is either ``whsec_`` followed by base64, or raw bytes. If the file starts with the first
-    form, more keys may follow, one per line.
-
-    Raises:
-        ConfigError: A key is malformed or too short.
-    """
-    exact = text.strip()
-    plain = _ANY_CASE_PREFIX.sub(_PREFIX, plain_key(exact))
-    if plain == exact or exact.startswith(_PREFIX):
-        return _keys_of(plain)
-    # A receiver may use the file's exact bytes, with a byte-order mark for example.
-    with contextlib.suppress(ConfigError):
-        return [*_keys_of(plain), _key_of(exact)]
-    return [_key_of(exact)]
-
-
-def _keys_of(text: bytes) -> list[bytes]:
-    # Without the prefix a line break is a part of the key.
-    lines = text.splitlines() if text.startswith(_PREFIX) else [text]
-    return [_key_of(line.strip()) for line in lines if line.strip()] or [_key_of(b"")]
-
-
-def _key_of(key: bytes) -> bytes:
-    if key.startswith(_PREFIX):
-        try:
-            key = base64.b64decode(key.removeprefix(_PREFIX), validate=True)
-        except binascii.Error as error:
-            raise ConfigError("webhook_key", "whsec_...", "must end in valid base64") from error
-    if len(key) < KEY_BYTES_MIN:
-        # Report only the length, because errors end up in logs.
-        raise ConfigError(
-            "webhook_key",
-            f"{len(key)} bytes",
-            f"must have at least {KEY_BYTES_MIN} bytes; make one with: {KEY_ADVICE}",
-        )
-    return key
-
-
-def signature(key: bytes, *, id: str, timestamp: int, body: bytes) -> str:  # noqa: A002  # its name
-    """Return the signature of a request. A receiver should compare it in constant time.
-
-    >>> signature(b"k" * 24, id="msg_1", timestamp=1, body=b"{}")
-    'v1,Vmlv3+JA6+uwIIAIu7e/H4EIIl5fJFzZp8cyLkfxmYs='
-    """
-    signed = f"{id}.{timestamp}.".encode() + body
-    digest = hmac.new(key, signed, hashlib.sha256).digest()
-    return f"v1,{base64.b64encode(digest).decode()}"
 
 
 def body_of(notify: Notify) -> bytes:

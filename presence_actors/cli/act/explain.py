@@ -45,7 +45,7 @@ def explain(
 ) -> None:
     """Say why a user shows as online, away or offline: the rule, sessions and last transitions."""
     from presence_actors.cli.act.rendering import explanation_lines
-    from presence_actors.edge.auth.minting import mint
+    from presence_actors.signing.tokens import mint
 
     if token is not None and namespace != "default":
         raise UsageError("--ns and --token", remedy="leave out --ns: a token has its namespace")

@@ -153,7 +153,7 @@ def _query_urls(zone: str) -> list[str]:
 
 def mint_token(user: str, key: bytes | None, namespace: str) -> str:
     """Return a token for a user that opens all rooms and users, also at a closed gateway."""
-    from presence_actors.edge.auth.minting import mint
+    from presence_actors.signing.tokens import mint
 
     everything = None if key is None else ["*"]
     return mint(user, key=key, namespace=namespace, join=everything, users=everything)
@@ -167,7 +167,7 @@ def token_factory(user: str, key: bytes | None, namespace: str) -> Callable[[], 
 
 
 def _given_key(key_file: Path | None) -> bytes | None:
-    from presence_actors.edge.auth.keys import usual_reading
+    from presence_actors.signing.keys import usual_reading
 
     if key_file is not None:
         return usual_reading(read_secret(key_file, "key-file"))

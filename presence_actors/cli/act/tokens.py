@@ -50,7 +50,7 @@ def token(  # noqa: PLR0913  # each is an option
 
     With rooms or users, the token opens only those. A * at the end of a name stands for anything.
     """
-    from presence_actors.edge.auth.minting import mint
+    from presence_actors.signing.tokens import mint
 
     ttl_ms = parse_or_warn("--ttl", ttl)
     scopes = [_scope(name) for name in scope or []]
@@ -90,7 +90,7 @@ def permit(  # noqa: PLR0913  # each is an option
     token_id: TokenId = None,
 ) -> None:
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
-    from presence_actors.edge.auth.minting import mint_permit
+    from presence_actors.signing.tokens import mint_permit
 
     ttl_ms = parse_or_warn("--ttl", ttl)
     key = find_key(key_file, zone)

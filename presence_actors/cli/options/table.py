@@ -219,7 +219,7 @@ def _link_secret(path: Path, option: str) -> "Secret":
 
 def _webhook_keys(path: Path, option: str) -> "tuple[Secret, ...]":
     from presence_actors.actors.settings import Secret
-    from presence_actors.edge.webhooks import webhook_keys
+    from presence_actors.signing.webhooks import webhook_keys
 
     return tuple(map(Secret, webhook_keys(_unpublished(path, option))))
 

@@ -15,9 +15,11 @@ import aiohttp
 import msgspec
 
 from presence_actors.edge.auth.headers import is_loopback
-from presence_actors.edge.auth.keys import KEY_RULE, Key, public_keys
+from presence_actors.edge.auth.keys import public_keys
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.http_proxy import via_proxy
+from presence_actors.signing.key_pairs import KEY_RULE
+from presence_actors.signing.keys import Key
 
 __all__ = ["KeyCache", "is_address"]
 

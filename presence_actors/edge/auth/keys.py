@@ -1,58 +1,28 @@
-"""Parses keys, and binds each to the one algorithm that its type implies (RFC 8725, 3.1)."""
+"""Parses verifying keys, and binds each to the algorithm that its type implies (RFC 8725, 3.1)."""
 
 from __future__ import annotations
 
 import contextlib
 import re
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import jwt
 import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from jwt.algorithms import HMACAlgorithm
 
-from presence_actors.errors import ConfigError
-from presence_actors.runtime.operator_files import plain_key, plain_pem, public_form
+from presence_actors.runtime.operator_files import plain_key, plain_pem
+from presence_actors.signing.key_pairs import algorithm_of
+from presence_actors.signing.keys import KEY_BYTES_MIN, SECRET_ALGORITHM, Key, check_secret
 
-__all__ = [
-    "KEY_BYTES_MIN",
-    "KEY_RULE",
-    "PUBLIC_ALGORITHMS",
-    "SECRET_ALGORITHM",
-    "Key",
-    "public_keys",
-    "secret_keys",
-    "signing_key",
-    "usual_reading",
-]
+__all__ = ["PUBLIC_ALGORITHMS", "public_keys", "secret_keys"]
 
-SECRET_ALGORITHM: Final = "HS256"  # noqa: S105  # a name, not a secret
 PUBLIC_ALGORITHMS: Final = ("RS256", "ES256", "EdDSA")
-#: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
-KEY_BYTES_MIN: Final = 32
-#: RFC 7518, section 3.3.
-_RSA_BITS_MIN: Final = 2048
-KEY_RULE: Final = f"RSA with {_RSA_BITS_MIN} bits or more, P-256 or Ed25519"
 
-_PEM: Final = b"-----BEGIN "
 _PEM_PUBLIC_KEY: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]+-----END PUBLIC KEY-----")
 _CERTIFICATE: Final = "-----BEGIN CERTIFICATE-----"
 _PRIVATE: Final = "it has a private key; give gateways the public keys only"
-
-
-class Key(NamedTuple):
-    """A key with its algorithm."""
-
-    algorithm: str
-    #: The bytes of a secret, or a key object of `cryptography`.
-    material: Any
-    kid: str | None = None
-
-    def __repr__(self) -> str:
-        return f"Key({self.algorithm}, kid={self.kid!r})"
 
 
 class _KeySet(msgspec.Struct):
@@ -69,34 +39,12 @@ def secret_keys(
     Raises:
         ConfigError: The secret is too short, or is no secret. The error then advises `instead`.
     """
-    _check_secret(secret, setting, instead)
+    check_secret(secret, setting, instead)
     line, plain = secret.removesuffix(b"\n"), plain_key(secret)
     readings = [line, line + b"\n", line + b"\r\n"]
     if plain != secret.strip():
         readings = [plain, *readings, plain + b"\n", plain + b"\r\n"]
     return [Key(SECRET_ALGORITHM, one) for one in readings if len(one) >= KEY_BYTES_MIN]
-
-
-def usual_reading(key: bytes) -> bytes:
-    """Return the reading of a key file to sign with. Any copy of the file has it too."""
-    plain = plain_key(key)
-    return plain if len(plain) >= KEY_BYTES_MIN else key
-
-
-def signing_key(key: bytes) -> Key:
-    """Return the key to sign with, from a secret or from a private key in PEM.
-
-    Raises:
-        ConfigError: The key is unusable.
-    """
-    if _PEM not in key:
-        _check_secret(key, "jwt_key", "the private key in PEM")
-        return Key(SECRET_ALGORITHM, key)
-    with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        private = serialization.load_pem_private_key(plain_pem(key), password=None)
-        if algorithm := _algorithm_of(private.public_key()):
-            return Key(algorithm, private)
-    raise ConfigError("jwt_key", "PEM", f"must be a private key without a password: {KEY_RULE}")
 
 
 def public_keys(document: bytes) -> list[Key]:
@@ -131,7 +79,7 @@ def public_keys(document: bytes) -> list[Key]:
 def _from_pem(block: bytes) -> Key | None:
     with contextlib.suppress(UnsupportedAlgorithm):
         material = serialization.load_pem_public_key(block)
-        if algorithm := _algorithm_of(material):
+        if algorithm := algorithm_of(material):
             return Key(algorithm, material)
     return None
 
@@ -140,7 +88,7 @@ def _from_certificate(pem: bytes, kid: str | None) -> list[Key]:
     """Return the key of the first certificate. Further ones are its issuers, and sign no tokens."""
     with contextlib.suppress(UnsupportedAlgorithm, x509.InvalidVersion):
         material = x509.load_pem_x509_certificate(pem).public_key()
-        if algorithm := _algorithm_of(material):
+        if algorithm := algorithm_of(material):
             return [Key(algorithm, material, kid)]
     return []
 
@@ -150,33 +98,7 @@ def _from_jwk(jwk: dict[str, Any]) -> Key | None:
         if jwk.get("use", "sig") != "sig" or "verify" not in jwk.get("key_ops", ["verify"]):
             return None
         material = jwt.PyJWK({**jwk, "alg": None}).key
-        algorithm = _algorithm_of(material)
+        algorithm = algorithm_of(material)
         if algorithm is not None and jwk.get("alg", algorithm) == algorithm:
             return Key(algorithm, material, jwk.get("kid"))
     return None
-
-
-def _algorithm_of(public: object) -> str | None:
-    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= _RSA_BITS_MIN:
-        return "RS256"
-    if isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, ec.SECP256R1):
-        return "ES256"
-    return "EdDSA" if isinstance(public, ed25519.Ed25519PublicKey) else None
-
-
-def _check_secret(secret: bytes, setting: str, instead: str) -> None:
-    # Report only the length or the format, because errors end up in logs.
-    if len(secret) < KEY_BYTES_MIN:
-        raise ConfigError(
-            setting,
-            f"{len(secret)} bytes",
-            f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
-        )
-    constraint = f"must be a secret; for a key pair use {instead}"
-    if form := "PEM" if _PEM in plain_key(secret) else public_form(secret):
-        raise ConfigError(setting, form, constraint)
-    try:
-        HMACAlgorithm(HMACAlgorithm.SHA256).prepare_key(secret)
-    except jwt.InvalidKeyError as error:
-        # PyJWT would refuse every token.
-        raise ConfigError(setting, "an encoded key", constraint) from error

@@ -29,27 +29,22 @@ from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
-    NAMESPACE_RULE,
     Claims,
     TokenRefused,
-    is_namespace,
     naming_the_claim,
 )
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.keys import (
-    PUBLIC_ALGORITHMS,
-    SECRET_ALGORITHM,
-    Key,
-    secret_keys,
-)
-from presence_actors.edge.auth.minting import (
+from presence_actors.edge.auth.keys import PUBLIC_ALGORITHMS, secret_keys
+from presence_actors.errors import ConfigError
+from presence_actors.runtime.clock import Clock
+from presence_actors.signing.claims import NAMESPACE_RULE, is_namespace
+from presence_actors.signing.keys import SECRET_ALGORITHM, Key
+from presence_actors.signing.tokens import (
     OPEN_PREFIX,
     OPEN_SERVER_PREFIX,
     PERMIT_CHARACTERS_MAX,
     TOKEN_CHARACTERS_MAX,
 )
-from presence_actors.errors import ConfigError
-from presence_actors.runtime.clock import Clock
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, identifier
 

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from presence_actors.client import connect
-from presence_actors.edge.webhooks import webhook_keys
+from presence_actors.signing.webhooks import webhook_keys
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
 from tests.integration.free_ports import first_of_free_ports

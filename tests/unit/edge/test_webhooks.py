@@ -18,14 +18,9 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.ids import ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import UserStatus
-from presence_actors.edge.webhooks import (
-    KEY_ADVICE,
-    body_of,
-    retry_after_ms,
-    signature,
-    webhook_keys,
-)
+from presence_actors.edge.webhooks import body_of, retry_after_ms
 from presence_actors.errors import ConfigError
+from presence_actors.signing.webhooks import KEY_ADVICE, signature, webhook_keys
 
 ROOT = Path(__file__).parents[3]
 KEY = bytes(range(32))

@@ -1,0 +1,79 @@
+"""Checks secrets, and chooses the key that signs tokens."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import jwt
+from jwt.algorithms import HMACAlgorithm
+
+from presence_actors.errors import ConfigError
+from presence_actors.runtime.operator_files import plain_key, public_form
+
+__all__ = [
+    "KEY_BYTES_MIN",
+    "SECRET_ALGORITHM",
+    "Key",
+    "check_secret",
+    "signing_key",
+    "usual_reading",
+]
+
+SECRET_ALGORITHM: Final = "HS256"  # noqa: S105  # a name, not a secret
+#: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
+KEY_BYTES_MIN: Final = 32
+
+_PEM: Final = b"-----BEGIN "
+
+
+class Key(NamedTuple):
+    """A key with its algorithm."""
+
+    algorithm: str
+    #: The bytes of a secret, or a key object of `cryptography`.
+    material: Any
+    kid: str | None = None
+
+    def __repr__(self) -> str:
+        return f"Key({self.algorithm}, kid={self.kid!r})"
+
+
+def usual_reading(key: bytes) -> bytes:
+    """Return the reading of a key file to sign with. Any copy of the file has it too."""
+    plain = plain_key(key)
+    return plain if len(plain) >= KEY_BYTES_MIN else key
+
+
+def signing_key(key: bytes) -> Key:
+    """Return the key to sign with, from a secret or from a private key in PEM.
+
+    Raises:
+        ConfigError: The key is unusable.
+    """
+    if _PEM not in key:
+        check_secret(key, "jwt_key", "the private key in PEM")
+        return Key(SECRET_ALGORITHM, key)
+    try:
+        from presence_actors.signing.key_pairs import private_key  # noqa: PLC0415  # optional
+    except ModuleNotFoundError as error:
+        raise ConfigError("jwt_key", "PEM", "needs a package: pip install cryptography") from error
+    return Key(*private_key(key))
+
+
+def check_secret(secret: bytes, setting: str, instead: str) -> None:
+    """Raise `ConfigError` if a secret is too short, or is no secret. It then advises `instead`."""
+    # Report only the length or the format, because errors end up in logs.
+    if len(secret) < KEY_BYTES_MIN:
+        raise ConfigError(
+            setting,
+            f"{len(secret)} bytes",
+            f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
+        )
+    constraint = f"must be a secret; for a key pair use {instead}"
+    if form := "PEM" if _PEM in plain_key(secret) else public_form(secret):
+        raise ConfigError(setting, form, constraint)
+    try:
+        HMACAlgorithm(HMACAlgorithm.SHA256).prepare_key(secret)
+    except jwt.InvalidKeyError as error:
+        # PyJWT would refuse every token.
+        raise ConfigError(setting, "an encoded key", constraint) from error

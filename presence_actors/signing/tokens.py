@@ -1,0 +1,170 @@
+"""Mints tokens and permits. The key is a secret, or a private key in PEM."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import jwt
+
+from presence_actors.core.grants import Scope, known_scopes
+from presence_actors.core.limits import PERMISSION_MS_MAX
+from presence_actors.errors import UsageError
+from presence_actors.signing.claims import (
+    AUDIENCE,
+    DEFAULT_NAMESPACE,
+    LIFETIME_RULE,
+    NAMESPACE_RULE,
+    is_namespace,
+    permission_claims,
+)
+from presence_actors.signing.keys import signing_key
+from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
+from presence_actors.wire.validation import FrameRefused, identifier
+
+__all__ = [
+    "OPEN_PREFIX",
+    "OPEN_SERVER_PREFIX",
+    "PERMIT_CHARACTERS_MAX",
+    "TOKEN_CHARACTERS_MAX",
+    "mint",
+    "mint_permit",
+]
+
+#: The prefix of a user's token at an open gateway.
+OPEN_PREFIX: Final = "dev:"
+#: The prefix of an app server's token at an open gateway. Grants every scope.
+OPEN_SERVER_PREFIX: Final = "dev-server:"
+TOKEN_CHARACTERS_MAX: Final = 8 * 1024
+#: Fits 1,000 UUIDs, and leaves room for the rest of a 64 kB frame.
+PERMIT_CHARACTERS_MAX: Final = 60 * 1024
+
+
+def mint(  # noqa: PLR0913  # one for each claim
+    user: str,
+    *,
+    key: bytes | None,
+    ttl_ms: int = 3_600_000,
+    namespace: str = DEFAULT_NAMESPACE,
+    issuer: str | None = None,
+    scopes: Iterable[Scope] = (),
+    join: Iterable[str] | None = None,
+    watch: Iterable[str] | None = None,
+    say: Iterable[str] | None = None,
+    users: Iterable[str] | None = None,
+    token_id: str | None = None,
+    ephemeral: bool = False,
+) -> str:
+    """Return a token for a user. Without a key, return one for an open gateway.
+
+    Scopes make it an app server's token. An open gateway grants such a token every scope.
+    With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
+    they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
+    leaves no record.
+
+    Raises:
+        ConfigError: The key is unusable.
+        UsageError: A name is invalid, or the token would never be valid.
+    """
+    with _as_usage_error():
+        user = identifier(user, what="user")
+        permissions = permission_claims(join, watch, say, users)
+    granted = known_scopes(scopes)
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
+    if key is None:
+        if namespace != DEFAULT_NAMESPACE:
+            raise UsageError(
+                f"namespace {namespace!r}: an open gateway has the namespace "
+                f"{DEFAULT_NAMESPACE!r} only",
+                remedy="give a key",
+            )
+        if permissions or token_id:
+            raise UsageError(
+                "a token for an open gateway has no permissions and no id", remedy="give a key"
+            )
+        if ephemeral:
+            raise UsageError("a token for an open gateway cannot be ephemeral", remedy="give a key")
+        return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
+    if ephemeral:
+        claims["ephemeral"] = True
+    if granted:
+        claims["scope"] = " ".join(granted)
+    return _signed({**claims, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)
+
+
+def mint_permit(  # noqa: PLR0913  # one for each claim
+    user: str,
+    *,
+    key: bytes,
+    ttl_ms: int = 3_600_000,
+    namespace: str = DEFAULT_NAMESPACE,
+    issuer: str | None = None,
+    join: Iterable[str] | None = None,
+    watch: Iterable[str] | None = None,
+    say: Iterable[str] | None = None,
+    users: Iterable[str] | None = None,
+    token_id: str | None = None,
+) -> str:
+    """Return a permit that opens exactly these rooms and users to the sessions of `user`.
+
+    Raises:
+        ConfigError: The key is unusable.
+        UsageError: A name is invalid, or the permit would never be valid.
+    """
+    with _as_usage_error():
+        user = identifier(user, what="user")
+        permissions = permission_claims(join, watch, say, users)
+    if not permissions:
+        raise UsageError("the permit opens nothing", remedy="name a room or a user")
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
+    return _signed({**claims, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
+
+
+@contextlib.contextmanager
+def _as_usage_error() -> Iterator[None]:
+    try:
+        yield
+    except FrameRefused as refused:
+        raise UsageError(refused.message) from refused
+
+
+def _new_claims(
+    user: str,
+    ttl_ms: int,
+    namespace: str,
+    issuer: str | None,
+    token_id: str | None,
+    permissions: dict[str, object],
+) -> dict[str, object]:
+    if not is_namespace(namespace):
+        raise UsageError(f"namespace {namespace!r}: give {NAMESPACE_RULE}")
+    if ttl_ms < 1_000:  # noqa: PLR2004  # claims are in whole seconds
+        raise UsageError(f"ttl {ttl_ms} ms: give at least 1s")
+    if permissions and ttl_ms > PERMISSION_MS_MAX:
+        raise UsageError(f"ttl {ttl_ms} ms: {LIFETIME_RULE}")
+    now = int(time.time())
+    claims: dict[str, object] = {
+        "sub": user,
+        "iat": now,
+        "exp": now + ttl_ms // 1_000,
+        "ns": namespace,
+        **permissions,
+    }
+    if issuer is not None:
+        claims["iss"] = issuer
+    if token_id is not None:
+        claims["jti"] = token_id
+    return claims
+
+
+def _signed(claims: dict[str, object], key: bytes, characters_max: int) -> str:
+    signer = signing_key(key)
+    token = jwt.encode(claims, signer.material, algorithm=signer.algorithm)
+    if len(token) > characters_max:
+        raise UsageError(
+            f"the result has {len(token)} characters; gateways take at most {characters_max}",
+            remedy="divide the names among several permits",
+        )
+    return token
