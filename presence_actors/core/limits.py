@@ -64,6 +64,7 @@ __all__ = [
     "SAVE_INTERVAL_MS",
     "SAVE_SLOW_MS",
     "SAVE_URGENT_MS",
+    "SCANNED_ROWS_MAX",
     "SEGMENTS_UNACKNOWLEDGED_MAX",
     "SERVER_FRAME_BYTES_MAX",
     "STOCK_FRAME_BYTES_MAX",
@@ -144,6 +145,8 @@ GUEST_LEASE_MS_MIN: Final = 90_000
 QUERY_TOPICS_MAX: Final = 1_000
 #: Entries in the answer to one query. Beyond: further pages.
 QUERY_ENTRIES_MAX: Final = 1_000
+#: Rows whose topics a replica reads in one slice of the online users. Beyond: further slices.
+SCANNED_ROWS_MAX: Final = 250
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
 #: Watchers in one command that sets or lifts blocks, or users in a revocation. Beyond: `too_many`.
