@@ -19,6 +19,7 @@ __all__ = [
     "Choose",
     "Command",
     "Explain",
+    "FindSources",
     "Forget",
     "Hide",
     "Kick",
@@ -166,5 +167,11 @@ class Explain(msgspec.Struct, frozen=True, tag=True):
     watcher: UserId | None = None
 
 
+class FindSources(msgspec.Struct, frozen=True, tag=True):
+    """Ask for the `Sources` of a walk over the online users, which may begin after a user."""
+
+    after: UserId | None = None
+
+
 AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
-Command = Kick | Choose | Publish | Withdraw | Forget | Explain | AccessCommand
+Command = Kick | Choose | Publish | Withdraw | Forget | Explain | FindSources | AccessCommand

@@ -13,6 +13,7 @@ from presence_actors.core.explanation import Standing
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
+from presence_actors.core.online import Sources
 from presence_actors.core.session.interface import (
     CloseConnection,
     CountHappened,
@@ -245,6 +246,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     awaited: list[str] = []
     #: The answer to `Explain`.
     standing: Standing | None = None
+    #: The answer to `FindSources`.
+    sources: Sources | None = None
 
 
 ReplicaEffect = Send | Report | Notify

@@ -28,6 +28,8 @@ class Scope(enum.StrEnum):
 
     #: Read presence over HTTP, where a token without scopes is not enough.
     READ = "presence:read"
+    #: List and count all online users, whatever their blocks.
+    LIST = "presence:list"
     #: End the sessions of other users.
     KICK = "presence:kick"
     #: Set the intents of other users.

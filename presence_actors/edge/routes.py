@@ -20,7 +20,8 @@ from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
-from presence_actors.edge.http import commands, monitoring, queries
+from presence_actors.core.online import OnlineCount, OnlinePage
+from presence_actors.edge.http import commands, monitoring, online, queries
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.openapi import (
@@ -185,6 +186,24 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         strict=False,
         preflight=True,
         handler=queries.stream,
+    ),
+    ApiRoute(
+        "GET /v1/online",
+        "Get a page of the users that have a session, without the invisible ones.",
+        {200: ("The page.", OnlinePage)} | _USUAL,
+        scope=Scope.LIST,
+        query=(
+            Parameter("limit", f"Users per page, 1 to {QUERY_ENTRIES_MAX}."),
+            Parameter("page", "The value of `next` in the previous page."),
+        ),
+        handler=online.page,
+    ),
+    ApiRoute(
+        "GET /v1/online/count",
+        "Count the users that have a session, without the invisible ones.",
+        {200: ("The number.", OnlineCount)} | _USUAL,
+        scope=Scope.LIST,
+        handler=online.count,
     ),
     ApiRoute(
         "GET /v1/stats",

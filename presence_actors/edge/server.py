@@ -17,7 +17,7 @@ from presence_actors.core.limits import GUEST_LEASE_MS_MIN
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback, is_loopback_host
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.calls import Api, AskSeats
+from presence_actors.edge.http.calls import Api, AskSeats, AskSlice
 from presence_actors.edge.http.commands import new_beat_rates
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.monitoring import Probes, StatusApi
@@ -72,6 +72,7 @@ class EdgeServer:
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
         ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
+        ask_slice: Asks a worker for a slice of the online users.
         gateway_urls: Returns the public URLs of the zone's gateways.
 
     Raises:
@@ -93,6 +94,7 @@ class EdgeServer:
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
         ask_seats: AskSeats | None = None,
+        ask_slice: AskSlice | None = None,
         gateway_urls: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         if driver.verifier.is_open and not is_loopback(host):
@@ -114,6 +116,7 @@ class EdgeServer:
             beat_ms=beat_ms,
             reads_need_scope=reads_need_scope,
             ask_seats=ask_seats,
+            ask_slice=ask_slice,
             beat_rates=new_beat_rates(),
         )
         upgrades, rooms = Upgrades(driver, cors, lease_ms=lease_ms), Rooms()

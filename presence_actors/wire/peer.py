@@ -16,7 +16,7 @@ release before it, because the two run side by side during a rolling restart.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Annotated, Final, Protocol, cast, get_args
 
 import msgspec
@@ -26,21 +26,26 @@ from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import PeerMessage, Segment
+from presence_actors.core.online import Slice, SliceQuestion
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = [
     "INQUIRIES_SINCE",
     "INTRODUCED",
     "LAYOUTS_SINCE",
+    "SLICE_SUBJECT",
     "SUBJECT",
     "VERSION",
     "VERSIONS",
     "Reporter",
     "answer_question",
+    "answer_slice_question",
     "decode_frame",
     "decode_report",
+    "decode_slice",
     "encode_frame",
     "encode_question",
+    "encode_slice_question",
 ]
 
 
@@ -197,5 +202,31 @@ def decode_report(answer: bytes | None) -> SeatReport | None:
     """Decode a seat's answer. Return None if it is missing or unreadable."""
     try:
         return None if answer is None else msgspec.msgpack.decode(answer, type=SeatReport)
+    except (msgspec.DecodeError, ValueError):
+        return None
+
+
+# --- the question that a gateway asks a worker for a slice of the online users --------------------
+
+#: A release that does not know a subject says so at once, so a new one needs no new version.
+SLICE_SUBJECT: Final = "online"
+
+
+def encode_slice_question(question: SliceQuestion) -> bytes:
+    """Encode the question."""
+    return msgspec.msgpack.encode(question)
+
+
+def answer_slice_question(
+    online: Callable[[SliceQuestion, Now], Slice], question: bytes, now: Now
+) -> bytes:
+    """Return a worker's encoded slice."""
+    return msgspec.msgpack.encode(online(msgspec.msgpack.decode(question, type=SliceQuestion), now))
+
+
+def decode_slice(answer: bytes | None) -> Slice | None:
+    """Decode a worker's answer. Return None if it is missing or unreadable."""
+    try:
+        return None if answer is None else msgspec.msgpack.decode(answer, type=Slice)
     except (msgspec.DecodeError, ValueError):
         return None

@@ -41,7 +41,13 @@ from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
-from presence_actors.wire.peer import Reporter, answer_question, decode_frame, encode_frame
+from presence_actors.wire.peer import (
+    Reporter,
+    answer_question,
+    answer_slice_question,
+    decode_frame,
+    encode_frame,
+)
 
 __all__ = ["SmallCluster"]
 
@@ -93,6 +99,8 @@ class SmallCluster:
         self.drivers: list[GatewayDriver] = []
         self.servers: list[EdgeServer] = []
         self.urls: list[str] = []
+        #: The workers that answer no question for a slice, like those of an earlier release.
+        self.older: set[str] = set()
         self._advertised: Sequence[str] = ()
         self._version = 0
         self._knobs = knobs
@@ -219,6 +227,7 @@ class SmallCluster:
                 gateway_name=name,
                 allowed_origins=self._origins,
                 ask_seats=self._ask_seats,
+                ask_slice=self._ask_slice,
                 gateway_urls=lambda: self._advertised,
             )
         )
@@ -230,6 +239,12 @@ class SmallCluster:
             else answer_question(self._reporters[name], question, _CLOCK.now())
             for name, (_node, host) in self._posts.items()
         }
+
+    async def _ask_slice(self, worker: NodeName, question: bytes) -> bytes | None:
+        await asyncio.sleep(0)
+        if worker in self.older:
+            return None
+        return answer_slice_question(self._reporters[worker].online, question, _CLOCK.now())
 
     def _mint(self, name: NodeName) -> NodeId:
         return mint_node_id(name, start_wall_ms=_CLOCK.now().wall, random_64=secrets.randbits(64))

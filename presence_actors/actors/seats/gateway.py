@@ -26,7 +26,7 @@ from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.runtime.timers import Ticker
-from presence_actors.wire.peer import SUBJECT
+from presence_actors.wire.peer import SLICE_SUBJECT, SUBJECT
 
 
 class HostedGateway(HostedSeat):
@@ -82,6 +82,7 @@ class HostedGateway(HostedSeat):
             lease_ms=config.knobs.client_lease_ms,
             sockets=config.sockets,
             ask_seats=self._ask_about_user,
+            ask_slice=self._ask_for_slice,
             gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
         )
@@ -151,6 +152,10 @@ class HostedGateway(HostedSeat):
         return await self.process.inquiries.ask_all(
             names, SUBJECT, question, timeout_s=SEATS_SECONDS
         )
+
+    async def _ask_for_slice(self, worker: NodeName, question: bytes) -> bytes | None:
+        inquiries = self.process.inquiries
+        return await inquiries.ask(worker, SLICE_SUBJECT, question, timeout_s=SEATS_SECONDS)
 
     def _seat_state(self) -> SeatState:
         view = self._machine.inspect()

@@ -45,6 +45,7 @@ from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 from presence_actors.storage.driver import DiskDriver
 from presence_actors.storage.worker_disk import WorkerDisk
+from presence_actors.wire.peer import SLICE_SUBJECT, answer_slice_question
 
 #: How often `stop` checks whether all changes are saved, and how often at most.
 _FLUSH_POLL_SECONDS: Final = 0.01
@@ -89,6 +90,7 @@ class HostedWorker(HostedSeat):
         process.health.counters = lambda: {"deltas_refused": machine.refusals}
         self.serve_inquiries(machine, self._seat_state)
         process.inquiries.serve(ZONE_SUBJECT, self._tell_zone_state, other_zones=True)
+        process.inquiries.serve(SLICE_SUBJECT, self._tell_slice)
         self._settings = settings
         self._machine = machine
         self._host = host
@@ -212,6 +214,9 @@ class HostedWorker(HostedSeat):
             has_storage=settings.data_folder is not None,
         )
         return msgspec.msgpack.encode(state)
+
+    def _tell_slice(self, question: bytes) -> bytes:
+        return answer_slice_question(self._machine.online, question, SystemClock().now())
 
     def _seat_state(self) -> SeatState:
         view = self._machine.inspect(digests=False)

@@ -69,6 +69,7 @@ from presence_actors.core.messages import (
     Segment,
     ZoneReport,
 )
+from presence_actors.core.online import Slice, SliceQuestion
 from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
@@ -209,6 +210,11 @@ class WorkerMachine:
     def report_on(self, topic: Topic, _now: Now) -> SeatReport:
         """Return what this worker has recorded of the user with this topic."""
         return self._history.report(topic)
+
+    def online(self, question: SliceQuestion, now: Now) -> Slice:
+        """Return a slice of a shard's users that have a session."""
+        replica = self._replicas.get(question.shard)
+        return Slice(is_synced=False) if replica is None else replica.online(question, now)
 
     @property
     def node(self) -> NodeId:

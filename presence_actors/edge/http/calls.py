@@ -43,6 +43,7 @@ __all__ = [
     "TOKEN",
     "Api",
     "AskSeats",
+    "AskSlice",
     "Call",
     "RequestRefused",
     "body_in_time",
@@ -71,6 +72,8 @@ _RETRY_MS: Final = 1_000
 
 #: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
 AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
+#: Asks one worker for a slice of the online users. The answer is None if it gives none.
+AskSlice = Callable[[NodeName, bytes], Awaitable[bytes | None]]
 _Body = TypeVar("_Body", bound=msgspec.Struct)
 
 
@@ -100,9 +103,11 @@ class Api:
     beat_ms: int
     reads_need_scope: bool
     ask_seats: AskSeats | None
+    ask_slice: AskSlice | None
     #: Limits the requests of each user's HTTP sessions.
     beat_rates: RateLimiter
     explanations_pending: int = 0
+    walks: int = 0
 
     async def serve(
         self,

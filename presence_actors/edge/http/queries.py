@@ -56,7 +56,7 @@ from presence_actors.wire.validation import (
     split_watched,
 )
 
-__all__ = ["Stale", "Users", "room", "statuses", "stream"]
+__all__ = ["Stale", "Users", "limit_of", "room", "statuses", "stream"]
 
 #: The longest wait of a long poll, shorter than the read timeout of proxies.
 _WAIT_MS_MAX: Final = 55_000
@@ -331,7 +331,7 @@ def _options_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...
         if "wait" not in values
         else _duration("wait", values["wait"], max_ms=_WAIT_MS_MAX),
         max_staleness_ms=None if stale is None else _duration("max_staleness", stale),
-        limit=_limit(values.get("limit")),
+        limit=limit_of(values.get("limit")),
         after=after,
     )
 
@@ -410,7 +410,8 @@ def _duration(name: str, text: str, *, max_ms: int | None = None) -> int:
     return span_ms
 
 
-def _limit(text: str | None) -> int:
+def limit_of(text: str | None) -> int:
+    """Parse the size of a page, or raise `FrameRefused`."""
     if text is None:
         return QUERY_ENTRIES_MAX
     is_short = len(text) <= len(str(QUERY_ENTRIES_MAX))

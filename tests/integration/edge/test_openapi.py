@@ -48,6 +48,8 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/topics/{topic}"): ("/v1/topics/lobby", None),
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
     ("get", "/v1/events"): ("/v1/events?topics=lobby", None),
+    ("get", "/v1/online"): ("/v1/online", None),
+    ("get", "/v1/online/count"): ("/v1/online/count", None),
     ("get", "/v1/stats"): ("/v1/stats", None),
     ("get", "/v1/explain"): ("/v1/explain?user=bob", None),
     ("get", "/v1/openapi.json"): ("/v1/openapi.json", None),

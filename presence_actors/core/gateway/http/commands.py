@@ -6,7 +6,7 @@ take effect after its caller has timed out. All commands are idempotent, so the 
 
 * `Choose` writes an intent as if the user had sent it.
 * An `AccessCommand` writes or reads rules (`privacy`).
-* `Explain` only reads (`explanations`).
+* `Explain` (`explanations`) and `FindSources` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
   post to another gateway resumes the session there, with a resume number from the wall clock, and
@@ -24,6 +24,7 @@ from presence_actors.core.commands import (
     CheckAccess,
     Choose,
     Explain,
+    FindSources,
     Forget,
     Kick,
     Publish,
@@ -42,10 +43,11 @@ from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.grants import Action, Scope
-from presence_actors.core.ids import RequestId, Topic, user_topic
+from presence_actors.core.ids import RequestId, ShardId, Topic, user_topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.online import Sources
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,
@@ -156,7 +158,7 @@ class Commands:
         command = event.act
         if isinstance(command, AccessCommand):
             return self._rules.required_topics(event.namespace, command)
-        if isinstance(command, Choose):
+        if isinstance(command, Choose | FindSources):
             return []  # An intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
         if isinstance(command, Explain):
@@ -198,6 +200,10 @@ class Commands:
         if isinstance(event.act, AccessCommand):
             self._change_rules(event, event.act, is_loaded=is_loaded)
             return
+        if isinstance(event.act, FindSources):
+            sources = self._sources(event.namespace, event.act)
+            self._results.append(CommandResult(event.request, sources=sources))
+            return
         topic = user_topic(event.namespace, event.act.user)
         now = self._gateway.now
         match event.act:
@@ -218,6 +224,19 @@ class Commands:
                 self._publish(event, command, topic)
             case Withdraw() as command:
                 self._withdraw(event, command, topic)
+
+    def _sources(self, namespace: str, command: FindSources) -> Sources:
+        """Return the replicas of each shard, the attached one first."""
+        upstreams, after = self._gateway.upstreams, command.after
+        since = upstreams.silence.since
+        return Sources(
+            workers=[
+                sorted(one.candidates, key=lambda name: name != one.worker) for one in upstreams
+            ],
+            first=ShardId(0) if after is None else upstreams.of(user_topic(namespace, after)).shard,
+            silences=[(name, since) for name in upstreams.silence.names if since],
+            awaits_clients=any(one.health.in_restart_grace for one in upstreams),
+        )
 
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:
