@@ -1,27 +1,21 @@
 """The app server of a chat with private rooms, friends and blocks. See README.md."""
 
 import sys
-import time
 from pathlib import Path
 
-import jwt
-from aiohttp import ClientSession, web
+from aiohttp import web
 
-KEY = Path(sys.argv[1]).read_bytes().strip()
+from presence_actors.backend import AsyncBackend
+
 GATEWAY = sys.argv[2] if sys.argv[2:] else "http://127.0.0.1:4000"
 PORT = int(sys.argv[3]) if sys.argv[3:] else 8000
+presence = AsyncBackend(GATEWAY, key=Path(sys.argv[1]).read_bytes())
 
 # A real app keeps these in its database.
 FRIENDS = {"alice": ["bob", "carol"], "bob": ["alice"], "carol": ["alice"]}
 MEMBERS = {"lobby": ["alice", "bob", "carol"], "design": ["alice", "bob"]}
 #: {room: [(author, text, the users from which the author was hidden then)]}
 MESSAGES: dict[str, list[tuple[str, str, list[str]]]] = {room: [] for room in MEMBERS}
-
-
-def sign(user: str, audience: str, **claims: object) -> str:
-    """Return a token or a permit for ten minutes. The page's client asks for the next one."""
-    now = int(time.time())
-    return jwt.encode({"sub": user, "aud": audience, "iat": now, "exp": now + 600, **claims}, KEY)
 
 
 def user_of(request: web.Request) -> str:
@@ -38,42 +32,33 @@ def room_of(request: web.Request) -> str:
     return request.match_info["room"]
 
 
-async def hidden_from(user: str, change: object = None) -> list[str]:
-    """Return a user's blocks, or apply a change. The presence cluster stores them."""
-    token = sign("chat", "presence", scope="presence:privacy")
-    async with ClientSession(f"{GATEWAY}/", headers={"Authorization": f"Bearer {token}"}) as http:
-        method = "PATCH" if change else "GET"
-        response = await http.request(method, f"v1/users/{user}/hidden-from", json=change)
-        if not response.ok:
-            raise web.HTTPBadGateway(text=await response.text())
-        return list((await response.json()).get("hidden_from", []))
-
-
 async def session(request: web.Request) -> web.Response:
     """Return a login token that opens only the lobby, and a permit for the friend list."""
     user = user_of(request)
-    token = sign(user, "presence", rooms={"join": ["lobby"]})
-    permit = sign(user, "presence-permit", users=FRIENDS[user])
+    token = presence.token(user, join=["lobby"], say=["lobby"], ttl_s=600)
+    permit = presence.permit(user, users=FRIENDS[user], ttl_s=600)
     known = {"gateway": GATEWAY, "users": list(FRIENDS), "rooms": list(MEMBERS)}
     return web.json_response({**known, "token": token, "friends": FRIENDS[user], "permit": permit})
 
 
 async def room_permit(request: web.Request) -> web.Response:
     """Return a permit for a private room."""
-    rooms = {"join": [room_of(request)]}
-    return web.json_response(sign(user_of(request), "presence-permit", rooms=rooms))
+    rooms = [room_of(request)]
+    return web.json_response(presence.permit(user_of(request), join=rooms, say=rooms, ttl_s=600))
 
 
 async def blocks(request: web.Request) -> web.Response:
     """List the caller's blocks, or change them as in `{"add": ["bob"]}`."""
-    change = await request.json() if request.body_exists else None
-    return web.json_response(await hidden_from(user_of(request), change))
+    user, change = user_of(request), await request.json() if request.body_exists else {}
+    await presence.block(user, *change.get("add", []))
+    await presence.unblock(user, *change.get("remove", []))
+    return web.json_response(await presence.blocked(user))
 
 
 async def messages(request: web.Request) -> web.Response:
     """Add a message on POST, and return the latest ones that no block keeps from the caller."""
     user, room = user_of(request), room_of(request)
-    blocked = await hidden_from(user)
+    blocked = await presence.blocked(user)
     if request.method == "POST":
         MESSAGES[room].append((user, (await request.text())[:500], blocked))
         del MESSAGES[room][:-100]

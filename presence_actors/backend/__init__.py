@@ -1,0 +1,40 @@
+"""What an app server needs: tokens, reads, commands, and the check of webhooks.
+
+::
+
+    presence = Backend("https://presence.example", key=KEY)
+    token = presence.token("alice", join=["team-42:*"])
+    for user in presence.absent(recipients):
+        send_push(user)
+
+Each call is written once, as a coroutine in `calls.py`. `blocking.py` runs these over a transport
+that never suspends, and so needs neither an event loop nor a thread. `gateways.py` chooses the
+gateway and retries. Only `backend_of` may load Ray or a module of the service;
+`tests/unit/backend` checks that, and `tests/integration/backend` the rest.
+"""
+
+from presence_actors.backend.blocking import Backend, backend_of
+from presence_actors.backend.calls import AsyncBackend
+from presence_actors.backend.gateways import RequestRefused
+from presence_actors.backend.results import (
+    Erasure,
+    HttpSession,
+    OnlineCount,
+    OnlineUsers,
+    RoomState,
+)
+from presence_actors.backend.webhooks import StatusChange, WebhookRefused
+
+__all__ = [
+    "AsyncBackend",
+    "Backend",
+    "Erasure",
+    "HttpSession",
+    "OnlineCount",
+    "OnlineUsers",
+    "RequestRefused",
+    "RoomState",
+    "StatusChange",
+    "WebhookRefused",
+    "backend_of",
+]

@@ -1,0 +1,146 @@
+"""The calls of `AsyncBackend` for programs without an event loop, and the way to them on Ray."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from typing import Concatenate, ParamSpec, Self, TypeVar
+
+from presence_actors.backend.calls import AsyncBackend, Signer
+from presence_actors.backend.gateways import Access, base_urls
+from presence_actors.backend.results import BlockingOnlineUsers
+from presence_actors.backend.transports import AsyncTransport, BlockingTransport, finish, iterate
+from presence_actors.client.events import Event
+from presence_actors.errors import UsageError
+from presence_actors.signing.claims import DEFAULT_NAMESPACE
+from presence_actors.signing.keys import usual_reading
+
+__all__ = ["Backend", "backend_of"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    call: Callable[Concatenate[AsyncBackend, P], Awaitable[T]],
+) -> Callable[Concatenate[Backend, P], T]:
+    @functools.wraps(call, assigned=("__name__", "__doc__"))
+    def method(self: Backend, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+        return finish(call(self._calls, *arguments, **keywords))
+
+    method.__qualname__ = f"Backend.{method.__name__}"
+    return method
+
+
+class Backend(Signer):
+    """An app server's access to a cluster. See `Signer` for the arguments, and `AsyncBackend`.
+
+    Create one for the whole program. It may be used by several threads and after a `fork`, and be
+    passed to Ray tasks, actors and Serve deployments.
+    """
+
+    _transport = BlockingTransport
+
+    @property
+    def _calls(self) -> AsyncBackend:
+        return AsyncBackend.over(self._gateways)
+
+    statuses = _blocking(AsyncBackend.statuses)
+    absent = _blocking(AsyncBackend.absent)
+    count_online = _blocking(AsyncBackend.count_online)
+    room = _blocking(AsyncBackend.room)
+    set_intent = _blocking(AsyncBackend.set_intent)
+    publish = _blocking(AsyncBackend.publish)
+    withdraw = _blocking(AsyncBackend.withdraw)
+    kick = _blocking(AsyncBackend.kick)
+    block = _blocking(AsyncBackend.block)
+    unblock = _blocking(AsyncBackend.unblock)
+    blocked = _blocking(AsyncBackend.blocked)
+    revoke = _blocking(AsyncBackend.revoke)
+    revoke_token = _blocking(AsyncBackend.revoke_token)
+    forget = _blocking(AsyncBackend.forget)
+
+    def online(self) -> BlockingOnlineUsers:
+        """Return the statuses of all users that have a session; see `AsyncBackend.online`."""
+        return BlockingOnlineUsers(self._calls.online_pages)
+
+    def changes(self, *, rooms: Iterable[str] = (), users: Iterable[str] = ()) -> Generator[Event]:
+        """Yield the state and the changes of rooms and users; see `AsyncBackend.changes`."""
+        return iterate(self._calls.changes(rooms=rooms, users=users))
+
+    def as_async(self) -> AsyncBackend:
+        """Return a backend for asyncio with the same cluster and keys."""
+        return AsyncBackend.over(dataclasses.replace(self._gateways, transport=AsyncTransport()))
+
+    def close(self) -> None:
+        """Close the idle connections. A later call opens a new one."""
+        if isinstance(transport := self._gateways.transport, BlockingTransport):
+            transport.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def backend_of(
+    zone: str = "a",
+    *,
+    key: str | bytes | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
+    timeout_s: float = 10.0,
+) -> Backend:
+    """Return a backend for the cluster that runs on this process's Ray.
+
+    It has the addresses and keys from the cluster's supervisor, and asks again when all gateways
+    fail or refuse its key. Presence data does not pass through Ray. A process that is not connected
+    to Ray is connected to that of the zone, if the zone was started from this machine.
+
+    Args:
+        zone: The cluster's zone.
+        key: Replaces the cluster's secret. A cluster that has only public keys needs it.
+        namespace: As for `Backend`.
+        timeout_s: As for `Backend`.
+
+    Raises:
+        UsageError: Ray is not installed, or the zone does not run on it.
+        Unavailable: The supervisor does not answer, or no gateway has started.
+    """
+    first = _look_up(zone, timeout_s, has_key=key is not None, may_connect=True)
+    backend = Backend(
+        first.urls, key=first.key if key is None else key, namespace=namespace, timeout_s=timeout_s
+    )
+    gateways = backend._gateways  # noqa: SLF001  # completes the new object
+    gateways.access = dataclasses.replace(gateways.access, webhook_keys=first.webhook_keys)
+    own_key = None if key is None else gateways.access.key
+    gateways.look_up = functools.partial(_look_up_again, zone, own_key)
+    return backend
+
+
+def _look_up_again(zone: str, key: bytes | None, timeout_s: float) -> Access:
+    found = _look_up(zone, timeout_s, has_key=key is not None, may_connect=False)
+    return found if key is None else dataclasses.replace(found, key=key)
+
+
+def _look_up(zone: str, timeout_s: float, *, has_key: bool, may_connect: bool) -> Access:
+    try:
+        from presence_actors.actors.discovery import discover  # noqa: PLC0415  # loads Ray
+    except ModuleNotFoundError as error:
+        raise UsageError(
+            f"backend_of needs Ray and the whole of presence-actors, but {error.name} is missing",
+            remedy="install presence-actors, or give the gateways' URLs to Backend",
+        ) from error
+    urls, settings = discover(zone, timeout_s=timeout_s, may_connect=may_connect)
+    config, secret = settings.config, settings.token_key
+    if secret is None and not has_key and (config.jwt_public_keys or config.idp):
+        raise UsageError(
+            f"cluster {zone} has no secret for tokens", remedy="give your private key as key="
+        )
+    # The order of hashes differs between processes, which spreads them over the gateways.
+    return Access(
+        base_urls(sorted(urls, key=hash)),
+        None if secret is None else usual_reading(secret.value),
+        tuple(one.value for one in settings.webhook_keys),
+    )

@@ -1,0 +1,457 @@
+"""Every call of a backend, as a coroutine over `Gateways`."""
+
+from __future__ import annotations
+
+import datetime as dt
+import time
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
+from typing import Final, Self
+from urllib.parse import quote
+
+import msgspec
+
+from presence_actors.backend import webhooks
+from presence_actors.backend.changes import EventReader, follow
+from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
+from presence_actors.backend.results import (
+    AsyncOnlineUsers,
+    Erasure,
+    HttpSession,
+    OnlineCount,
+    OnlinePage,
+    RoomState,
+)
+from presence_actors.backend.transports import AsyncTransport, Transport
+from presence_actors.client.arguments import checked, topic_of, user_of
+from presence_actors.client.events import Event, Status
+from presence_actors.core.grants import Scope
+from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_TOPICS_MAX
+from presence_actors.core.vocabulary import Quality, Set, UserStatus
+from presence_actors.errors import UsageError
+from presence_actors.signing.claims import DEFAULT_NAMESPACE
+from presence_actors.signing.keys import usual_reading
+from presence_actors.signing.tokens import mint, mint_permit
+from presence_actors.signing.webhooks import webhook_keys
+
+__all__ = ["AsyncBackend", "Signer"]
+
+#: The names in one URL. A gateway takes 40 kB, but a proxy often only 8 kB.
+_URL_NAMES_BYTES: Final = 7_000
+#: The names in the URL of a stream, which cannot be split, and which also carries a cursor.
+_STREAM_NAMES_BYTES: Final = 32_000
+#: The names in one body, which may have 64 kB.
+_BODY_NAMES_BYTES: Final = 60_000
+#: For the routes at which a gateway waits for other processes in turn.
+_PATIENT_S: Final = 7.0
+_AT_A_DEVICE: Final = (UserStatus.ONLINE, UserStatus.DND)
+
+
+class _Users(msgspec.Struct, frozen=True):
+    users: list[Status]
+
+
+class _RoomPage(RoomState, frozen=True, kw_only=True):
+    next: str | None = None
+
+
+class _Blocks(msgspec.Struct, frozen=True):
+    hidden_from: list[str]
+
+
+class _Done(msgspec.Struct, frozen=True):
+    """Any JSON object."""
+
+
+class Signer:
+    """The part of a backend that sends no request, and so is the same blocking and in asyncio.
+
+    A backend can be pickled, and **the pickle contains its keys**.
+
+    Args:
+        urls: The HTTP or WebSocket URLs of one or more gateways, in order of preference.
+        key: The secret or the private key in PEM that signs tokens; None in development mode.
+        webhook_key: The content of the webhook key file, for `verify_webhook`.
+        namespace: The tenant of all tokens and calls.
+        timeout_s: How long each request is tried, over all gateways.
+
+    Raises:
+        UsageError: A URL, the namespace or the timeout is invalid.
+        ConfigError: A key is unusable.
+    """
+
+    _transport: Callable[[], Transport]
+
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        key: str | bytes | None = None,
+        webhook_key: str | bytes | None = None,
+        namespace: str = DEFAULT_NAMESPACE,
+        timeout_s: float = 10.0,
+    ) -> None:
+        access = Access(
+            base_urls(urls),
+            None if key is None else usual_reading(_bytes(key, "key")),
+            () if webhook_key is None else (*webhook_keys(_bytes(webhook_key, "webhook_key")),),
+        )
+        if not access.urls:
+            raise UsageError("urls is empty", remedy="give the URL of at least one gateway")
+        if not timeout_s > 0:
+            raise UsageError(f"timeout_s = {timeout_s}: must be greater than 0")
+        self._gateways = Gateways(access, namespace, timeout_s, type(self)._transport())  # noqa: SLF001
+        self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.urls!r}, namespace={self._gateways.namespace!r})"
+
+    @property
+    def urls(self) -> list[str]:
+        """The HTTP URLs of the gateways."""
+        return list(self._gateways.access.urls)
+
+    def token(
+        self,
+        user: str,
+        *,
+        join: Iterable[str] | None = None,
+        watch: Iterable[str] | None = None,
+        say: Iterable[str] | None = None,
+        users: Iterable[str] | None = None,
+        ttl_s: int = 3_600,
+        token_id: str | None = None,
+        ephemeral: bool = False,
+    ) -> str:
+        """Return a login token for a user's clients.
+
+        With any of the rooms to `join`, `watch` or `say` something in, or the `users` to watch, the
+        token opens only those. A `*` at the end of a name stands for anything.
+        """
+        return mint(
+            _user(user),
+            key=self._gateways.access.key,
+            ttl_ms=int(ttl_s * 1_000),
+            namespace=self._gateways.namespace,
+            join=join,
+            watch=watch,
+            say=say,
+            users=users,
+            token_id=token_id,
+            ephemeral=ephemeral,
+        )
+
+    def permit(
+        self,
+        user: str,
+        *,
+        join: Iterable[str] | None = None,
+        watch: Iterable[str] | None = None,
+        say: Iterable[str] | None = None,
+        users: Iterable[str] | None = None,
+        ttl_s: int = 3_600,
+        token_id: str | None = None,
+    ) -> str:
+        """Return a permit that adds exactly these rooms and users to a user's token."""
+        key = self._gateways.access.key
+        if key is None:
+            raise UsageError("a permit needs a key", remedy="give the backend one with key=")
+        return mint_permit(
+            _user(user),
+            key=key,
+            ttl_ms=int(ttl_s * 1_000),
+            namespace=self._gateways.namespace,
+            join=join,
+            watch=watch,
+            say=say,
+            users=users,
+            token_id=token_id,
+        )
+
+    def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
+        """Return the change that a webhook request reports. It may be of any namespace.
+
+        Raises:
+            WebhookRefused: The request is forged, altered, or more than 5 minutes old.
+        """
+        keys = self._gateways.access.webhook_keys
+        if not keys:
+            raise UsageError("the backend has no key for webhooks", remedy="give webhook_key=")
+        return webhooks.verify(keys, headers, _bytes(body, "body"), time.time())
+
+
+class AsyncBackend(Signer):
+    """An app server's access to a cluster, for asyncio. See `Signer` for the arguments.
+
+    It works in any event loop, and opens a connection for each request. Within ``async with`` it
+    keeps its connections. Each call may raise `RequestRefused`, or `Unavailable` if no gateway
+    answers. A command may then still take effect, and can be repeated.
+    """
+
+    _transport = AsyncTransport
+
+    @classmethod
+    def over(cls, gateways: Gateways) -> Self:
+        """Return the calls over these gateways, with whichever transport they have."""
+        backend = cls.__new__(cls)
+        backend._gateways = gateways  # noqa: SLF001  # its own class
+        return backend
+
+    async def __aenter__(self) -> Self:
+        if isinstance(transport := self._gateways.transport, AsyncTransport):
+            transport.start_pooling()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if isinstance(transport := self._gateways.transport, AsyncTransport):
+            await transport.close()
+
+    # Reads.
+
+    async def statuses(self, users: Iterable[str]) -> dict[str, Status]:
+        """Return the status of any number of users, in their order and by their given spelling."""
+        names = _users(users)
+        found: dict[str, Status] = {}
+        for part in _parts(names.values(), QUERY_TOPICS_MAX, _URL_NAMES_BYTES):
+            call = Call("GET", f"/v1/users?ids={_listed(part)}", (Scope.READ,))
+            found |= {one.user: one for one in (await self._gateways.ask(call, _Users)).users}
+        return {given: found[name] for given, name in names.items()}
+
+    async def absent(self, users: Iterable[str]) -> list[str]:
+        """Return the users that are not certainly at a device, and so need a push or a mail.
+
+        These are all but those that are `online` or `dnd` without `as_of`. An invisible user counts
+        as absent, and so does one beyond a partition.
+        """
+        statuses = (await self.statuses(users)).items()
+        return [user for user, one in statuses if not (one.certain and one.status in _AT_A_DEVICE)]
+
+    def online(self) -> AsyncOnlineUsers:
+        """Return the statuses of all users that have a session, except invisible ones.
+
+        A user that stays for the whole iteration appears exactly once, in no particular order.
+        Afterwards, `complete` of the result says whether users may be missing.
+        """
+        return AsyncOnlineUsers(self.online_pages)
+
+    async def online_pages(self) -> AsyncGenerator[OnlinePage]:
+        """Yield the pages of `online`."""
+        query: str | None = ""
+        while query is not None:
+            call = Call("GET", f"/v1/online{query}", (Scope.LIST,), silence_s=_PATIENT_S)
+            page = await self._gateways.ask(call, OnlinePage)
+            yield page
+            query = page.next and f"?page={_quoted(page.next)}"
+
+    async def count_online(self) -> OnlineCount:
+        """Return the number of users that `online` would list."""
+        call = Call("GET", "/v1/online/count", (Scope.LIST,), silence_s=self._gateways.timeout_s)
+        return await self._gateways.ask(call, OnlineCount)
+
+    async def room(self, room: str) -> RoomState:
+        """Return all entries of a room. The quality is that of its worst page."""
+        path, pages = f"/v1/topics/{_quoted(topic_of(_text(room, 'room')))}", list[_RoomPage]()
+        while not pages or pages[-1].next:
+            call = Call("GET", f"{path}?page={pages[-1].next}" if pages else path, (Scope.READ,))
+            pages.append(await self._gateways.ask(call, _RoomPage))
+        return RoomState(
+            entries=[entry for page in pages for entry in page.entries],
+            quality=max((page.quality for page in pages), key=list(Quality).index),
+            silent=sorted({name for page in pages for name in page.silent}),
+            as_of=min((page.as_of for page in pages if page.as_of), default=None),
+            unreachable=[ref for page in pages for ref in page.unreachable],
+        )
+
+    def changes(
+        self, *, rooms: Iterable[str] = (), users: Iterable[str] = ()
+    ) -> AsyncGenerator[Event]:
+        """Yield the present state of rooms and users, and then their changes, as a client's events.
+
+        The reader does not appear online. After an `Interrupted` the stream resumes at any gateway
+        with the net changes, for as long as it takes.
+        """
+        topics = [topic_of(room) for room in _names(rooms, "rooms")]
+        names = list(_users(users).values())
+        lists = (("topics", topics), ("users", names))
+        query = "&".join(f"{key}={_listed(values)}" for key, values in lists if values)
+        if not query:
+            raise UsageError("there is nothing to follow", remedy="give rooms or users")
+        if len(query) > _STREAM_NAMES_BYTES:
+            raise UsageError(
+                f"the names need {len(query)} bytes, and a stream takes {_STREAM_NAMES_BYTES}",
+                remedy="divide them among several streams",
+            )
+        return follow(self._gateways, f"/v1/events?{query}", EventReader(topics, names))
+
+    # Commands.
+
+    async def set_intent(
+        self,
+        user: str,
+        status: str = "",
+        *,
+        text: str = "",
+        emoji: str = "",
+        until: int | dt.datetime | dt.timedelta | None = None,
+    ) -> None:
+        """Set a user's status on all devices: `away`, `dnd` or `invisible`. Without, clear it.
+
+        `until` is a time with a zone, milliseconds since 1970, or a span from now.
+        """
+        body = {"status": status, "text": text, "emoji": emoji, "until": _wall_ms(until)}
+        await self._command("PUT", f"{_path(user)}/intent", Scope.INTENT, body)
+
+    async def publish(
+        self,
+        user: str,
+        session: str,
+        *,
+        rooms: Mapping[str, Mapping[str, object]] | None = None,
+        status: str = "online",
+        device: str = "web",
+        lease_s: float | None = None,
+    ) -> HttpSession:
+        """Keep a device without a socket online, in exactly these rooms and with these metas.
+
+        `session` names the device among the user's. Repeat the call before the lease ends.
+        """
+        metas = {room: dict(meta) for room, meta in (rooms or {}).items()}
+        for room, meta in metas.items():
+            checked(Set(topic=room, meta=meta))
+        lease = None if lease_s is None else f"{round(lease_s * 1_000)}ms"
+        body = {"rooms": metas, "status": status, "device": device, "lease": lease}
+        call = Call("PUT", _session_path(user, session), (Scope.PUBLISH,), body)
+        return await self._gateways.ask(call, HttpSession)
+
+    async def withdraw(self, user: str, session: str) -> None:
+        """End a session of `publish` at once."""
+        await self._command("DELETE", _session_path(user, session), Scope.PUBLISH)
+
+    async def kick(self, user: str, *, reason: str = "", revoke: bool = False) -> None:
+        """End all sessions of a user. With `revoke`, also refuse the user's tokens so far."""
+        path = f"{_path(user)}/sessions?reason={_quoted(reason)}&revoke={str(bool(revoke)).lower()}"
+        scopes = (Scope.KICK, Scope.REVOKE) if revoke else (Scope.KICK,)
+        await self._gateways.ask(Call("DELETE", path, scopes), _Done)
+
+    async def block(self, user: str, *watchers: str) -> None:
+        """Hide a user from watchers. To them the user has signed off."""
+        await self._change_blocks(user, "add", watchers)
+
+    async def unblock(self, user: str, *watchers: str) -> None:
+        """Show a user to these watchers again."""
+        await self._change_blocks(user, "remove", watchers)
+
+    async def blocked(self, user: str) -> list[str]:
+        """Return the watchers from which a user is hidden."""
+        call = Call("GET", f"{_path(user)}/hidden-from", (Scope.PRIVACY,))
+        return (await self._gateways.ask(call, _Blocks)).hidden_from
+
+    async def revoke(
+        self, user: str, *, room: str | None = None, users: Iterable[str] | None = None
+    ) -> None:
+        """Refuse a user's tokens and permits up to the end of this second.
+
+        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing.
+        """
+        body = {"user": _user(user), "issued_before": int(time.time())}
+        limits: list[dict[str, object]] = [] if room is None else [{"room": room}]
+        parts = _parts(_users(() if users is None else users).values())
+        limits += [{"users": part} for part in parts]
+        for limit in [{}] if room is None and users is None else limits:
+            await self._command("POST", "/v1/revocations", Scope.REVOKE, {**body, **limit})
+
+    async def revoke_token(self, token_id: str, *, until: int | dt.datetime | dt.timedelta) -> None:
+        """Refuse the token or permit with this `token_id`, which expires by `until`."""
+        body = {"jti": token_id, "exp": -(-(_wall_ms(until) or 0) // 1_000)}
+        await self._command("POST", "/v1/revocations", Scope.REVOKE, body)
+
+    async def forget(self, user: str) -> Erasure:
+        """End a user's sessions, revoke the tokens, and erase all records. Repeat until `done`."""
+        call = Call("DELETE", _path(user), (Scope.FORGET,), silence_s=_PATIENT_S)
+        return await self._gateways.ask(call, Erasure)
+
+    async def _change_blocks(self, user: str, change: str, watchers: Iterable[str]) -> None:
+        path = f"{_path(user)}/hidden-from"
+        for part in _parts(_users(watchers).values()):
+            await self._command("PATCH", path, Scope.PRIVACY, {change: part})
+
+    async def _command(self, method: str, path: str, scope: Scope, body: object = None) -> None:
+        await self._gateways.ask(Call(method, path, (scope,), body), _Done)
+
+
+def _bytes(value: object, what: str) -> bytes:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        return value.encode(errors="surrogatepass")
+    raise UsageError(f"{what} is a {type(value).__name__}", remedy="give its bytes or its text")
+
+
+def _text(value: object, what: str) -> str:
+    if not isinstance(value, str):
+        raise UsageError(
+            f"{what} = {value!r:.60}: is not a string", remedy="convert an id with str"
+        )
+    return value
+
+
+def _user(user: str) -> str:
+    return user_of(_text(user, "user"))
+
+
+def _names(names: Iterable[str], what: str) -> list[str]:
+    if isinstance(names, str):
+        raise UsageError(f"{what} is one string", remedy="give a list of names")
+    return [_text(name, f"{what}[{index}]") for index, name in enumerate(names)]
+
+
+def _users(users: Iterable[str]) -> dict[str, str]:
+    """Return {user as given: as gateways spell it}."""
+    return {user: user_of(user) for user in _names(users, "users")}
+
+
+def _quoted(name: str) -> str:
+    return quote(name, safe="", errors="surrogatepass")
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ",".join(map(_quoted, names))
+
+
+def _path(user: str) -> str:
+    return f"/v1/users/{_quoted(_user(user))}"
+
+
+def _session_path(user: str, session: str) -> str:
+    if not _text(session, "session"):
+        raise UsageError("session is empty", remedy="give the device a stable name")
+    return f"{_path(user)}/presence/{_quoted(session)}"
+
+
+def _parts(
+    names: Iterable[str],
+    count_max: int = BLOCKS_PER_COMMAND_MAX,
+    bytes_max: int = _BODY_NAMES_BYTES,
+) -> Iterator[list[str]]:
+    """Split names into lists that fit a request. A name is no longer in JSON than in a URL."""
+    part: list[str] = []
+    size = 0
+    for name in names:
+        length = len(_quoted(name)) + len('"",')
+        if len(part) == count_max or size + length > bytes_max:
+            yield part
+            part, size = [], 0
+        part.append(name)
+        size += length
+    if part:
+        yield part
+
+
+def _wall_ms(until: int | dt.datetime | dt.timedelta | None) -> int | None:
+    """Return a fixed time, so that a repeated request means the same."""
+    if isinstance(until, dt.timedelta):
+        until = dt.datetime.now(dt.UTC) + until
+    if not isinstance(until, dt.datetime):
+        return until
+    if until.tzinfo is None:
+        raise UsageError(f"until = {until}: has no time zone", remedy="give one, or a timedelta")
+    return int(until.timestamp() * 1_000)

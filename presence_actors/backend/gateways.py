@@ -1,0 +1,281 @@
+"""Signs each request, and repeats it at one gateway after the other until a deadline.
+
+Every route is idempotent, so a request with an unknown outcome can be sent again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+import yarl
+
+from presence_actors.backend.transports import Reply, Request, Transport
+from presence_actors.client.connector import gateway_url
+from presence_actors.core.grants import Scope
+from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailable, UsageError
+from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.signing.tokens import mint
+
+__all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
+
+T = TypeVar("T")
+
+#: The `sub` of the backend's own tokens. A user of this name would share its blocks.
+_NAME: Final = "(backend)"
+#: After all gateways have failed, the pause before the next round doubles from this.
+_PAUSE_S: Final = 0.1
+_PAUSE_S_MAX: Final = 2.0
+#: A gateway without the route, which may be of an earlier release than the others.
+_NO_ROUTE: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
+_PASSING: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+
+
+class RequestRefused(UsageError):
+    """A gateway refused a request, and would refuse it again.
+
+    Attributes:
+        status: The HTTP status.
+        code: One of the protocol's error codes, such as `unauthorized`; empty from a proxy.
+    """
+
+    def __init__(self, reason: str, *, status: int, code: str, remedy: str = "") -> None:
+        super().__init__(reason, remedy=remedy)
+        self.status = status
+        self.code = code
+
+
+@dataclass(frozen=True)
+class Access:
+    """The addresses and keys of a cluster."""
+
+    urls: tuple[str, ...]
+    key: bytes | None = field(repr=False)
+    webhook_keys: tuple[bytes, ...] = field(repr=False)
+
+
+class Call(NamedTuple):
+    """A request, for any gateway."""
+
+    method: str
+    #: Percent-encoded, with the query.
+    path: str
+    scopes: tuple[Scope, ...]
+    body: object = None
+    #: How long a gateway may be silent. It answers most routes within 2 s, if only with a 503.
+    silence_s: float = 3.0
+    token_ms: int = 300_000
+
+
+class _Failure(msgspec.Struct, frozen=True):
+    message: str
+    code: str = ""
+
+
+def base_url(url: str) -> str:
+    """Return the root of a gateway's HTTP API, from that or from the URL of its WebSocket.
+
+    >>> base_url("wss://example.org/presence/ws"), base_url("http://127.0.0.1:4000/")
+    ('https://example.org/presence', 'http://127.0.0.1:4000')
+    """
+    socket = yarl.URL(gateway_url(url))
+    origin = socket.with_scheme("https" if socket.scheme == "wss" else "http").origin()
+    return f"{origin}{socket.raw_path.rstrip('/').removesuffix('/ws')}"
+
+
+@dataclass
+class Gateways:
+    """The gateways of a cluster. Calls stay at one until it fails, so that they keep their order.
+
+    Threads may share this object: a race only changes which gateway is tried first.
+    """
+
+    access: Access
+    namespace: str
+    timeout_s: float
+    transport: Transport
+    #: Looks the cluster up again within a number of seconds, or raises `PresenceError`.
+    look_up: Callable[[float], Access] | None = None
+    _first: str = ""
+
+    def pass_over(self, url: str) -> None:
+        """Let calls begin at the gateway after this one."""
+        urls = self.access.urls
+        if url in urls:
+            self._first = urls[(urls.index(url) + 1) % len(urls)]
+
+    async def ask(self, call: Call, kind: type[T]) -> T:
+        """Return the decoded answer of the first gateway that gives one.
+
+        Raises:
+            RequestRefused: A gateway refuses the request.
+            Unavailable: No gateway has answered in time.
+            RemoteProtocolError: The answer is not that of a gateway.
+        """
+        attempts = _Attempts(self, call, self.timeout_s)
+        while True:
+            url, request = await attempts.next()
+            try:
+                async with self.transport.open(request) as reply:
+                    if await attempts.accepts(url, reply):
+                        return _decoded(await reply.body(), kind, url)
+            except OSError as error:
+                attempts.note_failure(url, str(error) or "no answer in time")
+
+    @contextlib.asynccontextmanager
+    async def stream(self, call: Call, timeout_s: float) -> AsyncIterator[tuple[str, Reply]]:
+        """Yield the first gateway that begins to answer, and its reply. Raises like `ask`."""
+        attempts = _Attempts(self, call, timeout_s)
+        while True:
+            url, request = await attempts.next()
+            async with contextlib.AsyncExitStack() as stack:
+                try:
+                    opening = self.transport.open(request._replace(silence_s=call.silence_s))
+                    reply = await stack.enter_async_context(opening)
+                    is_accepted = await attempts.accepts(url, reply)
+                except OSError as error:
+                    attempts.note_failure(url, str(error) or "no answer in time")
+                    continue
+                if is_accepted:
+                    yield url, reply
+                    return
+
+    def in_order(self) -> list[str]:
+        """Return the gateways in the order in which to try them."""
+        urls, first = self.access.urls, self._first
+        start = urls.index(first) if first in urls else 0
+        return [*urls[start:], *urls[:start]]
+
+    async def refresh(self, within_s: float) -> bool:
+        """Look the cluster up again, if that is possible. Return whether anything has changed."""
+        before = self.access
+        if self.look_up is not None and within_s > 0:
+            with contextlib.suppress(PresenceError):
+                self.access = await self.transport.call(partial(self.look_up, within_s))
+        return self.access != before
+
+
+class _Attempts:
+    """The progress of one call through rounds of all gateways."""
+
+    def __init__(self, gateways: Gateways, call: Call, timeout_s: float) -> None:
+        self._gateways = gateways
+        self._call = call
+        self._deadline = time.monotonic() + timeout_s
+        self._untried = gateways.in_order()
+        self._failures: dict[str, str] = {}
+        self._without_route: set[str] = set()
+        self._pause_s = _PAUSE_S
+        #: The `Retry-After` of each gateway in this round, or 0.
+        self._waits_s: list[int] = []
+        #: The key of the latest request.
+        self._key: bytes | None = None
+
+    @property
+    def _left_s(self) -> float:
+        return self._deadline - time.monotonic()
+
+    async def next(self) -> tuple[str, Request]:
+        """Return the next gateway and the request for it, or raise `Unavailable`."""
+        gateways, call = self._gateways, self._call
+        if not self._untried:
+            await self._begin_round()
+        left_s = self._left_s
+        if left_s <= 0 or not self._untried:
+            raise self._unavailable()
+        url, self._key = self._untried.pop(0), gateways.access.key
+        if gateways.look_up is not None:
+            bypass_proxy([url])
+        token = mint(
+            _NAME,
+            key=self._key,
+            ttl_ms=call.token_ms,
+            namespace=gateways.namespace,
+            scopes=call.scopes,
+        )
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        body = None if call.body is None else _encoded(call.body)
+        return url, Request(
+            call.method, url + call.path, headers, body, min(call.silence_s, left_s)
+        )
+
+    async def _begin_round(self) -> None:
+        gateways = self._gateways
+        if not await gateways.refresh(self._left_s / 2):
+            pause_s = self._pause_s * random.uniform(0.5, 1)  # noqa: S311  # jitter
+            pause_s = max(pause_s, min(self._waits_s, default=0))
+            if pause_s >= self._left_s:
+                raise self._unavailable()
+            await gateways.transport.sleep(pause_s)
+        self._pause_s, self._waits_s = min(2 * self._pause_s, _PAUSE_S_MAX), []
+        self._untried = gateways.in_order()
+
+    async def accepts(self, url: str, reply: Reply) -> bool:
+        """Return whether a reply is the answer. Raise `RequestRefused` if no other will be."""
+        gateways, status = self._gateways, reply.status
+        if status < HTTPStatus.MULTIPLE_CHOICES:
+            return True
+        try:
+            failure = msgspec.json.decode(await reply.body(), type=_Failure)
+        except ValueError:
+            failure = _Failure(f"HTTP {status}")
+        is_final, remedy = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _PASSING, ""
+        if status in _NO_ROUTE:
+            self._without_route.add(url)
+            is_final = self._without_route.issuperset(gateways.access.urls)
+            remedy = "check the URL, and that the gateways' release has this route"
+        elif status == HTTPStatus.UNAUTHORIZED:
+            await gateways.refresh(self._left_s / 2)
+            is_final = gateways.access.key == self._key
+            remedy = "give the key that the gateways were started with"
+        if is_final:
+            reason = f"{url}: {failure.message}"
+            raise RequestRefused(reason, status=status, code=failure.code, remedy=remedy)
+        wait = reply.retry_after
+        self.note_failure(url, failure.message, int(wait) if wait.isdecimal() else 0)
+        return False
+
+    def note_failure(self, url: str, reason: str, wait_s: int = 0) -> None:
+        """Record why a gateway gave no answer."""
+        self._failures[url] = reason
+        self._waits_s.append(wait_s)
+        self._gateways.pass_over(url)
+
+    def _unavailable(self) -> Unavailable:
+        reasons = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
+        return Unavailable(
+            what=f"no gateway has answered in time ({reasons or 'none is running'})",
+            where="",
+            retry_after_ms=1_000 * min(self._waits_s, default=0) or None,
+        )
+
+
+def _encoded(body: object) -> bytes:
+    try:
+        return msgspec.json.encode(body)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise UsageError(f"an argument cannot be written as JSON: {error}") from error
+
+
+def _decoded(body: bytes, kind: type[T], url: str) -> T:
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except ValueError as error:
+        raise RemoteProtocolError(
+            peer=url,
+            code="bad_frame",
+            reason=f"the answer cannot be read ({error})",
+            remedy="check that this is the URL of a gateway",
+        ) from error
+
+
+def base_urls(urls: str | Iterable[str]) -> tuple[str, ...]:
+    """Return `base_url` of one URL or of several, without duplicates."""
+    return tuple(dict.fromkeys(map(base_url, [urls] if isinstance(urls, str) else urls)))

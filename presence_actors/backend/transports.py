@@ -1,0 +1,267 @@
+"""Sends one HTTP request, in asyncio or blocking.
+
+Both transports offer coroutines, so that the code above them exists once. Those of the blocking
+one never suspend: `finish` and `iterate` run them without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import functools
+import http.client
+import os
+import ssl
+import time
+import weakref
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
+from typing import Final, NamedTuple, Protocol, TypeVar, cast
+
+import aiohttp
+import yarl
+
+from presence_actors.errors import InvariantBroken
+from presence_actors.runtime.http_proxy import proxy_for, via_proxy
+
+__all__ = [
+    "AsyncTransport",
+    "BlockingTransport",
+    "Reply",
+    "Request",
+    "Transport",
+    "finish",
+    "iterate",
+]
+
+T = TypeVar("T")
+
+_CONNECT_S: Final = 3.0
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+class Request(NamedTuple):
+    """An HTTP request."""
+
+    method: str
+    #: Percent-encoded.
+    url: str
+    headers: dict[str, str]
+    body: bytes | None
+    #: How long the server may be silent.
+    silence_s: float
+
+
+class Reply(NamedTuple):
+    """The start of a response."""
+
+    status: int
+    retry_after: str
+    #: Returns the next part of the body, and nothing at its end.
+    read: Callable[[], Awaitable[bytes]]
+
+    async def body(self) -> bytes:
+        """Return the rest of the body."""
+        parts = []
+        while part := await self.read():
+            parts.append(part)
+        return b"".join(parts)
+
+
+class Transport(Protocol):
+    """Everything that a call waits for."""
+
+    def open(self, request: Request) -> contextlib.AbstractAsyncContextManager[Reply]:
+        """Send a request, and follow no redirect. Any failure in the block is an `OSError`."""
+        ...
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait."""
+        ...
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function that blocks."""
+        ...
+
+
+class AsyncTransport:
+    """Uses aiohttp. A loop keeps its connections only after `start_pooling`."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), ()
+
+    def start_pooling(self) -> None:
+        """Keep the connections of the running loop open, until `close`."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._sessions:
+            self._sessions[loop] = _session()
+
+    async def close(self) -> None:
+        """Close the connections of the running loop."""
+        if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
+            await session.close()
+
+    @contextlib.asynccontextmanager
+    async def open(self, request: Request) -> AsyncIterator[Reply]:
+        """Send a request; see `Transport`."""
+        kept, silence_s = self._sessions.get(asyncio.get_running_loop()), request.silence_s
+        timeout = aiohttp.ClientTimeout(connect=min(_CONNECT_S, silence_s), sock_read=silence_s)
+        try:
+            async with (
+                _session() if kept is None else contextlib.nullcontext(kept) as session,
+                session.request(
+                    request.method,
+                    yarl.URL(request.url, encoded=True),
+                    headers=request.headers,
+                    data=request.body,
+                    timeout=timeout,
+                    allow_redirects=False,
+                ) as response,
+            ):
+                retry_after = response.headers.get("Retry-After", "")
+                yield Reply(response.status, retry_after, response.content.readany)
+        except aiohttp.ClientError as error:
+            # The text of a response's error has the URL, and so the names of users.
+            is_response = isinstance(error, aiohttp.ClientResponseError)
+            raise ConnectionError("no valid HTTP" if is_response else str(error)) from error
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait."""
+        await asyncio.sleep(seconds)
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function in a thread."""
+        return await asyncio.to_thread(function)
+
+
+def _session() -> aiohttp.ClientSession:
+    # Without a limit, since event streams would otherwise use up the connections of the calls.
+    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), middlewares=[via_proxy])
+
+
+class BlockingTransport:
+    """Uses `http.client`. Threads share the idle connections, and processes do not."""
+
+    def __init__(self) -> None:
+        #: By process id and origin. After a `fork` the child must not write to the parent's.
+        self._idle: dict[tuple[int, yarl.URL], list[http.client.HTTPConnection]] = {}
+        weakref.finalize(self, _close_all, self._idle)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), ()
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        _close_all(self._idle)
+
+    @contextlib.asynccontextmanager
+    async def open(self, request: Request) -> AsyncIterator[Reply]:
+        """Send a request; see `Transport`."""
+        url = yarl.URL(request.url, encoded=True)
+        idle = self._idle.setdefault((os.getpid(), url.origin()), [])
+        try:
+            with contextlib.ExitStack() as unfinished:
+                connection, response = _send(request, url, idle)
+                unfinished.callback(connection.close)
+
+                async def read() -> bytes:
+                    part = response.read1(_CHUNK_BYTES)
+                    if not part and response.length:
+                        raise ConnectionError("the response was cut short")
+                    if not part and not response.will_close:
+                        unfinished.pop_all()
+                        response.close()
+                        idle.append(connection)
+                    return part
+
+                with response:
+                    yield Reply(response.status, response.getheader("Retry-After", ""), read)
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"no valid HTTP ({type(error).__name__})") from error
+
+    async def sleep(self, seconds: float) -> None:
+        """Block."""
+        time.sleep(seconds)  # noqa: ASYNC251  # there is no loop
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function."""
+        return function()
+
+
+def _send(
+    request: Request, url: yarl.URL, idle: list[http.client.HTTPConnection]
+) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
+    """Send a request on an idle connection, or on a new one if the server has closed those."""
+    proxy = yarl.URL(address) if (address := proxy_for(request.url)) else None
+    is_relayed = proxy is not None and url.scheme == "http"
+    headers = {**request.headers, **(_login(proxy) if is_relayed else {})}
+    target = request.url if is_relayed else url.raw_path_qs
+    while True:
+        try:
+            connection, is_new = idle.pop(), False
+        except IndexError:
+            connection, is_new = _connection(url, proxy, min(_CONNECT_S, request.silence_s)), True
+        try:
+            if is_new:
+                connection.connect()
+            connection.sock.settimeout(request.silence_s)
+            connection.request(request.method, target, request.body, headers)
+            return connection, connection.getresponse()
+        except BaseException as error:
+            connection.close()
+            if is_new or not isinstance(error, ConnectionError | ssl.SSLEOFError):
+                raise
+
+
+def _connection(url: yarl.URL, proxy: yarl.URL | None, wait_s: float) -> http.client.HTTPConnection:
+    peer = url if proxy is None else proxy
+    if url.scheme == "http":
+        return http.client.HTTPConnection(peer.raw_host or "", peer.port, timeout=wait_s)
+    connection = http.client.HTTPSConnection(
+        peer.raw_host or "", peer.port, timeout=wait_s, context=_tls()
+    )
+    if proxy is not None:
+        connection.set_tunnel(url.raw_host or "", url.port, _login(proxy))
+    return connection
+
+
+@functools.cache
+def _tls() -> ssl.SSLContext:
+    return ssl.create_default_context()
+
+
+def _login(proxy: yarl.URL | None) -> dict[str, str]:
+    if proxy is None or proxy.user is None:
+        return {}
+    login = base64.b64encode(f"{proxy.user}:{proxy.password or ''}".encode())
+    return {"Proxy-Authorization": f"Basic {login.decode()}"}
+
+
+def _close_all(idle: dict[tuple[int, yarl.URL], list[http.client.HTTPConnection]]) -> None:
+    for connections in list(idle.values()):
+        with contextlib.suppress(IndexError):
+            while True:
+                connections.pop().close()
+
+
+def finish(work: Awaitable[T]) -> T:
+    """Return the result of a coroutine that waits only for a `BlockingTransport`."""
+    try:
+        next(work.__await__())
+    except StopIteration as done:
+        return cast("T", done.value)
+    raise InvariantBroken("a blocking call has tried to suspend")
+
+
+def iterate(items: AsyncGenerator[T]) -> Generator[T]:
+    """Yield the items of such a generator."""
+    try:
+        while True:
+            yield finish(anext(items))
+    except StopAsyncIteration:
+        return
+    finally:
+        finish(items.aclose())
