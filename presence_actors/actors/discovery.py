@@ -1,5 +1,7 @@
 """Asks a zone's supervisor for its gateways and keys, on behalf of an app server on Ray."""
 
+from typing import Any
+
 import ray
 
 from presence_actors.actors.cluster import Cluster
@@ -30,7 +32,7 @@ def discover(zone: str, *, timeout_s: float, may_connect: bool) -> tuple[list[st
         Cluster.attach(zone, state_dir=states_folder() / zone)
     with connection.translated(f"{SUPERVISOR} of cluster {zone}"):
         try:
-            supervisor = actor_factory.find_actor(SUPERVISOR, zone)
+            supervisor: Any = actor_factory.find_actor(SUPERVISOR, zone)
         except ValueError as error:
             raise UsageError(
                 f"cluster {zone} does not run on the Ray that this process is connected to",

@@ -1,16 +1,24 @@
 """The calls of `AsyncBackend` for programs without an event loop, and the way to them on Ray."""
 
+# ruff: noqa: SLF001  # the two backends share parts that are not for their users
+
 from __future__ import annotations
 
 import dataclasses
 import functools
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import Concatenate, ParamSpec, Self, TypeVar
+from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
 from presence_actors.backend.calls import AsyncBackend, Signer
 from presence_actors.backend.gateways import Access, base_urls
 from presence_actors.backend.results import BlockingOnlineUsers
-from presence_actors.backend.transports import AsyncTransport, BlockingTransport, finish, iterate
+from presence_actors.backend.transports import (
+    AsyncTransport,
+    BlockingTransport,
+    Transport,
+    finish,
+    iterate,
+)
 from presence_actors.client.events import Event
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
@@ -40,11 +48,11 @@ class Backend(Signer):
     passed to Ray tasks, actors and Serve deployments.
     """
 
-    _transport = BlockingTransport
+    _transport: ClassVar[type[Transport]] = BlockingTransport
 
     @property
     def _calls(self) -> AsyncBackend:
-        return AsyncBackend.over(self._gateways)
+        return AsyncBackend._over(self._gateways)
 
     statuses = _blocking(AsyncBackend.statuses)
     absent = _blocking(AsyncBackend.absent)
@@ -63,7 +71,7 @@ class Backend(Signer):
 
     def online(self) -> BlockingOnlineUsers:
         """Return the statuses of all users that have a session; see `AsyncBackend.online`."""
-        return BlockingOnlineUsers(self._calls.online_pages)
+        return BlockingOnlineUsers(self._calls._online_pages)
 
     def changes(self, *, rooms: Iterable[str] = (), users: Iterable[str] = ()) -> Generator[Event]:
         """Yield the state and the changes of rooms and users; see `AsyncBackend.changes`."""
@@ -71,7 +79,7 @@ class Backend(Signer):
 
     def as_async(self) -> AsyncBackend:
         """Return a backend for asyncio with the same cluster and keys."""
-        return AsyncBackend.over(dataclasses.replace(self._gateways, transport=AsyncTransport()))
+        return AsyncBackend._over(dataclasses.replace(self._gateways, transport=AsyncTransport()))
 
     def close(self) -> None:
         """Close the idle connections. A later call opens a new one."""
@@ -112,7 +120,7 @@ def backend_of(
     backend = Backend(
         first.urls, key=first.key if key is None else key, namespace=namespace, timeout_s=timeout_s
     )
-    gateways = backend._gateways  # noqa: SLF001  # completes the new object
+    gateways = backend._gateways
     gateways.access = dataclasses.replace(gateways.access, webhook_keys=first.webhook_keys)
     own_key = None if key is None else gateways.access.key
     gateways.look_up = functools.partial(_look_up_again, zone, own_key)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
-from typing import Final, Self
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from typing import ClassVar, Final, Self
 from urllib.parse import quote
 
 import msgspec
@@ -43,6 +43,8 @@ _STREAM_NAMES_BYTES: Final = 32_000
 _BODY_NAMES_BYTES: Final = 60_000
 #: For the routes at which a gateway waits for other processes in turn.
 _PATIENT_S: Final = 7.0
+#: An earlier time (1973) was meant in seconds. A revocation until then would have no effect.
+_WALL_MS_MIN: Final = 10**11
 _AT_A_DEVICE: Final = (UserStatus.ONLINE, UserStatus.DND)
 
 
@@ -79,7 +81,7 @@ class Signer:
         ConfigError: A key is unusable.
     """
 
-    _transport: Callable[[], Transport]
+    _transport: ClassVar[type[Transport]]
 
     def __init__(
         self,
@@ -99,7 +101,7 @@ class Signer:
             raise UsageError("urls is empty", remedy="give the URL of at least one gateway")
         if not timeout_s > 0:
             raise UsageError(f"timeout_s = {timeout_s}: must be greater than 0")
-        self._gateways = Gateways(access, namespace, timeout_s, type(self)._transport())  # noqa: SLF001
+        self._gateways = Gateways(access, namespace, timeout_s, self._transport())
         self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
 
     def __repr__(self) -> str:
@@ -132,10 +134,10 @@ class Signer:
             key=self._gateways.access.key,
             ttl_ms=int(ttl_s * 1_000),
             namespace=self._gateways.namespace,
-            join=join,
-            watch=watch,
-            say=say,
-            users=users,
+            join=_claim(join, "join"),
+            watch=_claim(watch, "watch"),
+            say=_claim(say, "say"),
+            users=_claim(users, "users"),
             token_id=token_id,
             ephemeral=ephemeral,
         )
@@ -160,10 +162,10 @@ class Signer:
             key=key,
             ttl_ms=int(ttl_s * 1_000),
             namespace=self._gateways.namespace,
-            join=join,
-            watch=watch,
-            say=say,
-            users=users,
+            join=_claim(join, "join"),
+            watch=_claim(watch, "watch"),
+            say=_claim(say, "say"),
+            users=_claim(users, "users"),
             token_id=token_id,
         )
 
@@ -187,10 +189,10 @@ class AsyncBackend(Signer):
     answers. A command may then still take effect, and can be repeated.
     """
 
-    _transport = AsyncTransport
+    _transport: ClassVar[type[Transport]] = AsyncTransport
 
     @classmethod
-    def over(cls, gateways: Gateways) -> Self:
+    def _over(cls, gateways: Gateways) -> Self:
         """Return the calls over these gateways, with whichever transport they have."""
         backend = cls.__new__(cls)
         backend._gateways = gateways  # noqa: SLF001  # its own class
@@ -231,9 +233,9 @@ class AsyncBackend(Signer):
         A user that stays for the whole iteration appears exactly once, in no particular order.
         Afterwards, `complete` of the result says whether users may be missing.
         """
-        return AsyncOnlineUsers(self.online_pages)
+        return AsyncOnlineUsers(self._online_pages)
 
-    async def online_pages(self) -> AsyncGenerator[OnlinePage]:
+    async def _online_pages(self) -> AsyncGenerator[OnlinePage]:
         """Yield the pages of `online`."""
         query: str | None = ""
         while query is not None:
@@ -314,6 +316,8 @@ class AsyncBackend(Signer):
 
         `session` names the device among the user's. Repeat the call before the lease ends.
         """
+        if not isinstance(rooms, Mapping | None):
+            raise UsageError("rooms is no dictionary", remedy="give {room: meta}")
         metas = {room: dict(meta) for room, meta in (rooms or {}).items()}
         for room, meta in metas.items():
             checked(Set(topic=room, meta=meta))
@@ -404,6 +408,10 @@ def _names(names: Iterable[str], what: str) -> list[str]:
     return [_text(name, f"{what}[{index}]") for index, name in enumerate(names)]
 
 
+def _claim(names: Iterable[str] | None, what: str) -> list[str] | None:
+    return None if names is None else _names(names, what)
+
+
 def _users(users: Iterable[str]) -> dict[str, str]:
     """Return {user as given: as gateways spell it}."""
     return {user: user_of(user) for user in _names(users, "users")}
@@ -451,6 +459,8 @@ def _wall_ms(until: int | dt.datetime | dt.timedelta | None) -> int | None:
     if isinstance(until, dt.timedelta):
         until = dt.datetime.now(dt.UTC) + until
     if not isinstance(until, dt.datetime):
+        if until is not None and until < _WALL_MS_MIN:
+            raise UsageError(f"until = {until}: give milliseconds since 1970, and not seconds")
         return until
     if until.tzinfo is None:
         raise UsageError(f"until = {until}: has no time zone", remedy="give one, or a timedelta")

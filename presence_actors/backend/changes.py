@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import AsyncGenerator, Iterator
-from typing import Final
+from typing import Final, get_args
 
 import msgspec
 
@@ -25,10 +25,9 @@ _TOKEN_MS: Final = 3_600_000
 _RETRY_MS: Final = 250
 #: After this long without a gateway, views and statuses become uncertain.
 _DOUBT_S: Final = 2.0
-_FRAMES: Final = {
-    kind.__struct_config__.tag: kind
-    for kind in (Snap, Diff, Count, Lag, StatusFrame, ViewFrame, Err)
-}
+_Frame = Snap | Diff | Count | Lag | StatusFrame | ViewFrame | Err
+#: Events of other kinds, such as those of a later release, are skipped.
+_KINDS: Final = frozenset(kind.__struct_config__.tag for kind in get_args(_Frame))
 
 
 class _Close(msgspec.Struct, frozen=True):
@@ -68,9 +67,9 @@ class EventReader:
     def _take(self, kind: str, data: bytes) -> Iterator[Event]:
         if kind == "close":
             raise ConnectionError(msgspec.json.decode(data, type=_Close).reason)
-        if kind not in _FRAMES:
+        if kind not in _KINDS:
             return
-        frame = msgspec.json.decode(data, type=_FRAMES[kind])
+        frame: _Frame = msgspec.json.decode(data, type=_Frame)
         if isinstance(frame, Err):
             yield Refused(frame.topic or "", frame.code, frame.message, frame.action or "")
             return

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import aiohttp.connector
 import pytest
 
+from presence_actors.backend import AsyncBackend, Backend, transports
 from presence_actors.cli.act.gateways import get_topic
 from presence_actors.cli.examine.checks import check_socket
 from presence_actors.client import connect
@@ -112,6 +113,10 @@ def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
                 await ann.join("lobby")
                 await receiver.until([("ann", "online")])
                 assert b'"ann"' in await get_topic(url, "lobby", token, page=None)
+                transports._tls.cache_clear()
+                with Backend(url, key=KEY) as backend:
+                    assert await asyncio.to_thread(backend.absent, ["ann", "bo"]) == ["bo"]
+                assert await AsyncBackend(url, key=KEY).absent(["ann", "bo"]) == ["bo"]
             assert "accepts WebSockets" in (await asyncio.to_thread(check_socket, url)).text
 
     asyncio.run(story())

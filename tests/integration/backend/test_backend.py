@@ -1,0 +1,242 @@
+"""Both backends against real gateways in this process."""
+
+import asyncio
+import contextlib
+import datetime as dt
+import inspect
+import subprocess
+import sys
+
+import aiohttp
+import pytest
+
+from presence_actors import Connected, Interrupted, Join, Leave, SessionLost, Status, connect
+from presence_actors.backend import AsyncBackend, Backend, RequestRefused
+from presence_actors.core.grants import Scope
+from presence_actors.errors import UsageError
+from presence_actors.signing.tokens import mint
+from tests.integration.small_cluster import SmallCluster
+from tests.project_files import ROOT
+
+pytestmark = pytest.mark.sockets
+
+KEY = b"k" * 32
+ODD = ["a,b", "😀,%2C", "a/b?c#d", "..", "a+b c", "%41", "{x}", "&ids=y", "Zoe\u0308"]
+
+
+async def call(function, *arguments, **keywords):
+    """Call a method of either backend, without blocking the cluster's loop."""
+    result = await asyncio.to_thread(function, *arguments, **keywords)
+    return await result if inspect.isawaitable(result) else result
+
+
+async def following(events):
+    return await (anext(events) if inspect.isasyncgen(events) else call(next, events))
+
+
+async def listed(online):
+    is_async = hasattr(online, "__aiter__")
+    return [one async for one in online] if is_async else await call(list, online)
+
+
+async def eventually(holds):
+    async with asyncio.timeout(20):
+        while not await holds():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+@contextlib.asynccontextmanager
+async def running(kind):
+    async with SmallCluster(token_key=KEY) as cluster, contextlib.AsyncExitStack() as stack:
+        backend = kind(cluster.urls, key=KEY)
+        if kind is Backend:
+            stack.enter_context(backend)
+        else:
+            await stack.enter_async_context(backend)
+        yield cluster, backend
+
+
+both = pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+
+
+@both
+def test_2500_ids_with_commas_and_emoji_come_back_whole(kind):
+    users = [*ODD, *(f"{n},😀" for n in range(2_500 - len(ODD)))]
+
+    async def story():
+        async with running(kind) as (_, backend):
+            present = [*ODD, users[-1]]
+            await asyncio.gather(*(call(backend.publish, user, "door") for user in present))
+
+            async def has_all():
+                return await call(backend.absent, present) == []
+
+            await eventually(has_all)
+            statuses = await call(backend.statuses, users)
+            assert list(statuses) == users
+            assert [user for user, one in statuses.items() if one.status == "online"] == present
+            names = {one.user for one in await listed(backend.online())}
+            assert names == {statuses[user].user for user in present}
+
+    asyncio.run(story())
+
+
+@both
+def test_each_command_has_its_effect(kind):
+    async def story():
+        async with running(kind) as (cluster, backend):
+            token = backend.token("bob", users=[], token_id="t1")
+            async with connect(cluster.urls[0], token) as bob:
+                session = await call(backend.publish, "ann", "a", rooms={"x/y": {}}, lease_s=9)
+                assert session.lease_ms == 9_000
+                permit = backend.permit("bob", users=["ann"], join=["x/y"])
+                shown = await bob.watch(["ann"], permit=permit)
+                await bob.join("x/y")
+                assert list((await call(backend.room, "x/y")).who()) == ["ann", "bob"]
+
+                async def sees(status):
+                    async with asyncio.timeout(20):
+                        return await anext(one async for one in shown if one.status == status)
+
+                soon = dt.timedelta(minutes=1)
+                await call(backend.set_intent, "ann", "dnd", text="in class", until=soon)
+                assert (await sees("dnd")).text == "in class"
+                await call(backend.block, "ann", "bob", "eve")
+                await sees("offline")
+                await call(backend.unblock, "ann", "bob")
+                await sees("dnd")
+                assert await call(backend.blocked, "ann") == ["eve"]
+                await call(backend.set_intent, "ann")
+                await sees("online")
+                await call(backend.withdraw, "ann", "a")
+                await sees("offline")
+
+                events = bob.events()
+                await call(backend.revoke, "bob", room="x/y", users=["ann"])
+                ended = (one.topic async for one in events if hasattr(one, "action"))
+                assert {"room:x/y", "user:ann"} <= {await anext(ended) for _ in range(3)}
+                await ended.aclose()
+                await call(backend.kick, "bob", reason="go & sleep")
+                with pytest.raises(SessionLost, match="go & sleep"):
+                    [one async for one in events]
+            await call(backend.revoke_token, "t1", until=dt.timedelta(hours=1))
+            with pytest.raises(UsageError, match="revoked"):
+                await connect(cluster.urls[0], token).open()
+            with pytest.raises(RequestRefused, match="status"):
+                await call(backend.set_intent, "ann", "asleep")
+            with pytest.raises(RequestRefused, match="give the key"):
+                await call(kind(cluster.urls, key=b"x" * 32).absent, ["ann"])
+            assert (await call(backend.forget, "ann")).done
+            assert await call(backend.blocked, "ann") == []
+
+    asyncio.run(story())
+
+
+@both
+def test_changes_and_calls_go_on_when_their_gateway_dies(kind):
+    async def story():
+        async with running(kind) as (cluster, backend):
+            events = backend.changes(rooms=["x"], users=["ann"])
+
+            async def first(wanted, **fields):
+                while True:
+                    event = await following(events)
+                    if isinstance(event, wanted) and all(
+                        getattr(event, name) == value for name, value in fields.items()
+                    ):
+                        return event
+
+            async with connect(cluster.urls[1], backend.token("ann")) as ann, asyncio.timeout(20):
+                await first(Status, status="online")
+                room = await ann.join("x")
+                await first(Join)
+                assert await call(backend.absent, ["ann"]) == []
+                await cluster.kill(0)
+                await first(Interrupted)
+                await room.leave()
+                await first(Connected, gateway=backend.urls[1], resumed=True)
+                assert (await first(Leave)).user == "ann"
+                assert await call(backend.absent, ["ann"]) == []
+            await call(events.close if kind is Backend else events.aclose)
+
+    asyncio.run(story())
+
+
+def test_pages_of_the_online_users_continue_at_any_gateway_and_replica(monkeypatch):
+    monkeypatch.setattr("presence_actors.core.limits.SCANNED_ROWS_MAX", 3)
+    monkeypatch.setattr("presence_actors.edge.http.queries.QUERY_ENTRIES_MAX", 7)
+    users = [f"u,{n}" for n in range(30)]
+
+    async def story():
+        async with running(AsyncBackend) as (cluster, backend), aiohttp.ClientSession() as http:
+            await backend.set_intent("ghost", "invisible")
+            await backend.set_intent(users[0], "away")
+            await AsyncBackend(cluster.urls, key=KEY, namespace="shop").publish("tenant", "door")
+            everybody = [*users, "ghost"]
+            await asyncio.gather(*(backend.publish(u, "a", rooms={"x": {}}) for u in everybody))
+            await backend.publish(users[1], "b")
+            await backend.block(users[2], "lister")
+
+            async def get(gateway, scopes=(Scope.LIST,), **query):
+                headers = {"Authorization": f"Bearer {mint('lister', key=KEY, scopes=scopes)}"}
+                url = f"{backend.urls[gateway]}/v1/online"
+                async with http.get(url, params=query, headers=headers) as response:
+                    return await response.json()
+
+            async def both_replicas_have_all():
+                counts = [await AsyncBackend(url, key=KEY).count_online() for url in cluster.urls]
+                return all(one.by_status == {"away": 1, "online": 29} for one in counts)
+
+            await eventually(both_replicas_have_all)
+            pages = [await get(0, limit=4)]
+            while pages[-1]["next"]:
+                pages.append(await get(len(pages) % 2, limit=4, page=pages[-1]["next"]))
+            assert sorted(one["user"] for page in pages for one in page["users"]) == sorted(users)
+            assert [len(page["users"]) for page in pages] == [*7 * [4], 2]
+            assert len((await backend.room("x")).entries) == 30
+
+            cluster.older = {"a/w0"}
+            online = backend.online()
+            statuses = {one.user: one async for one in online}
+            assert (statuses, online.complete) == (await backend.statuses(users), True)
+            cluster.older = {"a/w0", "a/w1"}
+            assert (await listed(online), online.complete) == ([], False)
+            assert (await get(0))["missing"] == [0, 1, 2, 3]
+
+            assert (await get(0, scopes=[Scope.READ]))["code"] == "forbidden"
+            await backend.revoke("lister")
+            await backend.publish("later", "a")
+            monkeypatch.setattr("presence_actors.signing.tokens.time", Earlier)
+            assert "revoked" in (await get(0))["message"]
+
+    asyncio.run(story())
+
+
+class Earlier:
+    @staticmethod
+    def time():
+        return dt.datetime.now(dt.UTC).timestamp() - 60
+
+
+FORKING = """
+import os, sys
+from concurrent.futures import ThreadPoolExecutor
+from presence_actors.backend import Backend
+backend = Backend(sys.argv[1])
+backend.absent(["first"])
+child = os.fork()
+names = [[f"{child}-{n}"] for n in range(40)]
+with ThreadPoolExecutor(4) as threads:
+    assert list(threads.map(backend.absent, names)) == names
+assert not child or os.wait()[1] == 0
+"""
+
+
+def test_threads_and_a_forked_child_share_one_backend():
+    async def story():
+        async with SmallCluster(gateways=1) as cluster:
+            command = [sys.executable, "-W", "error", "-c", FORKING, cluster.urls[0]]
+            return await call(subprocess.run, command, cwd=ROOT, capture_output=True, timeout=60)
+
+    done = asyncio.run(story())
+    assert (done.returncode, done.stderr) == (0, b"")
