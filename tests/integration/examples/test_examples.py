@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from presence_actors.backend import backend_of
 from tests.integration.ray.conftest import start_cluster
 from tests.project_files import ROOT, name_of, python_files
 
@@ -63,6 +64,7 @@ def missing(lines: list[str], printed: str) -> list[str]:
 
 def test_each_example_is_run() -> None:
     there = {Path(name_of(path)).name for path in python_files("examples")}
+    there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
     # The chat's backend runs in tests/integration/browser/test_chat.py.
     assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py"}
 
@@ -91,6 +93,16 @@ def gateway_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def test_an_example_prints_the_expected_lines_on_a_cluster(example: str, gateway_url: str) -> None:
     """The example prints what its docstring describes, and exits."""
     assert missing(CLIENTS[example], run(example, gateway_url)) == []
+
+
+@pytest.mark.ray
+def test_a_backend_finds_the_cluster_through_ray_and_lists_its_users(gateway_url: str) -> None:
+    with backend_of(zone="a") as backend:
+        assert backend.urls == [gateway_url.replace("ws:", "http:")]
+        backend.publish("porter", "gate")
+        online = backend.online()
+        assert ("porter" in [one.user for one in online], online.complete) == (True, True)
+        backend.withdraw("porter", "gate")
 
 
 def test_the_parts_that_need_no_cluster_can_be_used_without_ray() -> None:
