@@ -16,7 +16,7 @@ from presence_actors.lab.clusters import running_cluster
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
-from tests.integration.ray.conftest import SHORT_KNOBS, wait_until_healthy
+from tests.integration.ray.conftest import SHORT_KNOBS
 from tests.project_files import ROOT, text_of
 
 pytestmark = pytest.mark.ray
@@ -79,6 +79,7 @@ def test_in_a_partition_the_far_users_are_absent_and_the_list_says_that_it_is_pa
         assert backend.absent(USERS) == []
 
 
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Serve has some of its own.
 def test_one_backend_works_in_a_task_an_actor_and_a_deployment_while_the_zone_scales(
     cluster, states
 ):
@@ -112,7 +113,6 @@ def test_one_backend_works_in_a_task_an_actor_and_a_deployment_while_the_zone_sc
         done = run_here(*words, PRESENCE_STATE_DIR=str(states))
         assert done.returncode == 0, done.stderr
         cluster.connect()
-        wait_until_healthy(cluster)
 
     def ask_all():
         answers = ray.get([task.remote(presence), actor.absent.remote()], timeout=60)
