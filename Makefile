@@ -35,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
 .PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-changes bench-sim lock clean
+	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-changes bench-sim dist lock clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -183,6 +183,13 @@ bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and 
 
 bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
 	$(BIN)/python -m benchmarks.bench_sim $(ARGS)
+
+dist: $(STAMP)  ## build both wheels, the source archive and the npm package in dist/
+	rm -rf dist
+	$(BIN)/python -m hatchling build -d dist
+	cd client-wheel && $(abspath $(BIN))/python -m hatchling build -t wheel -d ../dist
+	@command -v npm >/dev/null || { echo "The npm package needs npm: install Node.js 20 or newer." >&2; exit 1; }
+	npm pack --loglevel=error --pack-destination dist ./js
 
 # pip-compile runs in a separate environment, so that it does not end up in the lock files.
 # Extras are kept: pip 23 treats `coverage==X` and `coverage[toml]>=Y` as two packages, and refuses

@@ -1,24 +1,33 @@
-"""The contents of the wheel."""
+"""The contents of the wheels."""
 
 import shutil
 import subprocess
 import sys
+import tomllib
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from presence_actors.lab.bench.meters import commit_of
 from tests.project_files import ROOT
 
+_CLIENT = ROOT / "client-wheel"
+
+
+def _unpack_wheel(project: Path, folder: Path) -> None:
+    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
+    subprocess.run(build, cwd=project, check=True, capture_output=True)
+    (wheel,) = folder.glob("*.whl")
+    shutil.unpack_archive(wheel, folder, "zip")
+
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory) -> Path:
-    tmp_path = tmp_path_factory.mktemp("wheel")
-    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
-    (wheel,) = tmp_path.glob("*.whl")
-    shutil.unpack_archive(wheel, tmp_path, "zip")
-    return tmp_path
+    folder = tmp_path_factory.mktemp("wheel")
+    _unpack_wheel(ROOT, folder)
+    return folder
 
 
 def test_type_checkers_read_the_installed_packages(installed: Path) -> None:
@@ -28,3 +37,36 @@ def test_type_checkers_read_the_installed_packages(installed: Path) -> None:
 
 def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> None:
     assert commit_of(installed) == commit_of(ROOT)
+
+
+def _project(folder: Path) -> dict:
+    return tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+
+
+def test_the_client_wheel_has_the_version_and_the_bounds_of_the_whole_product() -> None:
+    whole, client = _project(ROOT), _project(_CLIENT)
+    assert all(client[key] == whole[key] for key in ("version", "license", "requires-python"))
+    assert set(client["dependencies"]) < set(whole["dependencies"])
+
+
+def test_the_client_wheel_and_its_dependencies_are_enough_to_connect(tmp_path: Path) -> None:
+    """An interpreter without site-packages gets the wheel, and only what the wheel requires."""
+    _unpack_wheel(_CLIENT, tmp_path)
+    needed = list(map(Requirement, _project(_CLIENT)["dependencies"]))
+    for requirement in needed:
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            distribution = metadata.distribution(requirement.name)
+            needed += map(Requirement, distribution.requires or ())
+            for top in {file.parts[0] for file in distribution.files} - {"..", "__pycache__"}:
+                if not (tmp_path / top).exists():
+                    (tmp_path / top).symlink_to(distribution.locate_file(top))
+    program = (
+        "from presence_actors import *; from presence_actors.client.blocking import *;"
+        "from presence_actors.backend import *;"
+        "print(Backend('http://127.0.0.1:1', key=32 * 'k').token('alice').count('.'))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-S", "-E", "-c", program], cwd=tmp_path, capture_output=True, check=False
+    )
+    assert (done.stdout, done.stderr) == (b"2\n", b"")
+    assert not any((tmp_path / name).exists() for name in ("ray", "numpy", "matplotlib", "crdt"))
