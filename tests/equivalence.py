@@ -52,6 +52,7 @@ RELEASED = {
     "presence_actors.core.values": "EntryStatus EntryValue encode_value pack_status",
     "presence_actors.core.vocabulary": None,
     "presence_actors.sim.network": "Faults",
+    "presence_actors.sim.strategy": None,
     "presence_actors.sim.world": "Client World",
 }
 #: Seeds take these scenarios in turn.

@@ -9,12 +9,14 @@ from presence_actors.lab.experiments.definition import Experiment, Strategy
 from presence_actors.lab.experiments.results import Provenance, Report
 from presence_actors.lab.experiments.runner import report_of, run_trial, trials_of
 
-__all__ = ["GOLDEN", "GOLDEN_V2", "PLOTS", "quick_report"]
+__all__ = ["GOLDEN", "GOLDEN_V2", "GOLDEN_V3", "PLOTS", "quick_report"]
 
 #: Two runs of `halves` with clock skew, in which ours is valid and the four others are invalid.
 GOLDEN: Final = Path(__file__).parent / "golden" / "report-v1"
 #: The same with more moves in version 2, which adds `gossip-marked` and the marked counts.
 GOLDEN_V2: Final = GOLDEN.with_name("report-v2")
+#: A trace in version 3, with ours, the example `phi.py`, and a strategy that failed.
+GOLDEN_V3: Final = GOLDEN.with_name("report-v3")
 PLOTS: Final = (
     "beliefs",
     "agreement",

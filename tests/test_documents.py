@@ -19,7 +19,7 @@ from tests.project_files import (
 
 EXAMPLE_LINES_MAX = 60
 #: The limits of the examples that are whole applications.
-APPLICATION_LINES_MAX = {"examples/chat/backend.py": 100}
+APPLICATION_LINES_MAX = {"examples/chat/backend.py": 100, "examples/phi.py": 99}
 
 FENCE = re.compile(r"^ {0,3}(```|~~~)")
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)")

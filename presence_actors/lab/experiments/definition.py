@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
-from typing import Final
+from pathlib import PurePath
+from typing import Final, NamedTuple
 
 import msgspec
 
 from presence_actors.config import Knobs
 from presence_actors.errors import ConfigError
 
-__all__ = ["LIVE_USERS_MAX", "Experiment", "Strategy", "Target"]
+__all__ = [
+    "DRAWN",
+    "LIVE_USERS_MAX",
+    "USERS_MAX",
+    "Experiment",
+    "Strategy",
+    "StrategyFile",
+    "Target",
+]
 
 #: Users beyond this number are loaded in bulk, stay online and are not watched.
 LIVE_USERS_MAX: Final = 1_000
+USERS_MAX: Final = 1_000_000
+#: The parameters of the drawn actions, which a trace replaces.
+DRAWN: Final = ("actions", "moves", "crashes")
 
-_USERS_MAX: Final = 1_000_000
 _ACTIONS_MAX: Final = 30
 _REPEAT_MAX: Final = 1_000
 _SPAN_MS_MAX: Final = 86_400_000
@@ -42,6 +54,24 @@ class Strategy(StrEnum):
     GOSSIP_MARKED = "gossip-marked"
     TTL = "ttl"
     LWW = "lww"
+
+
+class StrategyFile(NamedTuple):
+    """A strategy of the user's own, given as `[LABEL=]FILE.py[:FUNCTION]`."""
+
+    label: str
+    path: str
+    function: str
+
+    @classmethod
+    def parse(cls, text: str) -> StrategyFile | None:
+        """Return the parts of a text, or None if it names no file."""
+        found = re.fullmatch(r"(?:([^=/]*[^=/ ]) *= *)?(.+\.py)(?::(\w+))?", text)
+        if found is None:
+            return None
+        label, path, function = found[1], found[2], found[3] or "start"
+        default = PurePath(path).name + ("" if function == "start" else f":{function}")
+        return cls(label or default, path, function)
 
 
 class Experiment(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,7 +105,16 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
     moves: float = 0.2
     crashes: float = 0.1
 
-    strategies: tuple[Strategy, ...] = tuple(Strategy)
+    #: The path of a trace, which replaces the drawn actions. `users` is then an upper limit.
+    trace: str = ""
+    #: The time of the trace at which a run starts; empty for its busiest part.
+    trace_from: str = ""
+    #: How to read a trace that leaves doubt: formats of its times, and `ROLE=TITLE` of its columns.
+    trace_format: tuple[str, ...] = ()
+    trace_columns: tuple[str, ...] = ()
+
+    #: Each is a `Strategy`, or the text of a `StrategyFile`.
+    strategies: tuple[str, ...] = tuple(Strategy)
     #: The strategy `ttl` runs once with each of these.
     ttl_ms: tuple[int, ...] = (10_000, 30_000, 90_000)
     #: The strategy `gossip` drops the users of a site that is silent for this long.
@@ -100,6 +139,11 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
         """The number of users that connect, act and are watched."""
         return min(self.users, LIVE_USERS_MAX)
 
+    @property
+    def end_ms(self) -> int:
+        """The length of a run."""
+        return self.warm_up_ms + self.duration_ms + self.cool_down_ms
+
     def check(self) -> Experiment:
         """Validate the parameters that no topology constrains, and return the experiment.
 
@@ -107,7 +151,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: Names the parameter, its value and the violated constraint.
         """
         drift_ms = self.knobs.check().drift_ms_max
-        _within("users", self.users, 1, _USERS_MAX)
+        _within("users", self.users, 1, USERS_MAX)
         _within("repeat", self.repeat, 1, _REPEAT_MAX)
         _within("actions", self.actions, 0, _ACTIONS_MAX)
         for name in ("loss", "moves", "crashes"):

@@ -2,7 +2,8 @@
 
 A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
 all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
-and of `OFFLINE_COUNTS` only `false_offlines`.
+and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from files, no failures
+and no trace.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ __all__ = [
     "PHASES",
     "REPORT_VERSION",
     "Estimate",
+    "Failure",
     "Finding",
     "Latency",
     "Measure",
@@ -33,12 +35,13 @@ __all__ = [
     "Rule",
     "RunResult",
     "Series",
+    "TraceFacts",
     "Verdict",
     "estimate",
 ]
 
 
-REPORT_VERSION: Final = 2
+REPORT_VERSION: Final = 3
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
@@ -202,7 +205,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Unique in a report, such as "ours" or "ttl 30s".
     label: str
-    strategy: Strategy
+    #: None for a strategy from a file.
+    strategy: Strategy | None
     #: One sentence with the strategy's parameters.
     description: str
     #: The other strategies run in virtual time, wherever ours runs.
@@ -214,6 +218,37 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     runs: list[RunResult]
 
 
+class Failure(msgspec.Struct, frozen=True, kw_only=True):
+    """The first exception of a strategy from a file. Such a strategy has no outcome."""
+
+    label: str
+    seed: int
+    error: str
+    #: The lines of the file that led to it, the innermost last.
+    calls: list[str]
+
+
+class TraceFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """How a trace was read, and which part was played. It holds no ids of users."""
+
+    #: {role: the title of its column}.
+    columns: dict[str, str]
+    #: In the whole file.
+    sessions: int
+    users: int
+    #: The sessions that were joined to an earlier one, that had no length, and that had no end.
+    merged: int
+    empty: int
+    endless: int
+    #: {the trace's name of a site: its number}. A run takes it modulo its number of sites.
+    sites: dict[str, int]
+    #: The time of the trace at which a run starts, as `--trace-from` takes it.
+    start: str
+    #: The users with a session during a run, and those of them that it plays.
+    users_in_run: int
+    users_played: int
+
+
 class Provenance(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the code that made a report."""
 
@@ -222,6 +257,8 @@ class Provenance(msgspec.Struct, frozen=True, kw_only=True):
     commit: str
     #: The line that repeats the experiment.
     command: str
+    #: {path as in `command`: SHA-256} of the strategies' files and the trace.
+    files: dict[str, str] = {}
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,6 +279,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     #: {verb: count} in the first run.
     actions: dict[str, int]
     outcomes: list[Outcome]
+    failures: list[Failure] = []
+    trace: TraceFacts | None = None
 
 
 _CONFIDENCE: Final = 0.95

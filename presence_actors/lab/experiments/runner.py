@@ -17,8 +17,10 @@ import msgspec
 from presence_actors.lab.experiments import simulated
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.judge import judge
+from presence_actors.lab.experiments.own_strategy import OwnStrategy, StrategyFailed
 from presence_actors.lab.experiments.results import (
     MEASURES,
+    Failure,
     Outcome,
     Provenance,
     Report,
@@ -29,6 +31,7 @@ from presence_actors.lab.experiments.results import (
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule, Verb
 from presence_actors.lab.experiments.strategies import variants
 from presence_actors.lab.experiments.topologies import topology_named
+from presence_actors.lab.experiments.trace import Excerpt
 from presence_actors.lab.experiments.workload import draw_schedule
 
 __all__ = ["Finished", "Trial", "report_of", "run_trial", "trials_of", "why_left_out"]
@@ -39,7 +42,7 @@ class _Contender:
     """A strategy with its parameters, and the driver that plays it."""
 
     label: str
-    strategy: Strategy
+    strategy: Strategy | None
     description: str
     on: Target
     play: Callable[[Experiment, Schedule, Progress], History]
@@ -52,13 +55,14 @@ class Trial:
     experiment: Experiment
     contender: _Contender
     seed: int
+    excerpt: Excerpt | None = None
 
 
 class Finished(NamedTuple):
     """A trial's judgement, and the wall time that its driver took in seconds, by step."""
 
     trial: Trial
-    run: RunResult
+    run: RunResult | Failure
     timings: dict[str, float]
 
 
@@ -71,15 +75,20 @@ def why_left_out(experiment: Experiment) -> str | None:
     return real.why_left_out(experiment)
 
 
-def trials_of(experiment: Experiment) -> list[Trial]:
-    """Return the trials of an experiment, by strategy and then by seed."""
+def trials_of(
+    experiment: Experiment, own: Sequence[OwnStrategy] = (), excerpt: Excerpt | None = None
+) -> list[Trial]:
+    """Return the trials of an experiment with the files that it names, by strategy and seed."""
     contenders = [_ours(experiment.on)] if Strategy.OURS in experiment.strategies else []
     contenders += [
         _Contender(one.label, one.strategy, one.description, Target.SIM, one.play)
         for one in variants(experiment)
     ]
+    contenders += [
+        _Contender(one.file.label, None, one.description, Target.SIM, one.play) for one in own
+    ]
     seeds = range(experiment.seed, experiment.seed + experiment.repeat)
-    return [Trial(experiment, contender, seed) for contender in contenders for seed in seeds]
+    return [Trial(experiment, one, seed, excerpt) for one in contenders for seed in seeds]
 
 
 def _ours(on: Target) -> _Contender:
@@ -103,8 +112,13 @@ def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> F
             began.append((step, time.monotonic()))
         progress(step, done)
 
-    schedule = draw_schedule(trial.experiment, trial.seed)
-    history = trial.contender.play(trial.experiment, schedule, note)
+    schedule = draw_schedule(trial.experiment, trial.seed, trial.excerpt)
+    try:
+        history = trial.contender.play(trial.experiment, schedule, note)
+    except StrategyFailed as error:
+        label = trial.contender.label
+        failure = Failure(label=label, seed=trial.seed, error=str(error), calls=error.calls)
+        return Finished(trial, failure, {})
     timings: dict[str, float] = {}
     for (step, start), (_, end) in pairwise([*began, ("", time.monotonic())]):
         timings[step] = timings.get(step, 0) + end - start
@@ -115,10 +129,11 @@ def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> F
 
 def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
     """Combine all trials of one experiment, given in the order of `trials_of`."""
-    experiment = finished[0].trial.experiment
-    schedule = draw_schedule(experiment, experiment.seed)
+    experiment, excerpt = finished[0].trial.experiment, finished[0].trial.excerpt
+    schedule = draw_schedule(experiment, experiment.seed, excerpt)
     verbs = Counter(action.verb for action in schedule.actions)
     by_label = groupby(finished, lambda one: one.trial.contender.label)
+    results = [_outcome(list(group)) for _, group in by_label]
     return Report(
         experiment=experiment,
         provenance=provenance,
@@ -130,12 +145,18 @@ def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
         heal_ms=schedule.heal_ms,
         end_ms=schedule.end_ms,
         actions={verb.value: verbs[verb] for verb in Verb},
-        outcomes=[_outcome(list(group)) for _, group in by_label],
+        outcomes=[one for one in results if isinstance(one, Outcome)],
+        failures=[one for one in results if isinstance(one, Failure)],
+        trace=excerpt.facts if excerpt else None,
     )
 
 
-def _outcome(finished: list[Finished]) -> Outcome:
-    contender, runs = finished[0].trial.contender, [one.run for one in finished]
+def _outcome(finished: list[Finished]) -> Outcome | Failure:
+    contender, runs = finished[0].trial.contender, []
+    for one in finished:
+        if isinstance(one.run, Failure):
+            return one.run
+        runs.append(one.run)
     verdicts = {run.verdict for run in runs}
     by_priority = (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN)
     return Outcome(

@@ -1,4 +1,4 @@
-"""Draws the schedule of a run from an experiment and a seed.
+"""Draws the schedule of a run from an experiment and a seed, or takes its actions from a trace.
 
 The load is an open loop: actions have fixed times, whatever a strategy does with them. Each user
 has a generator of its own, so more users or a longer run leave the earlier actions unchanged.
@@ -6,7 +6,7 @@ has a generator of its own, so more users or a longer run leave the earlier acti
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
@@ -20,6 +20,7 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 from presence_actors.lab.experiments.topologies import layout_of, topology_named
+from presence_actors.lab.experiments.trace import Excerpt, Visit, merged
 
 __all__ = ["draw_schedule"]
 
@@ -34,8 +35,8 @@ _PAUSE_MS: Final = 2_000
 _PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
 
 
-def draw_schedule(experiment: Experiment, seed: int) -> Schedule:
-    """Return the schedule of one run.
+def draw_schedule(experiment: Experiment, seed: int, excerpt: Excerpt | None = None) -> Schedule:
+    """Return the schedule of one run. With an excerpt, the users' actions are those of the trace.
 
     Raises:
         ConfigError: A parameter is invalid.
@@ -44,11 +45,19 @@ def draw_schedule(experiment: Experiment, seed: int) -> Schedule:
     layout = layout_of(experiment.check())
     sites = range(layout.sites)
     faults = topology_named(experiment.topology).faults(experiment, sites)
-    end_ms = experiment.warm_up_ms + experiment.duration_ms + experiment.cool_down_ms
-    users = [
-        _User(experiment, Random(f"{seed}/{user}"), user, sites, faults)
-        for user in range(experiment.live_users)
-    ]
+    end_ms = experiment.end_ms
+    cuts = [fault for fault in faults if fault.kind is SiteFaultKind.CLIENT_CUT]
+    users: Sequence[_User | _TracedUser]
+    if excerpt is None:
+        users = [
+            _User(experiment, Random(f"{seed}/{user}"), user, sites, cuts)
+            for user in range(experiment.live_users)
+        ]
+    else:
+        users = [
+            _TracedUser(experiment, visits, user, sites, cuts, excerpt.facts.sites)
+            for user, visits in enumerate(_live_users(experiment, seed, excerpt))
+        ]
     initial = tuple(user.site if user.status is Status.ONLINE else None for user in users)
     actions = [action for user in users for action in user.act(end_ms)]
     skew_ms = experiment.skew_ms
@@ -73,13 +82,13 @@ class _User:
         random: Random,
         user: int,
         sites: range,
-        faults: Sequence[SiteFault],
+        client_cuts: Sequence[SiteFault],
     ) -> None:
         self._experiment = experiment
         self._random = random
         self._user = user
         self._sites = sites
-        self._client_cuts = [fault for fault in faults if fault.kind is SiteFaultKind.CLIENT_CUT]
+        self._client_cuts = client_cuts
         self.site = user % len(sites)
         self.status = Status.ONLINE if random.random() < _PRESENT_AT_START else Status.OFFLINE
 
@@ -145,3 +154,55 @@ class _User:
     def _step(self, at_ms: int, verb: Verb, site: int, status: Status) -> Action:
         self.site, self.status = site, status
         return Action(at_ms, self._user, verb, site, status)
+
+
+def _live_users(experiment: Experiment, seed: int, excerpt: Excerpt) -> list[list[Visit]]:
+    """Return the sessions of each live user. If not all fit, those who act go first, by lot."""
+    random = Random(f"{seed}/trace")
+    users: list[list[Visit]] = []
+    for group in (excerpt.acting, excerpt.staying):
+        count = min(len(group), experiment.live_users - len(users))
+        users += [group[index] for index in sorted(random.sample(range(len(group)), count))]
+    return users
+
+
+class _TracedUser:
+    """Repeats the sessions of one user of a trace."""
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        visits: list[Visit],
+        user: int,
+        sites: range,
+        client_cuts: Sequence[SiteFault],
+        numbers: Mapping[str, int],
+    ) -> None:
+        self._user = user
+        self._sites = {visit.site: numbers.get(visit.site, user) % len(sites) for visit in visits}
+
+        def postponed(at_ms: int, site: str) -> int:
+            # A device without a network can tell no server, so it acts once it has reconnected.
+            for cut in client_cuts:
+                back_ms = (cut.end_ms or experiment.end_ms) + experiment.fresh_ms
+                if cut.site == self._sites[site] and at_ms >= max(1, cut.start_ms - _PAUSE_MS):
+                    return max(at_ms, back_ms)
+            return at_ms
+
+        self._visits = merged(
+            Visit(postponed(start_ms, site), postponed(end_ms, site), site, is_crash)
+            for start_ms, end_ms, site, is_crash in visits
+        )
+        is_online = bool(self._visits) and self._visits[0].start_ms == 0
+        self.site = self._sites[visits[0].site]
+        self.status = Status.ONLINE if is_online else Status.OFFLINE
+
+    def act(self, end_ms: int) -> Iterator[Action]:
+        """Yield the actions before `end_ms`."""
+        for visit in self._visits:
+            site = self._sites[visit.site]
+            if 0 < visit.start_ms < end_ms:
+                yield Action(visit.start_ms, self._user, Verb.SIGN_IN, site, Status.ONLINE)
+            if visit.end_ms < end_ms:
+                verb = Verb.CRASH if visit.is_crash else Verb.SIGN_OFF
+                yield Action(visit.end_ms, self._user, verb, site, Status.OFFLINE)

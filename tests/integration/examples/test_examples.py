@@ -64,7 +64,8 @@ def missing(lines: list[str], printed: str) -> list[str]:
 def test_each_example_is_run() -> None:
     there = {Path(name_of(path)).name for path in python_files("examples")}
     # The chat's backend runs in tests/integration/browser/test_chat.py.
-    assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py"}
+    # `phi.py` is a strategy, and runs in tests/simulation/experiments/test_own_strategy.py.
+    assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "phi.py"}
 
 
 @pytest.mark.parametrize("example", ALONE)

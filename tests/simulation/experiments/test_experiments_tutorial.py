@@ -30,14 +30,17 @@ def table_in(text, border):
     return list(joined.values())
 
 
-@pytest.mark.parametrize("step", ["Cut two sites apart", "Ask your own question"])
+@pytest.mark.parametrize(
+    "step", ["Cut two sites apart", "Ask your own question", "Your own strategy", "Your own trace"]
+)
 def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
     # Other tests cover the plots, which would take most of the time.
     monkeypatch.setattr(pages, "write_report", write_json)
     monkeypatch.setattr(pages, "write_comparison", lambda *_arguments: None)
     page = text_of(ROOT / "docs/experiments.md")
-    section = page.partition(f"\n## {step}\n")[2].partition("\n## ")[0]
+    section = page.partition(f"\n## {step}\n")[2].partition("\n##")[0]
     for name, text in re.findall(
         r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL
     ):

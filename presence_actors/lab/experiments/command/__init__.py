@@ -17,6 +17,7 @@ from presence_actors.lab.experiments.command.parameters import (
     DEFAULTS,
     PARAMETERS,
     Parameter,
+    experiment_of,
     read_file,
     read_flags,
 )
@@ -66,7 +67,8 @@ def register(app: typer.Typer) -> None:
 
 def _flag(parameter: Parameter) -> inspect.Parameter:
     # The flag's own default is None, so that a file's value counts unless the flag is given.
-    default = "" if parameter.is_switch else f" Default: {parameter.text(DEFAULTS)}."
+    text = "" if parameter.is_switch else parameter.text(DEFAULTS)
+    default = text and f" Default: {text}."
     option = Option(parameter.name, parameter.kind, parameter.help + default, panel=parameter.panel)
     return flag_of(option, parameter.flags)
 
@@ -100,9 +102,8 @@ def experiment(
             running.compare([Path(path) for path in rest], out)
         case "all" if not rest:
             typed = read_flags(flags, knob or ())
-            running.run_all(
-                [Experiment(topology=name, **typed) for name in TOPOLOGIES], out, jobs, plots=plots
-            )
+            every = [experiment_of({"topology": name, **typed}) for name in TOPOLOGIES]
+            running.run_all(every, out, jobs, plots=plots)
         case _:
             name, one = _named(what, read_flags(flags, knob or ()))
             running.run_one(one, name, out, jobs, plots=plots)
@@ -115,9 +116,9 @@ def _named(what: list[str], typed: dict[str, Any]) -> tuple[str, Experiment]:
     path = Path(what[0])
     if not (path.suffix or len(path.parts) > 1 or path.is_file()):
         name = topology_named(" ".join(what)).name
-        return name, Experiment(topology=name, **typed)
+        return name, experiment_of({"topology": name, **typed})
     if len(what) > 1:
         raise UsageError(f"{what[1]} follows the file", remedy="run one experiment at a time")
     fields = read_file(path)
     settings = fields["settings"] | typed["settings"]
-    return path.stem, Experiment(**(fields | typed | {"settings": settings}))
+    return path.stem, experiment_of(fields | typed | {"settings": settings})

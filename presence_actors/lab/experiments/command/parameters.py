@@ -26,9 +26,26 @@ from presence_actors.cli.quantities import (
 )
 from presence_actors.config import parse_knob
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.definition import (
+    DRAWN,
+    USERS_MAX,
+    Experiment,
+    Strategy,
+    StrategyFile,
+    Target,
+)
+from presence_actors.lab.experiments.trace_table import ROLES
+from presence_actors.lab.experiments.trace_times import FORMATS
 
-__all__ = ["DEFAULTS", "PARAMETERS", "Parameter", "command_line", "read_file", "read_flags"]
+__all__ = [
+    "DEFAULTS",
+    "PARAMETERS",
+    "Parameter",
+    "command_line",
+    "experiment_of",
+    "read_file",
+    "read_flags",
+]
 
 #: {field of `Experiment`: value}.
 Fields = dict[str, Any]
@@ -52,8 +69,34 @@ def _span(name: str, text: str) -> int:
     return 0 if re.fullmatch(r"0+ ?(ms|s)?", text) else parse_span(name, text)
 
 
+def _strategy(name: str, text: str) -> str:
+    if StrategyFile.parse(text):
+        return text
+    try:
+        return parse_choice(Strategy, name, text)
+    except ConfigError as error:
+        raise ConfigError(name, text, f"{error.constraint}, or FILE.py:FUNCTION") from None
+
+
+def _format(name: str, text: str) -> str:
+    if text not in FORMATS:
+        raise ConfigError(name, text, f"must be one of {', '.join(FORMATS)}")
+    return text
+
+
+def _column(name: str, text: str) -> str:
+    role, equals, title = (part.strip() for part in text.partition("="))
+    if not equals or role not in ROLES:
+        raise ConfigError(name, text, f"must be ROLE=TITLE, with one of {', '.join(ROLES)}")
+    return f"{role}={title}"
+
+
 def _choice(among: type[StrEnum]) -> Kind:
     return Kind(str, partial(parse_choice, among), "|".join(among))
+
+
+def _text(metavar: str) -> Kind:
+    return Kind(str, lambda _name, text: text, metavar)
 
 
 def _several(kind: Kind, metavar: str) -> Kind:
@@ -84,6 +127,8 @@ class Parameter:
     help: str
     #: A second name, for the flag and for the file.
     alias: str = ""
+    #: Whether upper and lower case differ, as in a path.
+    has_case: bool = False
 
     @property
     def name(self) -> str:
@@ -112,10 +157,12 @@ class Parameter:
     def read(self, name: str, given: object) -> Any:  # noqa: ANN401  # by its kind
         """Return the value of a text, a number or a list. An error uses `name`."""
         parts = given if isinstance(given, list) and self.is_list else [given]
-        return self.kind.read(name, ",".join(str(part).strip().lower() for part in parts))
+        text = ",".join(str(part).strip() for part in parts)
+        return self.kind.read(name, text if self.has_case else text.lower())
 
 
 _RUN, _FAULT, _LOAD, _COMPARE, _JUDGE = "Run", "Fault", "Workload", "Strategies", "Judge"
+_TRACE = "Trace"
 
 PARAMETERS: Final = (
     Parameter("on", _choice(Target), _RUN, "Virtual time, real actors, or network namespaces."),
@@ -135,11 +182,39 @@ PARAMETERS: Final = (
     Parameter("moves", _SHARE, _LOAD, "Actions that move a device to another site."),
     Parameter("crashes", _SHARE, _LOAD, "Actions that end a session without a goodbye."),
     Parameter(
+        "trace",
+        _text("FILE"),
+        _TRACE,
+        "Sessions to play, as CSV with the columns user, start and end, and optionally site and "
+        "ending. --users then is an upper limit, without a default.",
+        has_case=True,
+    ),
+    Parameter(
+        "trace_from",
+        _text("TIME"),
+        _TRACE,
+        "Time of the trace at which the run starts. Default: its busiest part.",
+        has_case=True,
+    ),
+    Parameter(
+        "trace_format",
+        _several(Kind(str, _format), "NAME,..."),
+        _TRACE,
+        f"How to read ambiguous times: {', '.join(FORMATS)}.",
+    ),
+    Parameter(
+        "trace_columns",
+        _several(Kind(str, _column), "ROLE=TITLE,..."),
+        _TRACE,
+        f"Titles or numbers of the columns for {', '.join(ROLES)}.",
+    ),
+    Parameter(
         "strategies",
-        _several(_choice(Strategy), "NAME,..."),
+        _several(Kind(str, _strategy), "NAME,..."),
         _COMPARE,
-        "Strategies to run.",
+        "Strategies to run. FILE.py:FUNCTION or LABEL=FILE.py:FUNCTION runs your own code.",
         alias="strategy",
+        has_case=True,
     ),
     Parameter("ttl_ms", _several(_SPAN, "TIME,..."), _COMPARE, "`ttl` runs once with each."),
     Parameter("down_after_ms", _SPAN, _COMPARE, "Silence after which `gossip` drops a site."),
@@ -161,6 +236,21 @@ def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
     values = knob_values(knobs, form="name=duration, such as grace_connection=5s")
     settings = {key.removeprefix(KNOB): one.value for key, one in values.items()}
     return fields | {"settings": settings}
+
+
+def experiment_of(fields: Fields) -> Experiment:
+    """Return the experiment that has these fields.
+
+    Raises:
+        UsageError: A field would have no effect with a trace, or without one.
+    """
+    has_trace = bool(fields.get("trace"))
+    idle = DRAWN if has_trace else ("trace_from", "trace_format", "trace_columns")
+    if given := [_BY_NAME[name].flags[0] for name in idle if name in fields]:
+        reason = f"{given[0]} has no effect {'with' if has_trace else 'without'} --trace"
+        raise UsageError(reason, remedy="leave it out")
+    defaults: Fields = {"users": USERS_MAX} if has_trace else {}
+    return Experiment(**(defaults | fields))
 
 
 def read_file(path: Path) -> Fields:
@@ -189,6 +279,8 @@ def read_file(path: Path) -> Fields:
         into[field] = value
     if "topology" not in fields:
         raise UsageError(f"{path} names no topology", remedy='begin with topology = "halves"')
+    if fields.get("trace"):
+        fields["trace"] = str(path.parent / Path(fields["trace"]).expanduser())
     return fields | {"settings": settings}
 
 
@@ -201,7 +293,12 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
         return "topology", topology_named(str(given)).name
     for known, parameter in _BY_NAME.items():
         if known.replace("_", "") == name:
-            return parameter.field, parameter.read(key_path[-1], given)
+            value = parameter.read(key_path[-1], given)
+            if parameter.field == "strategies" and any(map(StrategyFile.parse, value)):
+                # People share experiment files as data, and run them unread.
+                reason = "an experiment file cannot name a strategy that is code"
+                raise UsageError(reason, remedy="give it on the command line, with --strategies")
+            return parameter.field, value
     close = difflib.get_close_matches(name, ["topology", *_BY_NAME], n=1)
     remedy = f"did you mean {close[0]}?" if close else "`presence experiment --help` lists them"
     raise UsageError(f"{key_path[-1]} is not a parameter of an experiment", remedy=remedy)
@@ -210,9 +307,11 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
 def command_line(experiment: Experiment) -> str:
     """Return the command that runs an experiment again."""
     words = ["presence", "experiment", experiment.topology]
+    # With a trace, `users` has another default.
+    always = ("on", "seed", "users") if experiment.trace else ("on", "seed")
     for one in PARAMETERS:
         is_default = getattr(experiment, one.field) == getattr(DEFAULTS, one.field)
-        if one.field in ("on", "seed") or not is_default:
+        if one.field in always or not is_default:
             words += [one.flags[0]] if one.is_switch else [one.flags[0], one.text(experiment)]
     for name, span_ms in sorted(experiment.settings.items()):
         words += ["--knob", f"{name}={span_text(span_ms)}"]

@@ -11,7 +11,7 @@ from typing import Final, Self
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 from rich.text import Text
 
-from presence_actors.cli.output import clean, console, table
+from presence_actors.cli.output import clean, console, table, warn
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.report.wording import (
     CAVEAT,
@@ -19,6 +19,9 @@ from presence_actors.lab.experiments.report.wording import (
     differing_parameters,
     format_estimate,
     format_total,
+    labels_of,
+    missing_cell,
+    trace_text,
 )
 from presence_actors.lab.experiments.results import (
     MEASURES,
@@ -37,6 +40,7 @@ __all__ = [
     "TrialProgress",
     "print_catalogue",
     "print_comparison",
+    "print_failures",
     "print_matrix",
     "print_report",
     "steps_text",
@@ -60,6 +64,7 @@ def print_catalogue() -> None:
     strategies = table(None, "Strategy", "With the default parameters")
     for trial in trials_of(Experiment(topology="halves", ttl_ms=(30_000,))):
         strategies.add_row(trial.contender.strategy, trial.contender.description)
+    strategies.add_row("FILE.py:FUNCTION", "Your own model. The function returns its sites.")
 
     targets = table(None, "--on", "Runs")
     for target, description in _TARGETS.items():
@@ -168,6 +173,7 @@ def print_report(report: Report) -> None:
     """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
     experiment = report.experiment
     _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
+    _print_trace(report)
     _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
     if experiment.repeat > 1:
         _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
@@ -182,13 +188,35 @@ def print_report(report: Report) -> None:
     _out.print(f"Repeat with: {report.provenance.command}")
 
 
+def print_failures(reports: Sequence[Report]) -> None:
+    """Print each different exception of a strategy once, on standard error."""
+    seen = []
+    for report in reports:
+        for one in report.failures:
+            if (one.label, one.calls) not in seen:
+                seen.append((one.label, one.calls))
+                where = f"{report.experiment.topology} with seed {one.seed}"
+                warn(clean(f"presence: {one.label} failed in {where}: {one.error}"))
+                for call in one.calls:
+                    warn(f"  {clean(call)}")
+
+
+def _print_trace(report: Report) -> None:
+    if report.trace:
+        _paragraph(f"Trace: {trace_text(report.trace, report.layout.sites)}")
+
+
 def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None:
     """Print the verdict of each strategy in each topology."""
     first = reports[0]
     # With a long label on two lines, the default strategies fit 80 columns.
-    matrix = table(None, "Topology", *(one.label.replace("-", "-\n") for one in first.outcomes))
+    labels = labels_of(reports)
+    matrix = table(None, "Topology", *(label.replace("-", "-\n") for label in labels))
     for report in reports:
-        matrix.add_row(report.experiment.topology, *map(_brief, report.outcomes))
+        briefs = {one.label: _brief(one) for one in report.outcomes}
+        cells = (briefs.get(label) or missing_cell(report, label) for label in labels)
+        matrix.add_row(report.experiment.topology, *cells)
+    _print_trace(first)
     _out.print(matrix, soft_wrap=False)
     _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
     _paragraph("Under each verdict: the false offlines of all runs, without a mark/with one.")
@@ -273,4 +301,4 @@ def _main_findings(outcome: Outcome) -> list[Finding]:
 
 def _paragraph(text: str) -> None:
     width = min(shutil.get_terminal_size((_WIDTH_MAX, 0)).columns, _WIDTH_MAX)
-    _out.print(textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False))
+    _out.print(textwrap.fill(clean(text), width, subsequent_indent="  ", break_on_hyphens=False))

@@ -11,9 +11,10 @@ from contextlib import contextmanager
 from importlib import metadata
 from itertools import count, islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import typer
+from msgspec.structs import replace
 
 from presence_actors.cli.output import say, warn
 from presence_actors.errors import ConfigError, UsageError
@@ -22,6 +23,7 @@ from presence_actors.lab.experiments.command import printing
 from presence_actors.lab.experiments.command.parameters import command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.own_strategy import OwnStrategy, own_strategies
 from presence_actors.lab.experiments.report import pages
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.wording import code_of
@@ -34,6 +36,7 @@ from presence_actors.lab.experiments.runner import (
     trials_of,
     why_left_out,
 )
+from presence_actors.lab.experiments.trace import Excerpt, read_trace
 from presence_actors.lab.experiments.workload import draw_schedule
 from presence_actors.lab.process_pool import in_processes
 from presence_actors.runtime.gc_tuning import tune_collector
@@ -43,16 +46,42 @@ __all__ = ["compare", "run_all", "run_one"]
 _PROJECT: Final = Path(__file__).parents[4]
 
 
+class _Files(NamedTuple):
+    """The user's files that an experiment names. They are read once, before any run."""
+
+    own: list[OwnStrategy]
+    excerpt: Excerpt | None
+
+    @classmethod
+    def read(cls, experiment: Experiment) -> _Files:
+        experiment.check()
+        return cls(own_strategies(experiment), read_trace(experiment) if experiment.trace else None)
+
+    def fit(self, experiment: Experiment) -> Experiment:
+        """Return the experiment with as many users as its trace plays."""
+        if self.excerpt is None:
+            return experiment
+        return replace(experiment, users=self.excerpt.facts.users_played)
+
+    def hashes(self, experiment: Experiment) -> dict[str, str]:
+        trace = {experiment.trace: self.excerpt.sha256} if self.excerpt else {}
+        return {one.file.path: one.sha256 for one in self.own} | trace
+
+
 def run_one(
     experiment: Experiment, name: str, out: Path | None, jobs: int | None, *, plots: bool
 ) -> None:
     """Run an experiment, write its report, and print its results."""
     began = time.monotonic()
+    files = _Files.read(experiment)
+    experiment = files.fit(experiment)
     draw_schedule(experiment, experiment.seed)
     if reason := why_left_out(experiment):
         raise UsageError(f"{experiment.topology} is left out on {experiment.on}: {reason}")
     with _folder(out, name) as folder:
-        ((report, timings),) = _run({folder: experiment}, jobs, plots=plots)
+        ((report, timings),) = _run({folder: experiment}, files, jobs, plots=plots)
+    if not report.outcomes:
+        _exit_by_verdict([report])
     printing.print_report(report)
     say(f"Made by {code_of(report)}.")
     say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
@@ -65,20 +94,27 @@ def run_all(
 ) -> None:
     """Run one experiment per topology, and name those that cannot run."""
     began = time.monotonic()
-    experiments[0].check()
+    files = _Files.read(experiments[0])
+    experiments = [files.fit(one) for one in experiments]
     reasons = {one.topology: _why_not(one) for one in experiments}
     left_out = {topology: reason for topology, reason in reasons.items() if reason}
     if len(left_out) == len(experiments):
         raise UsageError(f"every topology is left out: {reasons[experiments[0].topology]}")
     with _folder(out, "all") as folder:
         chosen = {folder / one.topology: one for one in experiments if one.topology not in left_out}
-        reports = [report for report, _ in _run(chosen, jobs, plots=plots)]
+        every = [report for report, _ in _run(chosen, files, jobs, plots=plots)]
+        reports = [report for report in every if report.outcomes]
+        if not reports:
+            _exit_by_verdict(every)
+        left_out |= {
+            one.experiment.topology: "every strategy failed" for one in every if not one.outcomes
+        }
         pages.write_overview(reports, left_out, folder, plots=plots)
     printing.print_matrix(reports, left_out)
     say(f"Made by {code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
     say(f"Reports: {folder / 'index.html'}")
-    _exit_by_verdict(reports)
+    _exit_by_verdict(every)
 
 
 def compare(paths: Sequence[Path], out: Path | None) -> None:
@@ -130,11 +166,14 @@ def _folder(out: Path | None, name: str) -> Iterator[Path]:
 
 
 def _run(
-    experiments: dict[Path, Experiment], jobs: int | None, *, plots: bool
+    experiments: dict[Path, Experiment], files: _Files, jobs: int | None, *, plots: bool
 ) -> list[tuple[Report, dict[str, float]]]:
-    """Run experiments, and write each report to its folder as soon as it is complete."""
+    """Run experiments, and write each report to its folder as soon as it is complete.
+
+    A report in which every strategy failed is not written.
+    """
     release, commit = metadata.version("presence-actors"), commit_of(_PROJECT) or ""
-    trials = {folder: trials_of(experiment) for folder, experiment in experiments.items()}
+    trials = {folder: trials_of(one, *files) for folder, one in experiments.items()}
     every = [trial for some in trials.values() for trial in some]
     results = []
     with (
@@ -143,11 +182,13 @@ def _run(
     ):
         for folder, experiment in experiments.items():
             done = list(islice(finished, len(trials[folder])))
-            command = command_line(experiment)
-            report = report_of(done, Provenance(release=release, commit=commit, command=command))
+            command, hashes = command_line(experiment), files.hashes(experiment)
+            provenance = Provenance(release=release, commit=commit, command=command, files=hashes)
+            report = report_of(done, provenance)
             progress.show(f"{experiment.topology}: drawing the report")
             timings, began = _timings(done), time.monotonic()
-            pages.write_report(report, folder, timings, plots=plots)
+            if report.outcomes:
+                pages.write_report(report, folder, timings, plots=plots)
             results.append((report, timings | {"drawing": time.monotonic() - began}))
     return results
 
@@ -197,9 +238,14 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
 
 
 def _exit_by_verdict(reports: list[Report]) -> None:
-    """Fail if ours was invalid or proved nothing. The others are expected to fail at times."""
+    """Fail if ours was invalid or proved nothing, or if a strategy raised an exception.
+
+    The others are expected to be invalid at times.
+    """
+    printing.print_failures(reports)
     ours = [one for report in reports for one in report.outcomes if one.strategy is Strategy.OURS]
     if any(one.verdict is Verdict.UNKNOWN for one in ours):
         warn("presence: nothing was proved where the verdict is unknown: no fault took effect")
-    if any(one.verdict is not Verdict.VALID for one in ours):
+    has_failures = any(report.failures for report in reports)
+    if has_failures or any(one.verdict is not Verdict.VALID for one in ours):
         raise typer.Exit(1)

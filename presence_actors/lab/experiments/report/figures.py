@@ -15,6 +15,7 @@ import re
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
 
@@ -72,6 +73,13 @@ _STYLES: Final = {
     Strategy.TTL: Style("#d55e00", "^", (3.5, 1.5)),
     Strategy.LWW: Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),
 }
+#: The strategies from files take these in turn.
+_OWN_STYLES: Final = (
+    Style("#5d3a9b", "X", (7, 1.5)),
+    Style("#56b4e9", "*", (2, 2.5)),
+    Style("#8a7d00", "h", (5, 1.2, 1.2, 1.2)),
+    Style("#3b3b3b", "d", (1.2, 2.5)),
+)
 #: Only `ttl` has variants. They run from this orange, through the strategy's colour, to this brown.
 _LIGHTEST: Final = "#e69f00"
 _DARKEST: Final = "#7a3b00"
@@ -95,7 +103,8 @@ def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
         labels = [label for label, its in strategies.items() if its is strategy]
         for index, label in enumerate(labels):
             styles[label] = _shade(style, index, len(labels)) if len(labels) > 1 else style
-    return styles
+    own = [label for label, its in strategies.items() if its is None]
+    return styles | dict(zip(own, cycle(_OWN_STYLES)))
 
 
 def _shade(style: Style, index: int, count: int) -> Style:

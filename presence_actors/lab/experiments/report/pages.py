@@ -41,13 +41,16 @@ from presence_actors.lab.experiments.report.wording import (
     format_median,
     format_span,
     format_total,
+    labels_of,
     listed,
+    missing_cell,
     parameters_of,
     place_of,
     runs_with,
     seeds_of,
     setting_of,
     source_of,
+    trace_text,
     verdict_counts,
 )
 from presence_actors.lab.experiments.results import (
@@ -120,6 +123,18 @@ def _verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
     return tag("div", _badge(verdict), *lines)
 
 
+def _outcome_cell(report: Report, label: str) -> str:
+    """Return the verdict of a strategy in a report, or why it has none."""
+    cells = (_verdict_cell(one.verdict, one.runs) for one in report.outcomes if one.label == label)
+    return next(cells, None) or missing_cell(report, label)
+
+
+def _strategy_names(reports: Sequence[Report], styles: Mapping[str, Style]) -> dict[str, str]:
+    """Return {label: name}. A strategy that always failed has no colour."""
+    names = {label: _strategy_name(label, style) for label, style in styles.items()}
+    return {**names, **{label: label for label in labels_of(reports) if label not in names}}
+
+
 def _measure_name(key: str) -> Html:
     """Return the title of a measure, with its meaning under it."""
     return tag("div", MEASURES[key].title, note(MEASURES[key].meaning))
@@ -169,6 +184,7 @@ def _provenance(report: Report) -> Html:
         "div",
         tag("pre", *(tag("span", f"{word} ") for word in words)),
         note(code_of(report)),
+        *(note(f"SHA-256 of {path}: {sha256}") for path, sha256 in report.provenance.files.items()),
     )
 
 
@@ -225,7 +241,17 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
         )
         for one in report.outcomes
     )
-    return [*_verdicts_lead([report]), tag("div", *cards, class_="cards")]
+    failures = (
+        tag(
+            "article",
+            tag("h3", one.label, tag("span", "failed", class_="badge invalid")),
+            tag("p", f"With seed {one.seed}: {one.error}", class_="summary"),
+            *map(note, one.calls),
+            class_="card",
+        )
+        for one in report.failures
+    )
+    return [*_verdicts_lead([report]), tag("div", *cards, *failures, class_="cards")]
 
 
 def _offline_counts(outcome: Outcome) -> Html:
@@ -356,6 +382,7 @@ def _schedule(report: Report) -> Html:
             f"{counted(sum(report.actions.values()), 'action')} under seed {experiment.seed}."
             + (f" Loaded in bulk and online throughout: {counted(bulk, 'user')}." if bulk else ""),
         }
+        | ({"Trace": trace_text(report.trace, layout.sites)} if report.trace else {})
     )
 
 
@@ -394,11 +421,8 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
     outcomes = {label: [column.get(label) for column in by_label] for label in styles}
     differences = differing_parameters(reports)
     verdicts = (
-        [
-            _strategy_name(label, styles[label]),
-            *(_verdict_cell(one.verdict, one.runs) if one else "not run" for one in row),
-        ]
-        for label, row in outcomes.items()
+        [name, *(_outcome_cell(report, label) for report in reports.values())]
+        for label, name in _strategy_names(list(reports.values()), styles).items()
     )
     commands = (
         tag("div", tag("h3", name), _provenance(report))
@@ -530,22 +554,22 @@ def _matrix(
     plots: bool,
 ) -> list[Html]:
     styles = styles_of(outcome for report in reports for outcome in report.outcomes)
+    names = _strategy_names(reports, styles)
     columns = {
         label: [
             next((one for one in report.outcomes if one.label == label), None) for report in reports
         ]
-        for label in styles
+        for label in names
     }
     verdicts = ([one.verdict for one in column if one] for column in columns.values())
     totals = [f"{some.count(Verdict.VALID)} of {len(some)}" for some in verdicts]
     rows: list[list[str]] = [["Valid in", *(tag("strong", total) for total in totals)]]
-    for report, *outcomes in zip(reports, *columns.values(), strict=True):
+    for report in reports:
         topology = report.experiment.topology
         link = tag("a", topology, href=f"{quote(topology)}/report.html")
-        cells = (_verdict_cell(one.verdict, one.runs) if one else "not run" for one in outcomes)
+        cells = (_outcome_cell(report, label) for label in names)
         rows.append([tag("div", link, note(report.description)), *cells])
-    names = [_strategy_name(label, style) for label, style in styles.items()]
-    matrix = table(["Topology", *names], rows, "words")
+    matrix = table(["Topology", *names.values()], rows, "words")
     if not plots:
         return [*_verdicts_lead(reports), matrix]
     caption = f"{_LEAD} {CAVEAT}" + (f" Left out: {listed(left_out)}." if left_out else "")

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.lab.experiments.definition import Strategy, Target
+from presence_actors.lab.experiments.definition import DRAWN, Strategy, Target
 from presence_actors.lab.experiments.results import (
     MEASURES,
     OFFLINE_COUNTS,
@@ -18,8 +18,9 @@ from presence_actors.lab.experiments.results import (
     Report,
     Rule,
     RunResult,
+    TraceFacts,
 )
-from presence_actors.lab.experiments.schedule import SiteFault, SiteFaultKind
+from presence_actors.lab.experiments.schedule import SiteFault, SiteFaultKind, site_name
 
 __all__ = [
     "CAVEAT",
@@ -42,13 +43,16 @@ __all__ = [
     "format_range",
     "format_span",
     "format_total",
+    "labels_of",
     "listed",
+    "missing_cell",
     "parameters_of",
     "place_of",
     "runs_with",
     "seeds_of",
     "setting_of",
     "source_of",
+    "trace_text",
     "verdict_counts",
 ]
 
@@ -78,7 +82,7 @@ CAVEAT: Final = (
 )
 LIMITS: Final = {
     "The rivals are models": "Only ours is the real service. The others are short models of ideas, "
-    "and come from the same project as the service, the workload and the rules. No "
+    "and the built-in ones come from the same project as the service and the rules. No "
     "result is a measurement of Phoenix, Redis or any other product. A model takes no time to "
     "compute, and its frames carry less than ours.",
     "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
@@ -96,6 +100,7 @@ LIMITS: Final = {
 }
 
 _DIGITS: Final = 3
+_SITES_NAMED_MAX: Final = 9
 _BYTES: Final = ((1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
 _SPANS: Final = ((3_600_000, "h"), (60_000, "min"))
 
@@ -205,6 +210,40 @@ def verdict_counts(runs: Sequence[RunResult]) -> dict[str, str]:
     return {RULE_TITLES[Rule.FALSE_OFFLINE]: unmarked, "plus marked": marked} | broken
 
 
+def labels_of(reports: Sequence[Report]) -> list[str]:
+    """Return the label of each strategy in some reports, whether it failed or not."""
+    labels = [one.label for report in reports for one in report.outcomes]
+    labels += [one.label for report in reports for one in report.failures]
+    return list(dict.fromkeys(labels))
+
+
+def missing_cell(report: Report, label: str) -> str:
+    """Say why a report has no outcome with this label."""
+    return "failed" if any(one.label == label for one in report.failures) else "not run"
+
+
+def trace_text(trace: TraceFacts, sites: int) -> str:
+    """Say how a trace was read, and which part of it a run with so many sites played."""
+    columns = (f"{role} from “{title}”" for role, title in trace.columns.items())
+    counts = {
+        "merged into an overlapping one": trace.merged,
+        "without a length and left out": trace.empty,
+        "without an end": trace.endless,
+    }
+    oddities = "".join(f", {count:,} {what}" for what, count in counts.items() if count)
+    places = [f"{name} as {site_name(number % sites)}" for name, number in trace.sites.items()]
+    if len(places) > _SITES_NAMED_MAX:
+        places[_SITES_NAMED_MAX:] = [f"{len(places) - _SITES_NAMED_MAX:,} more"]
+    users = counted(trace.users_in_run, "user")
+    played = "its" if trace.users_played == trace.users_in_run else f"{trace.users_played:,} of its"
+    return (
+        f"{counted(trace.sessions, 'session')} of {counted(trace.users, 'user')}{oddities}. "
+        f"Read {listed(columns)}. "
+        + (f"Sites: {listed(places)}. " if places else "")
+        + f"The run starts at {trace.start}, and plays {played} {users}."
+    )
+
+
 def fault_name(fault: SiteFault) -> str:
     """Name a fault in a few words."""
     match fault.kind:
@@ -286,6 +325,10 @@ def parameters_of(report: Report) -> dict[str, str]:
         "settings": False,
     }
     fields = msgspec.structs.asdict(experiment) | {"sites": report.layout.sites}
+    if report.trace:
+        applies |= dict.fromkeys(DRAWN, False)
+        fields["trace_from"] = report.trace.start
+    applies |= {name: bool(value) for name, value in fields.items() if name.startswith("trace")}
     return {
         _title(name): _text(name, value)
         for name, value in fields.items()
@@ -298,6 +341,7 @@ def differing_parameters(reports: Mapping[str, Report]) -> dict[str, list[str]]:
     columns = [
         parameters_of(report)
         | {"Release": report.provenance.release, "Commit": report.provenance.commit or "unknown"}
+        | {f"SHA-256 of {path}": sha256[:12] for path, sha256 in report.provenance.files.items()}
         for report in reports.values()
     ]
     rows = {

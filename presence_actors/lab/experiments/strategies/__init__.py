@@ -16,7 +16,7 @@ from presence_actors.lab.experiments.schedule import PLAYING, History, Progress,
 from presence_actors.lab.experiments.strategies import gossip, lww, ttl
 from presence_actors.lab.experiments.strategies.model import Devices, ModelWorld, Site, seconds
 
-__all__ = ["Variant", "variants"]
+__all__ = ["Variant", "play_model", "variants"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,23 +31,33 @@ class Variant:
 
     def play(self, experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
         """Play a schedule in virtual time."""
-        world = ModelWorld(schedule, experiment.knobs)
-        sites = self.start(world)
-        for site in sites:
-            # An initial belief can become a ghost, so it needs its cause too.
-            site.publish(site.users)
-        devices = Devices(world, sites)
-        traffic = world.run(partial(progress, PLAYING))
-        return History(
-            beliefs=world.beliefs,
-            traffic=traffic,
-            fault_hits=world.fault_hits + devices.heartbeats_lost,
-            bulk_lost=len({user for site in sites for user in site.missing_bulk_users()}),
-        )
+        return play_model(self.start, experiment, schedule, progress)
+
+
+def play_model(
+    start: Callable[[ModelWorld], Sequence[Site]],
+    experiment: Experiment,
+    schedule: Schedule,
+    progress: Progress,
+) -> History:
+    """Play a schedule in virtual time, on the sites that `start` returns."""
+    world = ModelWorld(schedule, experiment.knobs)
+    sites = start(world)
+    for site in sites:
+        # An initial belief can become a ghost, so it needs its cause too.
+        site.publish(site.users)
+    devices = Devices(world, sites)
+    traffic = world.run(partial(progress, PLAYING))
+    return History(
+        beliefs=world.beliefs,
+        traffic=traffic,
+        fault_hits=world.fault_hits + devices.heartbeats_lost,
+        bulk_lost=len({user for site in sites for user in site.missing_bulk_users()}),
+    )
 
 
 def variants(experiment: Experiment) -> list[Variant]:
-    """Return the variants of the experiment's strategies other than ours, in its order."""
+    """Return the variants of the experiment's built-in models, in its order."""
     down_after_ms = experiment.down_after_ms
     every = [
         Variant(
@@ -84,4 +94,4 @@ def variants(experiment: Experiment) -> list[Variant]:
         ),
     ]
     chosen = dict.fromkeys(experiment.strategies)
-    return [variant for strategy in chosen for variant in every if variant.strategy is strategy]
+    return [variant for strategy in chosen for variant in every if variant.strategy == strategy]

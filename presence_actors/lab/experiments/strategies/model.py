@@ -77,7 +77,9 @@ class ModelWorld:
 
     def at(self, at_ms: int, call: Callable[[], None]) -> None:
         """Call a function at the given time, after the calls that are already due then."""
-        heapq.heappush(self._timers, (at_ms, next(self._order), call))
+        if at_ms < self.now:
+            raise ValueError(f"{at_ms} ms is in the past; for a delay, add it to world.now")
+        heapq.heappush(self._timers, (int(at_ms), next(self._order), call))
 
     def every(
         self, interval_ms: int, call: Callable[[], None], first_ms: int | None = None
@@ -104,8 +106,10 @@ class ModelWorld:
 
     def send(self, link: Link, frame: bytes, receive: Callable[[bytes], None]) -> None:
         """Pass a frame to `receive`, unless a fault drops it. A frame within a site is free."""
+        # Anything but bytes raises here. Its length would be no measure of traffic.
+        size = memoryview(frame).nbytes
         if link[0] != link[1]:
-            self._bytes_sent += len(frame)
+            self._bytes_sent += size
         arrival_ms = self.now + self.random.choice(_LATENCIES_MS)
         if (fault := self._faults.get(link)) is not None:
             if fault.kind is SiteFaultKind.DELAY:
@@ -372,7 +376,9 @@ class Site(ABC):
         self.number = number
         #: The live users.
         self.users = range(len(world.schedule.initial))
-        self._shown = [Status.OFFLINE for _ in self.users]
+        #: None until the first belief about a user who starts online. The judge assumes the
+        #: initial state, so that belief must be recorded even if it is `OFFLINE`.
+        self._shown = [Status.OFFLINE if at is None else None for at in world.schedule.initial]
 
     @abstractmethod
     def on_session(self, session: Session) -> None:
@@ -385,15 +391,17 @@ class Site(ABC):
     def belief(self, user: int) -> tuple[Status, str]:
         """Return the status to show for a user, and the mechanism behind it (`Belief.why`)."""
 
-    @abstractmethod
     def missing_bulk_users(self) -> Iterable[int]:
-        """Return the users loaded in bulk that this site does not store as online."""
+        """Return the bulk users that this site does not store as online; by default, all."""
+        return range(len(self.users), len(self.users) + self.world.schedule.bulk_users)
 
     def publish(self, users: Iterable[int]) -> None:
         """Show the watcher the net changes of these users."""
         for user in users:
             status, why = self.belief(user)
             if status is not self._shown[user]:
+                if (type(status), type(why)) != (Status, str):
+                    raise TypeError(f"belief must return a Status and a str, not {(status, why)}")
                 self._shown[user] = status
                 self.world.beliefs.append(Belief(self.world.now, self.number, user, status, why))
 

@@ -112,12 +112,19 @@ def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
         ('topology = "halves"\nduration = 60s', "line 2: duration is not TOML"),
         ('topology = "halves"\nfor = "5s"\nduration = "6s"', "line 3: duration repeats"),
         ('topology = "halves"\nusers = [100, 200]', "line 2: users = .*whole number"),
+        ('topology = "halves"\nstrategies = ["ours", "phi.py"]', "line 2: .*on the command line"),
+        ('topology = "halves"\n[a]\nstrategy = "lww, x=./p.py:f"', "line 3: .*on the command line"),
         ('topology = "halves"\n[settings]\nusers = 5', "line 3: users = .*is not a setting"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_line(tmp_path, text, message):
     with pytest.raises(PresenceError, match=message):
         read_file(file_with(tmp_path, text))
+
+
+def test_the_trace_of_a_file_is_beside_that_file(tmp_path):
+    path = file_with(tmp_path, 'topology = "halves"\ntrace = "Monday.csv"')
+    assert read_file(path)["trace"] == str(tmp_path / "Monday.csv")
 
 
 def test_the_three_examples_are_experiments():

@@ -9,7 +9,7 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Strategy
 from presence_actors.lab.experiments.report.files import encode_report, read_report, write_file
 from presence_actors.lab.experiments.results import REPORT_VERSION, Rule, Verdict
-from tests.reports import GOLDEN, GOLDEN_V2
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3
 
 TEXT = (GOLDEN / "report.json").read_bytes()
 
@@ -56,6 +56,21 @@ def test_a_report_of_version_2_opens_for_ever():
     assert (report.version, marking.verdict) == (2, Verdict.VALID)
     assert run.measures["marked_false_offlines"] == run.marked_findings[0].count > 0
     stored = json.loads((GOLDEN_V2 / "report.json").read_bytes())
+    assert keeps(json.loads(encode_report(report)), stored)
+
+
+def test_a_report_of_version_3_opens_for_ever():
+    report = read_report(GOLDEN_V3)
+
+    assert report.version == 3
+    assert [(one.label, one.strategy) for one in report.outcomes] == [
+        ("ours", Strategy.OURS),
+        ("phi", None),
+    ]
+    assert [(one.label, one.seed) for one in report.failures] == [("phi.py:stop", 7)]
+    assert (report.trace.sessions, report.trace.merged) == (28, 2)
+    assert list(report.provenance.files) == ["examples/phi.py", report.experiment.trace]
+    stored = json.loads((GOLDEN_V3 / "report.json").read_bytes())
     assert keeps(json.loads(encode_report(report)), stored)
 
 

@@ -16,7 +16,7 @@ from presence_actors.lab.experiments.report.pages import (
 )
 from presence_actors.lab.experiments.report.wording import LIMITS
 from presence_actors.lab.experiments.results import MEASURES
-from tests.reports import GOLDEN, GOLDEN_V2, PLOTS, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, PLOTS, quick_report
 
 #: Markup for a browser, and a formula that matplotlib cannot parse.
 AWKWARD = '<b title="x">R&D</b> $\\frac$'
@@ -49,6 +49,23 @@ def test_the_json_and_a_picture_of_each_plot_are_beside_the_page(page):
     assert page.with_name("report.json").read_bytes() == encode_report(REPORT)
     assert imread(page.with_name("beliefs.png")).shape[1] > 2_000
     assert page.stat().st_size < 1_500_000
+
+
+def test_the_pages_show_a_failure_the_trace_and_the_hashes(tmp_path, undrawn):
+    report = read_report(GOLDEN_V3)
+
+    page = write_report(report, tmp_path, {}, plots=False)
+    overview = write_overview([report], {}, tmp_path, plots=False)
+    comparison = write_comparison({"old": REPORT, "new": report}, tmp_path)
+
+    assert "phi.py:stop failed With seed 7: TypeError" in text_of(page, "verdicts")
+    assert "28 sessions of 20 users, 2 merged" in text_of(page, "schedule")
+    for path, sha256 in report.provenance.files.items():
+        assert f"SHA-256 of {path}: {sha256}" in text_of(page, "repeat")
+        assert sha256[:12] in text_of(comparison, "parameters")
+    assert "Crashes" not in text_of(page, "repeat")
+    assert text_of(overview, "verdicts").endswith("failed")
+    assert text_of(comparison, "verdicts").endswith("phi.py:stop not run failed")
 
 
 def test_each_strategy_has_its_verdict(page):

@@ -1,0 +1,120 @@
+"""Plays a strategy from a user's file, like one of the models.
+
+The file is read once and executed anew for each run. So the recorded hash is that of the code that
+ran, and no run sees the variables of another, however the runs are spread over processes.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import random
+import re
+import signal
+import sys
+import traceback
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from types import ModuleType
+from typing import Final
+
+from presence_actors.errors import UsageError
+from presence_actors.lab.experiments.definition import Experiment, Strategy, StrategyFile
+from presence_actors.lab.experiments.schedule import History, Progress, Schedule
+from presence_actors.lab.experiments.strategies import play_model
+from presence_actors.lab.experiments.strategies.model import ModelWorld, Site
+
+__all__ = ["OwnStrategy", "StrategyFailed", "own_strategies"]
+
+_MODULE: Final = "__strategy__"
+#: The command line ends with this status on SIGTERM, wherever the signal finds it.
+_TERMINATED: Final = 128 + signal.SIGTERM
+_CALLS_MAX: Final = 8
+
+
+class StrategyFailed(Exception):
+    """A user's strategy raised an exception. `calls` are the lines of its file that led there."""
+
+    def __init__(self, error: str, calls: list[str]) -> None:
+        super().__init__(error)
+        self.calls = calls
+
+
+@dataclass(frozen=True, slots=True)
+class OwnStrategy:
+    """A function of a file, with the file's content. It can be pickled."""
+
+    file: StrategyFile
+    source: bytes
+
+    @property
+    def sha256(self) -> str:
+        """The hash of the file."""
+        return hashlib.sha256(self.source).hexdigest()
+
+    @property
+    def description(self) -> str:
+        """The function and its file, and the first line of the file's docstring."""
+        summary = ""
+        with suppress(SyntaxError, ValueError):
+            summary = (ast.get_docstring(ast.parse(self.source)) or "").partition("\n")[0]
+        return f"{summary} From {self.file.path}:{self.file.function}.".lstrip()
+
+    def play(self, experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
+        """Play a schedule in virtual time.
+
+        Raises:
+            StrategyFailed: The file's code raised an exception, or broke the interface.
+        """
+        try:
+            return play_model(self._start, experiment, schedule, progress)
+        except (Exception, SystemExit) as error:
+            if isinstance(error, SystemExit) and error.code == _TERMINATED:
+                raise
+            calls = [
+                f"{call.filename}, line {call.lineno}, in {call.name}"
+                for call in traceback.extract_tb(error.__traceback__)
+                if call.filename == self.file.path
+            ]
+            text = f"{type(error).__name__}: {error}".removesuffix(": ")
+            raise StrategyFailed(text, calls[-_CALLS_MAX:]) from error
+
+    def _start(self, world: ModelWorld) -> Sequence[Site]:
+        path, function = Path(self.file.path).expanduser().resolve(), self.file.function
+        if str(path.parent) not in sys.path:
+            sys.path.append(str(path.parent))
+        # A file that uses the module `random`, and not `world.random`, is repeatable too.
+        random.seed(world.schedule.seed)
+        # Dataclasses and msgspec look for the annotations of a class in its module.
+        module = sys.modules[_MODULE] = ModuleType(_MODULE)
+        module.__file__ = str(path)
+        code = compile(self.source, self.file.path, "exec", dont_inherit=True)
+        exec(code, vars(module))  # noqa: S102  # the user named the file on the command line
+        if not callable(start := getattr(module, function, None)):
+            raise TypeError(f"{self.file.path} has no function {function}(world)")
+        sites = start(world)
+        are_sites = isinstance(sites, Sequence) and all(isinstance(one, Site) for one in sites)
+        if not (are_sites and [site.number for site in sites] == list(world.sites)):
+            raise TypeError(f"{function} must return a list with a Site for each of world.sites")
+        return list(sites)
+
+
+def own_strategies(experiment: Experiment) -> list[OwnStrategy]:
+    """Read the files among an experiment's strategies.
+
+    Raises:
+        UsageError: A file cannot be read, or a label is taken.
+    """
+    found: dict[str, OwnStrategy] = {}
+    for file in filter(None, map(StrategyFile.parse, experiment.strategies)):
+        if file.label in found or re.sub(r" \d.*", "", file.label) in tuple(Strategy):
+            remedy = f"give it another, as in mine={file.path}:{file.function}"
+            raise UsageError(f"the label {file.label} is taken", remedy=remedy)
+        try:
+            found[file.label] = OwnStrategy(file, Path(file.path).expanduser().read_bytes())
+        except OSError as error:
+            reason = f"the strategy {file.path} cannot be read ({error.strerror})"
+            raise UsageError(reason) from error
+    return list(found.values())

@@ -1,0 +1,210 @@
+"""Finds the table in an exported file, and the columns of a trace in that table."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final, NamedTuple
+
+from presence_actors.errors import UsageError
+from presence_actors.runtime.operator_files import decode_text
+
+__all__ = ["ROLES", "Row", "Table", "read_table"]
+
+#: {role: the names of its column without `_FILLERS`, the most telling first}.
+_NAMES: Final = {
+    "user": "user username uid account member customer player person subscriber client email name",
+    "start": "start started begin began login loggedin logon signin signedin connect connected "
+    "join joined online opened from firstseen created",
+    "end": "end ended stop stopped finish finished logout loggedout logoff signout signedout "
+    "signoff disconnect disconnected leave left offline closed until to lastseen",
+    "duration": "duration length elapsed",
+    "site": "site zone region datacenter datacentre dc",
+    "ending": "ending endreason endtype disconnectreason closereason logoutreason "
+    "terminatecause reason",
+}
+ROLES: Final = tuple(_NAMES)
+_FILLERS: Final = frozenset(
+    "acct at date datetime dt epoch id local of session time timestamp ts unix utc".split()  # noqa: SIM905
+)
+_UNITS: Final = {
+    **dict.fromkeys(("ms", "millis", "milliseconds"), "ms"),
+    **dict.fromkeys(("s", "sec", "secs", "seconds"), "s"),
+    **dict.fromkeys(("min", "mins", "minutes"), "min"),
+    **dict.fromkeys(("h", "hrs", "hours"), "h"),
+    "days": "days",
+}
+_DELIMITERS: Final = ",;\t| "
+_TITLE_ROWS_MAX: Final = 50
+#: Empty rows, comments, and the rules and row counts that the shells of databases print.
+_DECORATION: Final = re.compile(r"[-+=:\s\x1a]*|#\s.*|\(?\d+ rows?\b[^\t]*\s*", re.DOTALL)
+_NOT_TEXT: Final = {
+    b"PK\3\4": "a workbook or an archive",
+    b"\xd0\xcf\x11\xe0": "a workbook",
+    b"\x1f\x8b": "compressed",
+    b"SQLite format": "a database",
+    b"PAR1": "a Parquet file",
+}
+
+_Cells = tuple[int, list[str]]
+
+
+class Row(NamedTuple):
+    """One row below the header."""
+
+    line: int
+    #: By role. The roles `start date` and `end date` hold the dates of times that lack them.
+    cells: dict[str, str]
+
+
+class Table(NamedTuple):
+    """The rows of a trace."""
+
+    delimiter: str
+    #: By role: the title of its column, and the unit that the title names, if any.
+    titles: dict[str, str]
+    units: dict[str, str]
+    rows: list[Row]
+
+
+def read_table(name: str, content: bytes, chosen: Mapping[str, str]) -> Table:
+    """Return the table of a file. `chosen` is {role: title or number of its column, or ""}.
+
+    Raises:
+        UsageError: The file is no text, a column is missing or unclear, or a row is too long.
+    """
+    text = _decode(name, content)
+    delimiter, header_line, titles = _find_header(name, text, chosen)
+    columns = _columns(titles, chosen)
+    places = {}
+    for role, found in columns.items():
+        if len(found) > 1 and role in ROLES and role != "user":
+            both = " or ".join(repr(titles[index]) for index in found)
+            remedy = f"choose with --trace-columns {role}=TITLE"
+            raise UsageError(f"{name}, line {header_line}: the {role} may be {both}", remedy=remedy)
+        places[role] = found[0]
+    rows = []
+    for line, cells in _rows(name, text, delimiter):
+        if line <= header_line or cells == titles:
+            continue
+        if any(cells[len(titles) :]):
+            raise UsageError(
+                f"{name}, line {line}: the row has {len(cells)} cells, and the table {len(titles)}",
+                remedy=f"put quotes around each cell that contains {delimiter!r}",
+            )
+        cells.extend([""] * (len(titles) - len(cells)))
+        rows.append(Row(line, {role: cells[index] for role, index in places.items()}))
+    named = {role: titles[index] for role, index in places.items()}
+    units = {
+        role: next((_UNITS[word] for word in _words(title) if word in _UNITS), "")
+        for role, title in named.items()
+    }
+    return Table(delimiter, named, units, rows)
+
+
+def _decode(name: str, content: bytes) -> str:
+    try:
+        text = decode_text(content)
+    except UnicodeDecodeError:
+        # Excel saves in the system's code page. Ids only have to differ, so any such page will do.
+        text = decode_text(content.decode("latin-1").encode())
+    kind = next((kind for mark, kind in _NOT_TEXT.items() if content.startswith(mark)), None)
+    if kind or "\0" in text:
+        raise UsageError(f"{name} is {kind or 'not text'}", remedy="save the sessions as CSV")
+    return text
+
+
+def _rows(name: str, text: str, delimiter: str) -> Iterator[_Cells]:
+    """Yield each row that has content, with its first line."""
+    reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True)
+    line = 1
+    try:
+        for row in reader:
+            cells = [cell.replace("\ufeff", "").strip() for cell in row]
+            if reader.line_num > line and text.count('"') % 2:
+                raise UsageError(f"{name}, line {line}: a quote is not closed")
+            if not _DECORATION.fullmatch("\t".join(cells).strip()):
+                yield line, cells
+            line = reader.line_num + 1
+    except csv.Error as error:
+        raise UsageError(f"{name}, line {line}: {error}", remedy="check its quotes") from error
+
+
+def _find_header(name: str, text: str, chosen: Mapping[str, str]) -> tuple[str, int, list[str]]:
+    """Return the delimiter, the line of the header and its titles. Line 0 stands for no header."""
+    rows: list[tuple[str, int, list[str]]] = []
+    for delimiter in _DELIMITERS:
+        # The error of the right delimiter returns when all rows are read.
+        with suppress(UsageError):
+            top = islice(_rows(name, text, delimiter), _TITLE_ROWS_MAX)
+            rows.extend((delimiter, line, cells) for line, cells in top)
+    if not rows:
+        raise UsageError(f"{name} has no rows", remedy="write user,start,end and a row per session")
+    # Spaces come last, since a title above the table may have the right words.
+    delimiter, line, titles = min(
+        rows, key=lambda row: (len(_missing(row[2], chosen)), row[0] == " ", len(row[2]) == 1)
+    )
+    if not (missing := _missing(titles, chosen)):
+        return delimiter, line, titles
+    if line == rows[0][1] and any(re.match(r"\d", title) for title in titles):
+        numbered = [f"column {number + 1}" for number in range(len(titles))]
+        if not (missing := _missing(numbered, chosen)):
+            return delimiter, 0, numbered
+        example = ",".join(f"{role}={ROLES.index(role) + 1}" for role in missing)
+        remedy = f"add one, or number the columns as in --trace-columns {example}"
+        raise UsageError(f"{name} has no header", remedy=remedy)
+    raise UsageError(
+        f"{name}, line {line}: found no column for {' and '.join(missing)} among "
+        f"{', '.join(map(repr, titles)):.200}",
+        remedy=f"name it with --trace-columns {','.join(f'{role}=TITLE' for role in missing)}",
+    )
+
+
+def _missing(titles: Sequence[str], chosen: Mapping[str, str]) -> list[str]:
+    found = _columns(titles, chosen)
+    needed = ["user", "start", *([] if "duration" in found else ["end"])]
+    needed += [role for role, title in chosen.items() if title and role not in needed]
+    return [role for role in needed if role not in found]
+
+
+def _columns(titles: Sequence[str], chosen: Mapping[str, str]) -> dict[str, list[int]]:
+    """Return {role: the columns that fit it best}."""
+    words = [_words(title) for title in titles]
+    keys = [_key(some) for some in words]
+    columns: dict[str, list[int]] = {}
+    for role, names in _NAMES.items():
+        if role in chosen:
+            wanted = (_words(chosen[role]), ["column", chosen[role]])
+            found = [at for at, some in enumerate(words) if chosen[role] and some in wanted]
+        else:
+            best = next((name for name in names.split() if name in keys), None)
+            found = [at for at, key in enumerate(keys) if key == best]
+        if role in ("start", "end"):
+            # The date may have a column of its own, for this time or for both.
+            dates = [at for at in found if "date" in words[at] and "time" not in words[at]]
+            if len(dates) == len(found):
+                dates = [at for at, some in enumerate(words) if some in (["date"], ["day"])]
+            found = [at for at in found if at not in dates]
+            columns[f"{role} date"] = dates
+        columns[role] = found
+    if columns["end"] and "duration" not in chosen:
+        del columns["duration"]
+    elif columns["duration"]:
+        del columns["end"]
+    return {role: found for role, found in columns.items() if found}
+
+
+def _words(title: str) -> list[str]:
+    return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", title).lower())
+
+
+def _key(words: list[str]) -> str:
+    """Return what a title says about its role: `start` for `Session start time (UTC)`."""
+    if words[-2:] == ["time", "zone"]:
+        return ""
+    joined = "".join(word for word in words if word not in _FILLERS and word not in _UNITS)
+    return re.sub(r"^(session|acct)|(id|time|date)$", "", joined)

@@ -1,0 +1,140 @@
+"""`presence experiment` with a user's own files: a strategy, and a trace."""
+
+import hashlib
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+import pytest
+
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.results import Rule, Verdict
+from presence_actors.lab.experiments.strategies import lww
+from tests.command_line import run_here
+from tests.project_files import ROOT
+
+pytestmark = pytest.mark.simulation
+
+SHORT = "--users 20 --warm-up 2s --for 15s --cool-down 10s"
+TEMPLATE = """\
+from presence_actors.sim.strategy import Site, Status
+
+class Mine(Site):
+    def on_session(self, session):
+        {on_session}
+
+    def belief(self, user):
+        return {belief}
+
+def start(world):
+    return {sites}
+"""
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    shutil.copy(ROOT / "examples/phi.py", "phi.py")
+
+
+def write_mine(**parts):
+    defaults = {
+        "on_session": "self.publish([session.user])",
+        "belief": 'Status.OFFLINE, "it always says so"',
+        "sites": "[Mine(world, site) for site in world.sites]",
+    }
+    Path("Mine.py").write_text(TEMPLATE.format(**defaults | parts))
+
+
+def run(line, out="out", jobs=1):
+    return run_here(
+        "experiment", *shlex.split(line), "--no-plots", f"--out={out}", f"--jobs={jobs}"
+    )
+
+
+def test_a_copy_of_lww_that_imports_only_the_released_names_gives_the_same_figures():
+    source = Path(lww.__file__).read_text()
+    copy = re.sub(r"presence_actors\.lab\.[\w.]+", "presence_actors.sim.strategy", source)
+    Path("lww.py").write_text(copy)
+
+    done = run(f"majority --strategies lww,./lww.py:start {SHORT} --actions 10 --skew 2s")
+
+    built_in, own = read_report(Path("out")).outcomes
+    assert (done.returncode, own.label, own.verdict) == (0, "lww.py", Verdict.INVALID)
+    assert own.runs == built_in.runs
+
+
+@pytest.mark.parametrize("actions", [0, 6])
+def test_a_strategy_that_always_says_offline_is_invalid(actions):
+    write_mine()
+
+    run(f"halves --strategies Mine.py {SHORT} --actions {actions}")
+
+    (outcome,) = read_report(Path("out")).outcomes
+    finding = outcome.runs[0].findings[0]
+    assert outcome.verdict is Verdict.INVALID
+    assert (finding.rule, finding.cause) == (Rule.LOST_UPDATE, "it always says so")
+    assert not any(outcome.runs[0].series.present[0])
+
+
+@pytest.mark.parametrize(
+    ("parts", "error", "call"),
+    [
+        ({"on_session": "1 / 0"}, "ZeroDivisionError", "line 5, in on_session"),
+        ({"on_session": "raise SystemExit(0)"}, "SystemExit: 0", "line 5"),
+        ({"on_session": "self.world.at(1, print)"}, "is in the past", "line 5"),
+        ({"on_session": "self.world.send((0, 1), [session], print)"}, "bytes-like", "line 5"),
+        ({"on_session": "if"}, "SyntaxError: invalid syntax (Mine.py, line 5)", ""),
+        ({"belief": '0, "why"'}, "belief must return a Status and a str", ""),
+        ({"sites": "[Mine(world, 0)]"}, "a Site for each of world.sites", ""),
+    ],
+)
+def test_an_exception_fails_only_its_strategy(parts, error, call):
+    write_mine(**parts)
+
+    done = run(f"halves --strategies Mine.py,lww,phi.py {SHORT}")
+
+    report = read_report(Path("out"))
+    assert [one.label for one in report.outcomes] == ["lww", "phi.py"]
+    assert [one.label for one in report.failures] == ["Mine.py"]
+    assert (done.returncode, error in done.stderr, call in done.stderr) == (1, True, True)
+
+
+@pytest.mark.parametrize("what", ["halves", "all"])
+def test_no_report_is_written_if_every_strategy_fails(what):
+    done = run(f"{what} --strategies phi.py:stop {SHORT} --users 3")
+
+    assert (done.returncode, done.stderr.count("phi.py has no function stop")) == (1, 1)
+    assert not Path("out").exists()
+
+
+def test_a_strategy_that_fails_in_one_topology_keeps_its_other_verdicts():
+    write_mine(sites="[Mine(world, site) for site in (0, 1)]")
+
+    done = run(f"all --strategies Mine.py,gossip {SHORT} --users 3")
+
+    cells = dict(re.findall(r"│ (halves|bridge) +│[^│]+│ (\w+)", done.stdout))
+    assert (done.returncode, cells) == (1, {"halves": "L", "bridge": "failed"})
+
+
+def test_the_line_of_a_report_repeats_a_strategy_and_a_trace_in_other_processes():
+    shutil.copy(ROOT / "examples/experiments/sessions.csv", "My sessions.csv")
+    with Path("phi.py").open("a") as file:
+        file.write("import random\nROUND_MS = random.randrange(500, 900)\n")
+
+    first = run(f"halves --strategies 'ours,φ 8=./phi.py' --trace 'My sessions.csv' {SHORT}")
+    report = read_report(Path("out"))
+    second = run(report.provenance.command.removeprefix("presence experiment"), "again", jobs=2)
+
+    assert (first.returncode, second.returncode) == (0, 0)
+    assert read_report(Path("again")) == report
+    assert [(one.label, one.verdict) for one in report.outcomes] == [
+        ("ours", Verdict.VALID),
+        ("φ 8", Verdict.VALID),
+    ]
+    assert report.provenance.files == {
+        name: hashlib.sha256(Path(name).read_bytes()).hexdigest()
+        for name in ("./phi.py", "My sessions.csv")
+    }
