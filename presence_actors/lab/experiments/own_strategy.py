@@ -32,6 +32,8 @@ _MODULE: Final = "__strategy__"
 #: The command line ends with this status on SIGTERM, wherever the signal finds it.
 _TERMINATED: Final = 128 + signal.SIGTERM
 _CALLS_MAX: Final = 8
+#: A longer label would leave a plot no room for its bars.
+_LABEL_CHARACTERS_MAX: Final = 40
 
 
 class StrategyFailed(Exception):
@@ -105,13 +107,16 @@ def own_strategies(experiment: Experiment) -> list[OwnStrategy]:
     """Read the files among an experiment's strategies.
 
     Raises:
-        UsageError: A file cannot be read, or a label is taken.
+        UsageError: A file cannot be read, or a label is taken or too long.
     """
     found: dict[str, OwnStrategy] = {}
     for file in filter(None, map(StrategyFile.parse, experiment.strategies)):
-        if file.label in found or re.sub(r" \d.*", "", file.label) in tuple(Strategy):
-            remedy = f"give it another, as in mine={file.path}:{file.function}"
+        remedy = f"give it another, as in mine={file.path}:{file.function}"
+        if file.label in found or re.sub(r"^ttl \d.*", "ttl", file.label) in tuple(Strategy):
             raise UsageError(f"the label {file.label} is taken", remedy=remedy)
+        if len(file.label) > _LABEL_CHARACTERS_MAX:
+            reason = f"the label {file.label} has more than {_LABEL_CHARACTERS_MAX} characters"
+            raise UsageError(reason, remedy=remedy)
         try:
             found[file.label] = OwnStrategy(file, Path(file.path).expanduser().read_bytes())
         except OSError as error:

@@ -172,6 +172,8 @@ class _Reader:
         for role in ("user", "start"):
             if not row.cells[role] or row.cells[role] in ("NULL", r"\N"):
                 raise UsageError(f"{where} the {role} is missing", remedy="mend or remove the row")
+        if row.cells["user"] in ("Total", "TOTAL", "Grand Total", "Sum"):
+            raise UsageError(f"{where} a total is no session", remedy="remove the row")
         start = _text(row, "start")
         with _about(f"{where} the start", start):
             start_ms = self._moment_ms(start, "start")
@@ -189,7 +191,7 @@ class _Reader:
         site, ending = (row.cells.get(role, "") for role in ("site", "ending"))
         with _about(f"{where} the ending", ending):
             is_crash = end_ms != _NEVER_MS and _is_crash(ending)
-        return Visit(start_ms, end_ms, "" if _is_null(site) else site.lower(), is_crash)
+        return Visit(start_ms, end_ms, "" if _is_null(site) else site.lower().rstrip("."), is_crash)
 
     def start_ms(self, text: str) -> int:
         """Return the time that `--trace-from` names."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -40,8 +41,8 @@ _UNITS: Final = {
 }
 _DELIMITERS: Final = ",;\t| "
 _TITLE_ROWS_MAX: Final = 50
-#: Empty rows, comments, and the rules and row counts that the shells of databases print.
-_DECORATION: Final = re.compile(r"[-+=:\s\x1a]*|#\s.*|\(?\d+ rows?\b[^\t]*\s*", re.DOTALL)
+#: Empty rows, and the rules and row counts that the shells of databases print.
+_DECORATION: Final = re.compile(r"[-+=:`\s\x1a]*|\(?\d+ rows?\b[^\t]*")
 _NOT_TEXT: Final = {
     b"PK\3\4": "a workbook or an archive",
     b"\xd0\xcf\x11\xe0": "a workbook",
@@ -89,7 +90,7 @@ def read_table(name: str, content: bytes, chosen: Mapping[str, str]) -> Table:
         places[role] = found[0]
     rows = []
     for line, cells in _rows(name, text, delimiter):
-        if line <= header_line or cells == titles:
+        if line <= header_line or cells == titles or cells[0].startswith("# "):
             continue
         if any(cells[len(titles) :]):
             raise UsageError(
@@ -115,7 +116,8 @@ def _decode(name: str, content: bytes) -> str:
     kind = next((kind for mark, kind in _NOT_TEXT.items() if content.startswith(mark)), None)
     if kind or "\0" in text:
         raise UsageError(f"{name} is {kind or 'not text'}", remedy="save the sessions as CSV")
-    return text
+    # One name may be composed in two ways, and digits may be wide.
+    return unicodedata.normalize("NFKC", text)
 
 
 def _rows(name: str, text: str, delimiter: str) -> Iterator[_Cells]:

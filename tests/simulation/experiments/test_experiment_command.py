@@ -126,6 +126,7 @@ def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, m
         ("compare taken missing", "taken"),
         ("halves --strategies ours,missing.py:start", "the strategy missing.py cannot be read"),
         ("halves --strategies lww=missing.py", "the label lww is taken"),
+        (f"halves --strategies {'x' * 41}=missing.py", "more than 40 characters"),
         ("halves --trace missing.csv", "the trace missing.csv cannot be read"),
         ("all --trace taken", "found no column for user"),
         ("halves --trace taken --moves 5%", "--moves has no effect with --trace"),

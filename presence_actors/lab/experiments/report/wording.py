@@ -224,7 +224,10 @@ def missing_cell(report: Report, label: str) -> str:
 
 def trace_text(trace: TraceFacts, sites: int) -> str:
     """Say how a trace was read, and which part of it a run with so many sites played."""
-    columns = (f"{role} from “{title}”" for role, title in trace.columns.items())
+    columns = [
+        role if role == title.lower() else f"{role} from “{title}”"
+        for role, title in trace.columns.items()
+    ]
     counts = {
         "merged into an overlapping one": trace.merged,
         "without a length and left out": trace.empty,
@@ -238,7 +241,7 @@ def trace_text(trace: TraceFacts, sites: int) -> str:
     played = "its" if trace.users_played == trace.users_in_run else f"{trace.users_played:,} of its"
     return (
         f"{counted(trace.sessions, 'session')} of {counted(trace.users, 'user')}{oddities}. "
-        f"Read {listed(columns)}. "
+        f"Columns: {listed(columns)}. "
         + (f"Sites: {listed(places)}. " if places else "")
         + f"The run starts at {trace.start}, and plays {played} {users}."
     )
