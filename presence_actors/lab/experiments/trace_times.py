@@ -150,7 +150,7 @@ class Times:
         if unit == "days" and _is_sheet_day(number):
             return Time(round((number - _SHEET_DAYS[0]) * UNITS_MS[unit]), _LOCAL)
         # The size of a Unix time tells seconds from milli-, micro- and nanoseconds.
-        scales = [UNITS_MS[unit]] if unit else [1_000, 1, Decimal("1e-3"), Decimal("1e-6")]
+        scales = [Decimal(UNITS_MS[unit])] if unit else [Decimal(10) ** n for n in (3, 0, -3, -6)]
         for scale in scales:
             if round(number * scale) in _UNIX_MS:
                 if Decimal(1).scaleb(int(number.as_tuple().exponent)) * scale > UNITS_MS["min"]:
