@@ -67,7 +67,8 @@ def test_each_example_is_run() -> None:
     there = {Path(name_of(path)).name for path in python_files("examples")}
     there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
     # The chat's backend runs in tests/integration/browser/test_chat.py.
-    assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py"}
+    # `phi.py` is a strategy, and runs in tests/simulation/experiments/test_own_strategy.py.
+    assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "phi.py"}
 
 
 @pytest.mark.parametrize("example", ALONE)
