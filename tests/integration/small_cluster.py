@@ -5,7 +5,9 @@ has its own `Ticker`, like workers and gateways in separate processes.
 
 Run as a program, it serves clients in other languages until standard input closes. It prints the
 gateway URLs as one line of JSON, then reads one command per line and replies ``done`` to each:
-``kill 0`` stops gateway 0 abruptly, and ``drain 0`` drains it.
+``kill 0`` stops gateway 0 abruptly, and ``drain 0`` drains it. ``cut`` separates gateway 0 and
+worker 0 from the others until ``heal``. ``subscriptions 0`` replies with their number at
+gateway 0. An argument is the key of the tokens.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from presence_actors.core.events import (
     WorkerEvent,
 )
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeId, NodeName, mint_node_id
+from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of
 from presence_actors.core.messages import PeerMessage, Worker
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.auth.tokens import TokenVerifier
@@ -103,6 +105,8 @@ class SmallCluster:
         self._webhook = webhook
         self._senders: list[WebhookSender] = []
         self._broken: list[Exception] = []
+        #: The workers and gateways that exchange no messages with the others.
+        self.cut_off: set[str] = set()
         for name in self._workers:
             self._add_worker(name, replicas=workers)
         for index in range(gateways):
@@ -237,7 +241,7 @@ class SmallCluster:
     def _send(self, sender: NodeId, to: NodeName, messages: list[PeerMessage]) -> None:
         data = encode_frame(messages)
         found = self._posts.get(to)
-        if found is not None:
+        if found is not None and (name_of(sender) in self.cut_off) == (to in self.cut_off):
             _node, host = found
             received = MessagesReceived(sender, decode_frame(data, peer=sender))
             asyncio.get_running_loop().call_soon(host.post, received)
@@ -245,7 +249,7 @@ class SmallCluster:
 
 async def _serve() -> None:
     loop = asyncio.get_running_loop()
-    async with SmallCluster() as cluster:
+    async with SmallCluster(token_key=sys.argv[1].encode() if sys.argv[1:] else None) as cluster:
         _print(json.dumps(cluster.urls))
         while command := await loop.run_in_executor(None, sys.stdin.readline):
             match command.split():
@@ -253,6 +257,13 @@ async def _serve() -> None:
                     await cluster.kill(int(index))
                 case ["drain", index]:
                     cluster.drivers[int(index)].drain("an operator drains this gateway")
+                case ["cut"]:
+                    cluster.cut_off = {"a/g0", "a/w0"}
+                case ["heal"]:
+                    cluster.cut_off = set()
+                case ["subscriptions", index]:
+                    _print(str(cluster.machines[int(index)].inspect().subscriptions))
+                    continue
                 case _:
                     raise ValueError(command)
             _print("done")
