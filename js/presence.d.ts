@@ -87,6 +87,25 @@ export type LinkEvent =
   | { state: "lost"; reason: string; retryMs: number }
   | { state: "ended"; code: number; reason: string }
 
+export interface MessageEvent {
+  event: string
+  payload?: Json
+  /** The sender, set by the gateway. Absent for HTTP senders and invisible Supabase clients. */
+  user?: string
+}
+
+export interface SendOptions {
+  /** Send the first message of this event at once, and then the latest of each such period. */
+  throttleMs?: number
+  /** Whether this client's own handlers get the message too. */
+  echo?: boolean
+}
+
+export interface Count {
+  users: number
+  devices: number
+}
+
 /** Removes the handler. */
 export type Stop = () => void
 
@@ -98,12 +117,23 @@ export class PresenceError extends Error {
   readonly retryAfterMs?: number
   /** For `forbidden`: the topic, `room:NAME` or `user:NAME`, and what is not allowed there. */
   readonly target?: string
-  readonly action?: "join" | "watch"
+  readonly action?: "join" | "watch" | "say"
 }
 
 /** Throw this in a token function to end the client. After other errors it retries. */
 export class LoggedOut extends Error {
   readonly name: "LoggedOut"
+}
+
+/** The typists of a room. `keystroke` and `stop` settle like `send`, and need no `this`. */
+export interface Typing {
+  /** The other users that are typing, earliest first. Needs a handler of typing or messages. */
+  readonly users: readonly string[]
+  onChange(handler: (users: readonly string[]) => void): Stop
+  /** Show this user as typing for up to 5 s. Call it for every key; it sends once in 3 s. */
+  keystroke(): Promise<boolean>
+  /** Stop showing this user as typing, as when the text is submitted. */
+  stop(): Promise<boolean>
 }
 
 /** A room that this client has joined or only observes. Handlers receive only net changes. */
@@ -123,6 +153,9 @@ export interface Room {
    * keys replaces the promise.
    */
   readonly ready: Promise<Room>
+  /** The size of the room, or of the watched range. Undefined until the room is ready. */
+  readonly count: Count | undefined
+  readonly typing: Typing
   /** Return the users in the room, each with their devices, oldest first. */
   who(): Map<string, Entry[]>
   onJoin(handler: (event: JoinEvent) => void): Stop
@@ -131,6 +164,17 @@ export interface Room {
   /** Fires after the first sync and after each batch of changes. Use it to render the room. */
   onSync(handler: (room: Room) => void): Stop
   onView(handler: (view: View) => void): Stop
+  onCount(handler: (count: Count) => void): Stop
+  /** Like `Client.onRefused`, but only for joining and watching this room. */
+  onRefused(handler: (error: PresenceError) => void): Stop
+  /** Receive the messages with this event name, also after reconnects. */
+  onMessage(event: string, handler: (message: MessageEvent) => void): Stop
+  /**
+   * Send a message to the room's listeners, at most once. Resolves with true if the gateway accepted
+   * it, and with false if the throttle replaced it or the connection was lost. A refusal rejects,
+   * and also goes to `Client.onRefused`, so the promise may be ignored.
+   */
+  send(event: string, payload?: Json, options?: SendOptions): Promise<boolean>
   /** Join the room with this meta, or replace the whole meta. */
   set(meta?: Meta): Promise<void>
   /** Change some fields of the meta (a JSON merge patch). null removes a field. */
@@ -164,6 +208,13 @@ export interface Options {
   status?: "online" | "away" | "dnd"
   /** Whether the client follows its page through reloads, Back and closing. Default: true. */
   lifecycle?: boolean
+  /** Whether input in the page is activity, and 60 s of being hidden is `away`. Default: false. */
+  activity?: boolean
+  /** React Native's `AppState`. With it, the device is `away` while the app is in the background. */
+  appState?: {
+    currentState: string | null
+    addEventListener(type: "change", handler: (state: string) => void): { remove(): void }
+  }
   /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
   WebSocket?: unknown
   /** The source of jitter, for tests. */
@@ -184,9 +235,16 @@ export interface Client {
    * range: it returns the same `Room`, and users outside the range leave with an empty reason.
    */
   observe(room: string, options?: KeyRange & PermitOption): Room
+  /**
+   * Watch only the `count` of a room, which changes at most once a second. A room that is already
+   * observed keeps its entries, and one with a range throws. `join` and `observe` add the entries.
+   */
+  count(room: string, options?: PermitOption): Room
   watch(users: string | string[], options?: PermitOption): Watch
   /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
+  /** Report that the user is at this device, which postpones `away`. Sends once a minute at most. */
+  noteActivity(): void
   /** Set the status that the user shows on all devices. `online` clears it. */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"
@@ -197,7 +255,7 @@ export interface Client {
   onLink(handler: (event: LinkEvent) => void): Stop
   /**
    * Fires for refusals without a promise: of a `join`, a `watch`, or state resent on reconnect. Also
-   * fires when a permission ends. The client has then dropped `target`.
+   * fires when a permission ends, after the client has dropped `target`, and for refused messages.
    */
   onRefused(handler: (error: PresenceError) => void): Stop
   /** End the session. Subscribers see this device leave at once. */

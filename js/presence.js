@@ -2,7 +2,7 @@
 //
 // The desired state (joined rooms, subscriptions, status) outlives connections and is restated on
 // each new one, along with unanswered requests. A room's local state outlives connections too:
-// after a reconnect, only the net difference produces events.
+// after a reconnect, only the net difference produces events. Messages belong to one connection.
 
 const COMPLETE = { quality: "complete" }
 /** Milliseconds of a monotonic clock. */
@@ -27,11 +27,20 @@ const TOKEN_LENGTH_MAX = 8_192
 /** How long a session outlasts its page, which may only be reloading. */
 const LINGER_MS = 1_800
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
+const INPUT_EVENTS = ["pointerdown", "pointermove", "keydown", "wheel"]
+/** The minimum time between two reports of activity. */
+const ACTIVITY_MS = 60_000
+/** How long a page is hidden before its device is `away`. */
+const HIDDEN_MS = 60_000
+/** A typist repeats the event this often, and receivers forget the typist after the longer time. */
+const TYPING_MS = 3_000
+const TYPIST_MS = 5_000
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 const NAMES_PER_FRAME = 50
 const WAITING_MAX = 1_000
 const INVALID = ["bad_frame", "too_long", "too_big"]
+const TEMPORARY = ["unavailable", "rate_limited"]
 const TOO_BIG = 1009
 const DRAINED = 1012
 const BAD = 4400
@@ -40,6 +49,7 @@ const KICKED = 4403
 const REPLACED = 4409
 const OTHER_USER = "the token is of another user than the session"
 const NO_TOKEN = "no token"
+const NO_MESSAGES = "this gateway's release has no messages or typing; upgrade it"
 const OPEN = 1
 /** A lane is a sequence of frames that must keep their order: one per room, and this one. */
 const USERS = "users"
@@ -121,6 +131,10 @@ class Emitter {
     return () => this.#listeners.delete(listener)
   }
 
+  _hasHandler(kind) {
+    return [...this.#listeners].some(([listenerKind]) => listenerKind === kind)
+  }
+
   /** Call the handlers. An exception is rethrown in a microtask, so the others still run. */
   _fire(kind, event) {
     for (const [listenerKind, handler] of this.#listeners) {
@@ -135,8 +149,145 @@ class Emitter {
   }
 }
 
+/** The messages of one room. The gateway sends them only while the application has a handler. */
+class Messages extends Emitter {
+  #client
+  #topic
+  #isClosed
+  /** The function that removes each handler. */
+  #stops = new Set()
+  #retryTimer
+  /** The running throttle of each event, with its latest message: {event: {timer, send, drop}}. */
+  #periods = new Map()
+
+  constructor(client, topic) {
+    super()
+    this.#client = client
+    this.#topic = topic
+  }
+
+  get canSend() {
+    return this.#client.connected && !this.#isClosed
+  }
+
+  /** Listen until the returned function is called, which also calls `stop`. */
+  listenUntil(stop) {
+    if (!this.#isClosed && this.#stops.add(stop).size === 1) this.listen()
+    return () => {
+      stop()
+      if (this.#stops.delete(stop) && !this.#stops.size) this.#unlisten()
+    }
+  }
+
+  listen() {
+    clearTimeout(this.#retryTimer)
+    if (!this.#stops.size) return
+    this.#client._once({ type: "listen", topic: this.#topic }).catch((error) => {
+      if (TEMPORARY.includes(error.code)) {
+        this.#retryTimer = setTimeout(() => this.listen(), resendMs(error.retryAfterMs))
+      } else if (!error.action) this.#client._fire("refused", error)
+      // A missing permission refuses the room's `sub` too, which reports it.
+    })
+  }
+
+  #unlisten() {
+    this.#client._once({ type: "unlisten", topic: this.#topic }).catch(() => {})
+  }
+
+  send(event, payload, { throttleMs, echo } = {}) {
+    const sent = new Promise((resolve) => {
+      const drop = () => resolve(false)
+      const send = () => {
+        if (!this.canSend) return drop()
+        if (throttleMs > 0) this.#beginPeriod(event, throttleMs)
+        resolve(this.#client._once({ type: "say", topic: this.#topic, event, payload, echo }))
+      }
+      const period = this.#periods.get(event)
+      if (period && throttleMs > 0) {
+        period.drop?.()
+        Object.assign(period, { send, drop })
+      } else {
+        // A message that waits is older, and must not follow this one.
+        this.#cancelPeriod(event)
+        send()
+      }
+    })
+    // Few callers await a cursor, and an unhandled rejection would end a Node.js process.
+    sent.catch((error) => this.#client._fire("refused", error))
+    return sent
+  }
+
+  #beginPeriod(event, ms) {
+    const period = {
+      timer: setTimeout(() => {
+        this.#periods.delete(event)
+        period.send?.()
+      }, ms),
+    }
+    this.#periods.set(event, period)
+  }
+
+  #cancelPeriod(event) {
+    const period = this.#periods.get(event)
+    clearTimeout(period?.timer)
+    period?.drop?.()
+    this.#periods.delete(event)
+  }
+
+  /** Drop what waits to be sent on this connection. */
+  cancel() {
+    clearTimeout(this.#retryTimer)
+    for (const event of this.#periods.keys()) this.#cancelPeriod(event)
+  }
+
+  close() {
+    this.cancel()
+    if (this.#stops.size) this.#unlisten()
+    this.#stops.clear()
+    this.#isClosed = true
+  }
+}
+
+class Typing extends Emitter {
+  #messages
+  /** When this device last said that it is typing. */
+  #saidAt = -Infinity
+  /** {user: the timer that forgets the user} */
+  #timers = new Map()
+  users = []
+
+  constructor(messages) {
+    super()
+    this.#messages = messages
+  }
+
+  onChange = (handler) => this.#messages.listenUntil(this._on("change")(handler))
+
+  keystroke = () => this.#say(true, now() - this.#saidAt >= TYPING_MS)
+
+  stop = () => this.#say(false, now() - this.#saidAt < TYPIST_MS)
+
+  #say(typing, isDue) {
+    if (!isDue || !this.#messages.canSend) return Promise.resolve(false)
+    this.#saidAt = typing ? now() : -Infinity
+    return this.#messages.send("typing", { typing })
+  }
+
+  _note(user, isTyping) {
+    clearTimeout(this.#timers.get(user))
+    if (isTyping) this.#timers.set(user, setTimeout(() => this._note(user, false), TYPIST_MS))
+    else this.#timers.delete(user)
+    if (this.#timers.size === this.users.length) return
+    this.users = [...this.#timers.keys()]
+    this._fire("change", this.users)
+  }
+}
+
 class Room extends Emitter {
   #client
+  /** The last count from the gateway, while it sends counts instead of entries. */
+  #counted
+  #publishedCount
   #wasSynced
   #viewReceived
   #parts
@@ -150,6 +301,8 @@ class Room extends Emitter {
     super()
     this.#client = client
     this.topic = topic
+    this._messages = new Messages(client, topic)
+    this.typing = new Typing(this._messages)
   }
 
   onJoin = this._on("join")
@@ -157,14 +310,23 @@ class Room extends Emitter {
   onLeave = this._on("leave")
   onSync = this._on("sync")
   onView = this._on("view")
+  onCount = this._on("count")
+  onRefused = this._on("refused")
+  onMessage = (event, handler) => this._messages.listenUntil(this._messages._on(event)(handler))
 
   get meta() {
     return this.#client._meta(this.topic)
   }
 
   get view() {
-    const hasView = this.#wasSynced || this.#viewReceived
+    const hasView = this.#wasSynced || this.#counted || this.#viewReceived
     return this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
+  }
+
+  get count() {
+    if (this.#counted || !this.#wasSynced) return this.#counted
+    const users = new Set([...this.entries.values()].map(({ key }) => key))
+    return { users: users.size, devices: this.entries.size }
   }
 
   who() {
@@ -184,6 +346,10 @@ class Room extends Emitter {
 
   unset() {
     return this.#client._request({ type: "unset", topic: this.topic })
+  }
+
+  send(event, payload, options) {
+    return this._messages.send(event, payload, options)
   }
 
   async leave() {
@@ -207,9 +373,17 @@ class Room extends Emitter {
     this.#client._sub(this)
   }
 
+  /** End the room's messages, because this client no longer observes it. */
+  _close(error) {
+    this._reject(error)
+    this._messages.close()
+    for (const user of this.typing.users) this.typing._note(user, false)
+  }
+
   /** Empty the room, because this client may no longer watch it. */
   _clear() {
     this._unsync()
+    this.#counted = undefined
     this.#change([...this.entries.values()], [])
   }
 
@@ -238,6 +412,27 @@ class Room extends Emitter {
     if (!check) return
     const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
     if (sum.toString(16) !== check) this._resubscribe(this.keys)
+  }
+
+  /** Apply a count. A slow reader gets counts too, but of the whole room instead of its range. */
+  _count({ users, devices }) {
+    if (this.keys) return
+    this.#counted = { users, devices }
+    if (this._countsOnly) this.#noteSynced()
+    this.#publishCount()
+  }
+
+  #publishCount() {
+    // Counting visits every entry, so do it only for a handler.
+    const before = this.#publishedCount
+    const count = (this.#publishedCount = this._hasHandler("count") ? this.count : undefined)
+    if (count && !isSame(before, count)) this._fire("count", count)
+  }
+
+  _message({ event, payload, user }) {
+    const isTyping = event === "typing" && typeof payload?.typing === "boolean"
+    if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing)
+    this._messages._fire(event, { event, payload, user })
   }
 
   _view(view) {
@@ -280,13 +475,24 @@ class Room extends Emitter {
     }
     if (events.length || (isWhole && !this.#wasSynced)) events.push(["sync", this])
     if (isWhole) {
-      this.#wasSynced = this.synced = true
-      this._resolve(this)
-      // A gateway with a partial view would have sent that view first.
-      if (this.#viewReceived) this._clearStale()
-      else this._view(COMPLETE)
+      this.#wasSynced = true
+      this.#counted = undefined
+      this.#noteSynced()
+    }
+    for (const [kind, { user }] of events) {
+      const isTypist = kind === "leave" && this.typing.users.includes(user)
+      if (isTypist && !this.who().has(user)) this.typing._note(user, false)
     }
     for (const event of events) this._fire(...event)
+    if (events.length || isWhole) this.#publishCount()
+  }
+
+  #noteSynced() {
+    this.synced = true
+    this._resolve(this)
+    // A gateway with a partial view would have sent that view first.
+    if (this.#viewReceived) this._clearStale()
+    else this._view(COMPLETE)
   }
 }
 
@@ -380,6 +586,73 @@ class Watch extends Emitter {
   }
 }
 
+/** Derives the device's status from the one that the application chose, and from its visibility. */
+class Activity {
+  #client
+  #chosen
+  #isHidden = false
+  #hiddenTimer
+  #appState
+
+  constructor(client, { status = "online", activity, appState }) {
+    this.#client = client
+    this.#chosen = status
+    if (activity && globalThis.document) {
+      this.#eachEvent("addEventListener")
+      this.#onVisibility()
+    }
+    if (appState) {
+      // An app's timers stop in the background, so it cannot wait as a page does.
+      const follow = (state) => state !== "inactive" && this.#setHidden(state === "background")
+      this.#appState = appState.addEventListener("change", follow)
+      follow(appState.currentState)
+    }
+  }
+
+  choose(status) {
+    this.#chosen = status
+    return this.#client._request({ type: "set", status: this.#status })
+  }
+
+  note = () => {
+    if (this.#status === "online") this.#client._noteUse(() => this.#report())
+  }
+
+  close() {
+    clearTimeout(this.#hiddenTimer)
+    this.#eachEvent("removeEventListener")
+    this.#appState?.remove()
+  }
+
+  get #status() {
+    return this.#isHidden && this.#chosen === "online" ? "away" : this.#chosen
+  }
+
+  #eachEvent(method) {
+    // Capture, so that the page's own handlers cannot stop the events first.
+    const options = { capture: true, passive: true }
+    for (const type of INPUT_EVENTS) globalThis[method]?.(type, this.note, options)
+    globalThis[method]?.("visibilitychange", this.#onVisibility)
+  }
+
+  #onVisibility = () => {
+    clearTimeout(this.#hiddenTimer)
+    if (document.hidden) this.#hiddenTimer = setTimeout(() => this.#setHidden(true), HIDDEN_MS)
+    else this.#setHidden(false)
+  }
+
+  #setHidden(isHidden) {
+    const before = this.#status
+    this.#isHidden = isHidden
+    if (this.#status === before) this.note()
+    else this.#report()
+  }
+
+  #report() {
+    this.choose(this.#chosen).catch((error) => this.#client._fire("refused", error))
+  }
+}
+
 class Client extends Emitter {
   #given
   #urls
@@ -430,6 +703,9 @@ class Client extends Emitter {
    * callbacks is standing state. `instead` is the last accepted state, sent after a refusal.
    */
   #flights = new Map()
+  /** The unanswered frames that no later connection repeats: {id: the callback for the answer}. */
+  #once = new Map()
+  #activity
   #observed = new Map()
   #watches = new Set()
   /**
@@ -460,6 +736,7 @@ class Client extends Emitter {
     if (!this.#options.WebSocket) throw new TypeError("no WebSocket: pass one in the options")
     this.#dial()
     if (globalThis.document && this.#options.lifecycle !== false) this.#followPage()
+    this.#activity = new Activity(this, this.#options)
   }
 
   onLink = this._on("link")
@@ -473,7 +750,7 @@ class Client extends Emitter {
     const room = this.observe(name, options)
     room.set(meta).catch((error) => {
       room._reject(error)
-      this._fire("refused", error)
+      this.#refuse(room, error)
     })
     return room
   }
@@ -481,11 +758,29 @@ class Client extends Emitter {
   observe(name, options) {
     const { permit, ...range } = options ?? {}
     const keys = Object.keys(range).length ? range : undefined
+    const room = this.#room(name, permit)
+    const isNew = !room.ready || room._countsOnly || !isSame(room.keys, keys)
+    room._countsOnly = undefined
+    if (isNew) room._resubscribe(keys)
+    return room
+  }
+
+  count(name, options) {
+    const room = this.#room(name, options?.permit)
+    // A connection has one subscription per room.
+    if (room.keys) throw new TypeError(`${room.topic} is observed with a range, so it has no total`)
+    if (!room.ready) {
+      room._countsOnly = true
+      room._resubscribe()
+    }
+    return room
+  }
+
+  #room(name, permit) {
     const topic = `room:${name.replace(/^room:/, "")}`.normalize()
     const room = this.#observed.get(topic) ?? new Room(this, topic)
     this.#observed.set(topic, room)
     this._permit(permit, [topic])
-    if (!room.ready || !isSame(room.keys, keys)) room._resubscribe(keys)
     return room
   }
 
@@ -497,7 +792,11 @@ class Client extends Emitter {
   }
 
   setStatus(status) {
-    return this._request({ type: "set", status })
+    return this.#activity.choose(status)
+  }
+
+  noteActivity() {
+    this.#activity.note()
   }
 
   setIntent(intent) {
@@ -563,18 +862,53 @@ class Client extends Emitter {
     return answer
   }
 
+  /** Send a frame on this connection or never. Resolve with whether the gateway accepted it. */
+  _once(frame) {
+    return new Promise((resolve, reject) => {
+      JSON.stringify(frame, finiteOnly)
+      if (!this.#socket) return resolve(false)
+      if (!this.welcome.caps?.includes("messages")) {
+        throw new PresenceError({ code: "unknown_type", message: NO_MESSAGES })
+      }
+      const id = ++this.#ids
+      this.#once.set(id, (answer) => {
+        this.#once.delete(id)
+        answer?.code ? reject(this.#errorOf(answer)) : resolve(!!answer)
+      })
+      this.#send({ ...frame, id })
+    })
+  }
+
+  /** Settle the frames of a connection that has ended, as refused or as unconfirmed. */
+  #cancelOnce(refusal) {
+    for (const done of this.#once.values()) done(refusal)
+    for (const room of this.#observed.values()) room._messages.cancel()
+  }
+
+  /** Call `report` unless a recent request has told the gateway of use, or the next hello will. */
+  _noteUse(report) {
+    if (!this.#socket) this.#usedAt = now()
+    else if (now() - this.#usedAt >= ACTIVITY_MS) report()
+  }
+
   /** Subscribe to a room, from its cursor if it has one. Replaces a pending `sub` of the room. */
   _sub(room) {
-    const { topic, keys, cursor } = room
+    const { topic, keys, cursor, _countsOnly: counts } = room
     this.#flights.delete(room._subId)
-    room._subId = this.#enqueue({ type: "sub", topics: [topic], keys, cursor })
+    room._subId = this.#enqueue({ type: "sub", topics: [topic], keys, cursor, counts })
   }
 
   #drop(topic, error) {
     const room = this.#observed.get(topic)
-    room?._reject(error)
     this.#flights.delete(room?._subId)
-    return this.#observed.delete(topic)
+    this.#observed.delete(topic)
+    room?._close(error)
+    return room
+  }
+
+  #refuse(room, error) {
+    if (!this.ended) room?._fire("refused", error)
+    this._fire("refused", error)
   }
 
   #watched() {
@@ -695,7 +1029,7 @@ class Client extends Emitter {
     else if (action !== "watch" || this.#flights.has(room?._subId)) return
     else if (target.startsWith("user:")) for (const one of this.#watches) one._drop(target.slice(5))
     else if (this.#drop(target, error)) room._clear()
-    this._fire("refused", error)
+    this.#refuse(room, error)
   }
 
   // The page's life cycle.
@@ -875,7 +1209,9 @@ class Client extends Emitter {
       for (const room of this.#observed.values()) room._unsync()
       this.#markStale()
       // Resending the frame would close the next connection too.
-      if (code === TOO_BIG) this.#answerAll({ code: "too_big", message })
+      const refusal = code === TOO_BIG ? { code: "too_big", message } : undefined
+      if (refusal) this.#answerAll(refusal)
+      this.#cancelOnce(refusal)
       if (this.#attempt) return
     }
     this.#attempt = null
@@ -1008,6 +1344,8 @@ class Client extends Emitter {
     this.#socket?.close()
     this.#attempt = this.#socket = null
     this.connected = false
+    this.#activity.close()
+    this.#cancelOnce()
     this.#answerAll({ code, message })
     this.ended = { code, message }
     for (const topic of this.#observed.keys()) this.#drop(topic, new PresenceError(this.ended))
@@ -1043,6 +1381,7 @@ class Client extends Emitter {
       if (!this.connected) this.#recover()
     }
     const room = this.#observed.get(frame.topic ?? frame.scope)
+    if (frame.type === "message") return room?._message(frame)
     // Until the latest `sub` of a room is accepted, its frames belong to an earlier one.
     if (this.#flights.has(room?._subId)) return
     switch (frame.type) {
@@ -1054,7 +1393,8 @@ class Client extends Emitter {
         break
       case "ok":
       case "err":
-        if (frame.id) this.#answered(frame.id, frame)
+        if (this.#once.has(frame.id)) this.#once.get(frame.id)(frame)
+        else if (frame.id) this.#answered(frame.id, frame)
         else if (frame.target) this.#forbidden(frame)
         else this.#hinted(frame, socket)
         break
@@ -1063,6 +1403,9 @@ class Client extends Emitter {
         break
       case "diff":
         room?._diff(frame)
+        break
+      case "count":
+        room?._count(frame)
         break
       case "pong":
         // Background pages run chained timers only once a minute, which is too late for a lease.
@@ -1108,6 +1451,7 @@ class Client extends Emitter {
     this.#socket?.close()
     this.#socket = this.#attempt
     this.#attempt = null
+    this.#cancelOnce()
     for (const room of this.#observed.values()) room._unsync()
     for (const watch of this.#watches) watch._keepMarks()
     this.#doubt = this.#staleSince = undefined
@@ -1145,7 +1489,10 @@ class Client extends Emitter {
     // Keep users that were never accepted in their own frames, since a refusal fails a whole `sub`.
     const asked = [...this.#flights.values()].flatMap(({ frame }) => frame.users ?? [])
     const users = this.#watched().filter((user) => !asked.includes(user))
-    for (const room of this.#observed.values()) this._sub(room)
+    for (const room of this.#observed.values()) {
+      this._sub(room)
+      room._messages.listen()
+    }
     for (const part of inParts(users)) this.#enqueue({ type: "sub", users: part })
   }
 
@@ -1177,12 +1524,11 @@ class Client extends Emitter {
     if (!flight) return
     const { frame, waiting, instead } = flight
     const isStanding = !waiting.length
-    const isTemporary = ["unavailable", "rate_limited"].includes(answer.code)
-    if (isTemporary && (isStanding || frame.type === "sub" || frame.permit)) {
+    if (TEMPORARY.includes(answer.code) && (isStanding || frame.type === "sub" || frame.permit)) {
       // After a reconnect the id is gone, because the frame was restated under a new one.
       setTimeout(() => {
         if (this.#flights.has(id)) this.#send({ ...frame, id })
-      }, Math.max(answer.retry_after_ms ?? 0, RESEND_MS_MIN))
+      }, resendMs(answer.retry_after_ms))
       return
     }
     this.#flights.delete(id)
@@ -1199,8 +1545,7 @@ class Client extends Emitter {
       if (users?.length) this.#enqueue({ type: "sub", users })
     } else if (isStanding) {
       this.#rooms.delete(frame.topic)
-      this.#drop(frame.topics?.[0], error)
-      this._fire("refused", error)
+      this.#refuse(this.#drop(frame.topics?.[0], error) ?? this.#observed.get(frame.topic), error)
     } else if (instead) this.#enqueue(instead)
   }
 
@@ -1225,6 +1570,8 @@ const metaAfter = (meta, { type, meta: given }) => {
   if (type === "set") return given
   return type === "patch" ? merged(meta, given) : undefined
 }
+
+const resendMs = (retryAfterMs = 0) => Math.max(retryAfterMs, RESEND_MS_MIN)
 
 const userTopic = (user) => `user:${user}`
 

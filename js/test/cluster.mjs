@@ -15,19 +15,20 @@ const PYTHON = process.env.PRESENCE_PYTHON ?? ".venv/bin/python"
 export class Cluster {
   #clients = []
 
-  static async start() {
+  /** Start the gateways. With a key they accept only tokens that it has signed. */
+  static async start(...key) {
     const cluster = new Cluster()
     const options = { cwd: ROOT, stdio: ["pipe", "pipe", "inherit"] }
-    cluster.process = spawn(PYTHON, ["-m", "tests.integration.small_cluster"], options)
+    cluster.process = spawn(PYTHON, ["-m", "tests.integration.small_cluster", ...key], options)
     cluster.lines = readline.createInterface({ input: cluster.process.stdout })[Symbol.asyncIterator]()
     cluster.urls = JSON.parse((await cluster.lines.next()).value)
     return cluster
   }
 
-  /** Run a command such as `kill 0` or `drain 0`, and wait until it is done. */
+  /** Run a command such as `kill 0`, `drain 0` or `cut`, and return its reply. */
   async order(line) {
     this.process.stdin.write(`${line}\n`)
-    await this.lines.next()
+    return (await this.lines.next()).value
   }
 
   connect(name, urls, options = {}) {

@@ -97,3 +97,80 @@ test("the client works without storage, and can ignore its page", async () => {
     assert.equal(peer.socket.isClosed, lifecycle)
   }
 })
+
+/** Return a connected client, and a function that accepts and returns the statuses that it sent. */
+const active = async (options) => {
+  const peer = load(options)
+  await peer.stand({ heartbeat_ms: 3_600_000 })
+  const sent = async () => {
+    const frames = peer.said()
+    await peer.tell(...frames.map(({ id }) => ({ type: "ok", id })))
+    return frames.map(({ status }) => status)
+  }
+  return { peer, sent }
+}
+
+const show = (isShown) => {
+  document.hidden = !isShown
+  fire("visibilitychange")
+}
+
+test("input is activity once a minute, and only for an app that asks", async () => {
+  for (const activity of [true, undefined]) {
+    const { peer, sent } = await active({ activity })
+    for (let second = 0; second < 150; second += 1) {
+      await peer.pass(1000)
+      fire(second % 2 ? "keydown" : "pointermove")
+    }
+    show(false)
+    await peer.pass(60_000)
+    assert.deepEqual(await sent(), activity ? ["online", "online", "away"] : [])
+    show(true)
+  }
+})
+
+test("input without a connection goes into the next hello", async () => {
+  const { peer } = await active({ activity: true })
+  await peer.pass(120_000)
+  await peer.lose()
+  fire("keydown")
+  await peer.pass(1000)
+  assert.equal((await peer.open()).idle_ms, 1000)
+})
+
+test("a page that is hidden for a minute is away, and a chosen status stays", async () => {
+  const { peer, sent } = await active({ activity: true })
+  const hide = async (ms) => {
+    show(false)
+    await peer.pass(ms)
+    show(true)
+    fire("keydown")
+  }
+  await hide(59_999)
+  assert.deepEqual(await sent(), [])
+  await hide(60_000)
+  assert.deepEqual(await sent(), ["away", "online"])
+  for (const status of ["dnd", "away"]) {
+    peer.client.setStatus(status)
+    await hide(60_000)
+    assert.deepEqual(await sent(), [status])
+  }
+})
+
+test("an app in the background is away at once, until the client is closed", async () => {
+  const handlers = new Set()
+  const addEventListener = (_, handler) => handlers.add(handler) && { remove: () => handlers.delete(handler) }
+  const { peer, sent } = await active({ appState: { currentState: "active", addEventListener } })
+  const turn = (...states) => states.forEach((state) => handlers.forEach((handler) => handler(state)))
+  turn("inactive", "active", "background", "inactive")
+  assert.deepEqual(await sent(), ["away"])
+  peer.client.setStatus("dnd")
+  turn("active", "background")
+  peer.client.setStatus("online")
+  turn("active")
+  await peer.pass(60_000)
+  peer.client.noteActivity()
+  assert.deepEqual(await sent(), ["dnd", "away", "online", "online"])
+  peer.client.close()
+  assert.equal(handlers.size, 0)
+})

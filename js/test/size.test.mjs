@@ -7,14 +7,16 @@ import { gzipSync } from "node:zlib"
 
 import { minify } from "terser"
 
-const SOURCE = new URL("../presence.js", import.meta.url)
+const sourceOf = (name) => readFile(new URL(`../${name}`, import.meta.url), "utf8")
 
-test("the client is under 7.5 kB, minified and gzipped", async () => {
-  const { code } = await minify(await readFile(SOURCE, "utf8"), { module: true, ecma: 2022 })
-  const bytes = gzipSync(code, { level: 9 }).length
-  assert.ok(bytes < 7_500, `${bytes} bytes, minified and gzipped`)
-})
+for (const [name, bytesMax] of [["presence.js", 9_100], ["react.js", 2_750]]) {
+  test(`${name} is under ${bytesMax} bytes, minified and gzipped`, async () => {
+    const { code } = await minify(await sourceOf(name), { module: true, ecma: 2022 })
+    const bytes = gzipSync(code, { level: 9 }).length
+    assert.ok(bytes < bytesMax, `${bytes} bytes, minified and gzipped`)
+  })
+}
 
-test("it imports nothing", async () => {
-  assert.doesNotMatch(await readFile(SOURCE, "utf8"), /\bimport\b/)
+test("the client imports nothing", async () => {
+  assert.doesNotMatch(await sourceOf("presence.js"), /\bimport\b/)
 })

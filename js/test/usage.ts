@@ -43,6 +43,15 @@ room.set({ when: new Date() })
 connect("wss://one.example", {})
 client.close()
 
+room.onMessage("cursor", ({ user, payload }) => console.log(user?.length, payload))
+const accepted: boolean = await room.send("cursor", { x: 1 }, { throttleMs: 50, echo: true })
+document.body.oninput = room.typing.keystroke
+room.typing.onChange((users) => console.log(users.join(), accepted))
+client.count("stadium", { permit: "a permit" }).onCount(({ users }) => console.log(users + 1))
+connect("wss://one.example", { token: "a token", activity: true }).noteActivity()
+// @ts-expect-error a payload is JSON
+room.send("cursor", new Date())
+
 watch.remove(["carol"])
 connect("wss://one.example", { token: () => fetch("/token"), lifecycle: false })
 connect("wss://one.example", { token: () => Promise.reject(new LoggedOut()) })

@@ -1,0 +1,85 @@
+import type { ReactElement, ReactNode } from "react"
+
+import type {
+  Client,
+  Entry,
+  MessageEvent,
+  Meta,
+  Options,
+  PermitOption,
+  PresenceError,
+  Room,
+  Status,
+  View,
+} from "./presence.js"
+
+/** The client's options. All but `url` and `token` are read only when it connects. */
+export interface PresenceProviderProps extends Omit<Options, "token"> {
+  /** The gateways. Other URLs replace the client. */
+  url: string | string[]
+  /** Another string replaces the client, and another function does not. Without one, it waits. */
+  token: Options["token"] | null | undefined
+  children?: ReactNode
+}
+
+/** Connect while mounted, and share the client with the hooks below. A server does not connect. */
+export function PresenceProvider(props: PresenceProviderProps): ReactElement
+
+export interface PresenceState {
+  /** For `setStatus`, `setIntent` and the like. Undefined before the provider has mounted. */
+  readonly client: Client | undefined
+  readonly connected: boolean
+  /** Why the session has ended for good. All hooks then have this error, and no data. */
+  readonly error: PresenceError | undefined
+}
+
+export function usePresence(): PresenceState
+
+export interface RoomOptions extends PermitOption {
+  /** Join with this meta. Without one, the hook only watches. Metas merge by top-level key. */
+  meta?: Meta
+}
+
+export interface RoomState {
+  /** The users in the room, each with their devices, oldest first. */
+  readonly users: ReadonlyMap<string, readonly Entry[]>
+  /** `starting` until the room has loaded. */
+  readonly view: View
+  /** Why joining or watching was refused. */
+  readonly error: PresenceError | undefined
+  /** Change fields of this device's meta. They last until `meta` changes the same top-level key. */
+  readonly patch: Room["patch"]
+  readonly send: Room["send"]
+}
+
+/** Join or watch a room. The device leaves shortly after the last hook with a meta has unmounted. */
+export function useRoom(room: string, options?: RoomOptions): RoomState
+
+export interface StatusesState {
+  /** Every given user, in the given order. A user that has not loaded is `unknown`. */
+  readonly statuses: ReadonlyMap<string, Status>
+  readonly error: PresenceError | undefined
+}
+
+export function useStatuses(users: readonly string[], options?: PermitOption): StatusesState
+
+export interface TypingState {
+  /** The other users that are typing, earliest first. */
+  readonly typists: readonly string[]
+  /** Why watching the room, or the last keystroke, was refused. */
+  readonly error: PresenceError | undefined
+  /** Show this user as typing. Call it for every key. */
+  readonly keystroke: () => void
+  readonly stop: () => void
+}
+
+/** Watch a room and its typists. */
+export function useTyping(room: string, options?: PermitOption): TypingState
+
+/** Watch a room, and call the latest `handler` for each message with this event name. */
+export function useMessage(
+  room: string,
+  event: string,
+  handler: (message: MessageEvent) => void,
+  options?: PermitOption,
+): void

@@ -1,0 +1,29 @@
+// Checks the types of typical React code. Compiled, but never run.
+import { PresenceProvider, useMessage, usePresence, useRoom, useStatuses, useTyping } from "presence-actors/react"
+
+export const App = ({ token }: { token?: string }) => (
+  <PresenceProvider url="wss://one.example" token={token ?? (() => fetch("/token"))} activity>
+    <Page />
+    {/* @ts-expect-error a provider needs a token, or null */}
+    <PresenceProvider url="wss://one.example" />
+  </PresenceProvider>
+)
+
+function Page() {
+  const { users, view, patch, send, error } = useRoom("doc-7", { meta: { section: 1 } })
+  const { statuses } = useStatuses(["bob", "carol"], { permit: () => fetch("/permit") })
+  const { typists, keystroke, stop } = useTyping("doc-7")
+  const { client } = usePresence()
+  useMessage("doc-7", "cursor", ({ user, payload }) => console.log(user, payload))
+  // @ts-expect-error a snapshot is read-only
+  users.delete("bob")
+  // @ts-expect-error a meta is JSON
+  useRoom("doc-7", { meta: { when: new Date() } })
+  return (
+    <main onPointerMove={({ clientX }) => send("cursor", clientX, { throttleMs: 50 })}>
+      {error?.code} {view.quality} {users.get("bob")?.[0].device} {statuses.get("bob")?.certain}
+      <input onInput={keystroke} onBlur={stop} onFocus={() => patch({ section: 2 })} />
+      <button onClick={() => client?.setIntent({ status: "dnd" })}>{typists.join()}</button>
+    </main>
+  )
+}
