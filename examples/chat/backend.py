@@ -52,7 +52,7 @@ async def hidden_from(user: str, change: object = None) -> list[str]:
 async def session(request: web.Request) -> web.Response:
     """Return a login token that opens only the lobby, and a permit for the friend list."""
     user = user_of(request)
-    token = sign(user, "presence", rooms={"join": ["lobby"]})
+    token = sign(user, "presence", rooms={"join": ["lobby"], "say": ["lobby"]})
     permit = sign(user, "presence-permit", users=FRIENDS[user])
     known = {"gateway": GATEWAY, "users": list(FRIENDS), "rooms": list(MEMBERS)}
     return web.json_response({**known, "token": token, "friends": FRIENDS[user], "permit": permit})
@@ -60,7 +60,7 @@ async def session(request: web.Request) -> web.Response:
 
 async def room_permit(request: web.Request) -> web.Response:
     """Return a permit for a private room."""
-    rooms = {"join": [room_of(request)]}
+    rooms = {"join": [room_of(request)], "say": [room_of(request)]}
     return web.json_response(sign(user_of(request), "presence-permit", rooms=rooms))
 
 
