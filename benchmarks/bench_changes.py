@@ -23,12 +23,12 @@ from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
 from presence_actors.client.room import Room
-from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.clusters import SCRATCH_ZONE, scratch_cluster
 from presence_actors.runtime.gc_tuning import tune_collector
+from presence_actors.signing.tokens import mint
 
 _ROOM_SIZE: Final = 20
 #: Each client also watches the status of this many users.

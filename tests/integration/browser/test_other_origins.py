@@ -10,7 +10,7 @@ import pytest
 from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected
 from presence_actors.core.vocabulary import Snap
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.browser.chromium import Chromium
 from tests.integration.edge.scripted import KEY, Gateway
 

@@ -29,9 +29,9 @@ from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.config import ClusterConfig
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.minting import mint
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.timers import Ticker
+from presence_actors.signing.tokens import mint
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until

@@ -13,7 +13,7 @@ import pytest
 
 from presence_actors import Connected, Join, Leave, Unavailable, Update, UsageError
 from presence_actors.client import blocking
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.small_cluster import SmallCluster

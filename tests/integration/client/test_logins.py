@@ -8,7 +8,7 @@ import pytest
 
 from presence_actors import Ended, LoggedOut, UsageError, connect
 from presence_actors.core.commands import Revoke
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.client.test_permits import ALICE, DEFAULT, KEY, first
 from tests.integration.small_cluster import SmallCluster
 

@@ -21,7 +21,7 @@ from presence_actors import (
     connect,
 )
 from presence_actors.client import blocking
-from presence_actors.edge.auth.minting import mint, mint_permit
+from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.client.conftest import Cluster
 from tests.integration.client.test_permits import KEY, first

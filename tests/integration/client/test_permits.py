@@ -13,7 +13,7 @@ from presence_actors import Connected, Refused, SessionLost, UsageError, connect
 from presence_actors.client import blocking
 from presence_actors.core.commands import Revoke
 from presence_actors.core.ids import Namespace, UserId
-from presence_actors.edge.auth.minting import mint, mint_permit
+from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.small_cluster import SmallCluster
 

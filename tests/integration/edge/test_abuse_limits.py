@@ -13,9 +13,9 @@ import pytest
 from presence_actors.client import connect
 from presence_actors.config import AbuseLimits
 from presence_actors.core.vocabulary import Hello, Ping
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.errors import PresenceError
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client
 from tests.integration.small_cluster import SmallCluster

@@ -14,9 +14,9 @@ import jwt
 import pytest
 
 from presence_actors.core.grants import Scope
-from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.http.calls import PERMITS_MAX
 from presence_actors.edge.routes import ROUTES
+from presence_actors.signing.tokens import mint, mint_permit
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway
 from tests.integration.edge.test_openapi import FINE
 from tests.integration.small_cluster import SmallCluster

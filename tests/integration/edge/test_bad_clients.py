@@ -15,9 +15,9 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.limits import BAD_FRAMES_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Bye, Hello, Ping
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http import calls
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token, witness
 
 pytestmark = pytest.mark.sockets

@@ -18,8 +18,8 @@ from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected
 from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import Hello, StatusFrame, UserStatus
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway
 from tests.integration.nginx import below_prefix, run_nginx, self_signed

@@ -16,8 +16,8 @@ from presence_actors.client import connect
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Hello, Set, Sub
-from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import SessionLost
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster

@@ -11,10 +11,10 @@ from presence_actors.core.events import ClientConnected, ClientDisconnected, Cli
 from presence_actors.core.ids import NodeName
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, UNSENT_BYTES_MAX
 from presence_actors.core.vocabulary import Bye, Hello, Identity, Ok, Ping, Set
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.sockets.aiohttp_connection import AiohttpConn
 from presence_actors.edge.sockets.picows_connection import PicowsConn
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
 
 pytestmark = pytest.mark.sockets

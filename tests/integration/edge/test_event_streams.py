@@ -15,9 +15,9 @@ from presence_actors.core.events import ClientConnected, ClientDisconnected, Cli
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX as MOST
 from presence_actors.core.vocabulary import Snap, StatusFrame, Sub, UserStatus
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.runtime.tcp import TCP_USER_TIMEOUT
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play
 
 pytestmark = pytest.mark.sockets

@@ -10,7 +10,7 @@ import pytest
 
 from presence_actors import connect
 from presence_actors.core.grants import Scope
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.client.test_user_commands import presence, run
 from tests.integration.edge.scripted import KEY, Gateway
 from tests.integration.small_cluster import SmallCluster

@@ -7,8 +7,8 @@ import pytest
 import yarl
 
 from presence_actors.core.events import ActRequested
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import KEY, Gateway, Play
 

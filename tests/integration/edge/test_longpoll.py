@@ -10,8 +10,8 @@ from typing import Any
 from presence_actors.core.effects import CloseClient, Deliver
 from presence_actors.core.events import ClientDisconnected, ClientSent, GuestConnected
 from presence_actors.core.vocabulary import Ping, Set
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
 from tests.phoenix_wire import LOBBY, entry, snap
 

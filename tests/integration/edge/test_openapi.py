@@ -16,11 +16,11 @@ from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
 from presence_actors.edge.auth.headers import operator_token
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
 from presence_actors.edge.http.openapi import Operation
 from presence_actors.edge.routes import ROUTES, document
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster

@@ -19,8 +19,8 @@ from presence_actors.cli.examine.checks import check_socket
 from presence_actors.client import connect
 from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import PresenceError
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY
 from tests.integration.nginx import self_signed
 from tests.integration.receiver import WebhookReceiver

@@ -24,8 +24,8 @@ from presence_actors.core.limits import (
     STOCK_FRAME_BYTES_MAX,
 )
 from presence_actors.core.vocabulary import Goaway, Identity, Ping, Set, Sub, Unset, Unsub
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
 from tests.phoenix_wire import LOBBY, entry, snap
 

@@ -10,8 +10,8 @@ import pytest
 
 from presence_actors.core.events import ClientDisconnected
 from presence_actors.core.vocabulary import Hello, Set
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.refusals import Refusals
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token
 from tests.integration.small_cluster import SmallCluster

@@ -22,8 +22,8 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, expired_token, witness
 from tests.integration.small_cluster import SmallCluster
 from tests.phoenix_wire import diff, entry

@@ -11,7 +11,7 @@ import pytest
 
 from presence_actors.client import connect
 from presence_actors.core.events import ClientSent
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from presence_actors.wire import native_msgpack
 from tests.integration.edge.raw_socket import FINAL, TEXT, RawSocket, frame, text, upgrade
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness

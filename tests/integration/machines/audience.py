@@ -14,7 +14,6 @@ from aiohttp import web
 from presence_actors.client import PresenceClient, connect
 from presence_actors.config import Knobs
 from presence_actors.core.session.presence_state import PresenceState
-from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.sim.promise.judge import (
@@ -32,6 +31,7 @@ from presence_actors.lab.sim.promise.judge import (
 )
 from presence_actors.lab.sim.promise.plans import ROOMS
 from presence_actors.lab.sim.promise.workload import StockMembers, show_client, show_frame
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import decode_server
 from tests.integration.machines.zone import WEBHOOK_PORT, Zone
 

@@ -12,9 +12,9 @@ from urllib.request import Request, urlopen
 import pytest
 
 from presence_actors.core.vocabulary import Scope
-from presence_actors.edge.auth.minting import mint
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
 from presence_actors.lab.sim.promise.judge import FRESH_MS, SETTLED_MS, Cut, Interface, Judge
+from presence_actors.signing.tokens import mint
 from tests.integration.machines.audience import Audience
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone

@@ -14,8 +14,8 @@ from pathlib import Path
 import yaml
 
 from presence_actors.client import Event, blocking
-from presence_actors.edge.auth.minting import mint
 from presence_actors.lab.experiments.real.network import Machine, Network
+from presence_actors.signing.tokens import mint
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 

@@ -11,7 +11,7 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Event, Join, Leave, Update
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.stock_client import STEP_SECONDS, Balancer, StockClient
 from tests.integration.small_cluster import SmallCluster

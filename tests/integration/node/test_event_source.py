@@ -9,8 +9,8 @@ import pytest
 from presence_actors.core.effects import CloseClient, Deliver, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Snap, Sub
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.http import queries
+from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, expired_token
 from tests.integration.node.stock_client import FOLDER
 from tests.project_files import ROOT, text_of

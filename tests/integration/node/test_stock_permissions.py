@@ -9,7 +9,7 @@ import pytest
 from presence_actors import connect
 from presence_actors.core.commands import Hide, Revoke
 from presence_actors.core.ids import Namespace, UserId
-from presence_actors.edge.auth.minting import mint, mint_permit
+from presence_actors.signing.tokens import mint, mint_permit
 from tests.integration.node.stock_client import StockClient
 from tests.integration.small_cluster import SmallCluster
 

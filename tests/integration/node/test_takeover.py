@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from presence_actors.actors.drain import drain_zone, end_zone_drain
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.stock_client import Balancer, StockClient
 from tests.integration.two_zones import TwoZones

@@ -11,7 +11,7 @@ import aiohttp
 
 from presence_actors import connect
 from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.ray.ray_stage import RayPerson
 
 _ROOM = "hall"

@@ -22,7 +22,7 @@ from presence_actors.client.events import Event
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.core.vocabulary import Entry, Unset
-from presence_actors.edge.auth.minting import mint
+from presence_actors.signing.tokens import mint
 from tests.integration.polling import SLOWNESS_MAX
 from tests.stories.stage import REAL_KNOBS
 

@@ -17,12 +17,12 @@ from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import LinkSample, is_worker
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, name_of
-from presence_actors.edge.auth.minting import mint
 from presence_actors.errors import Unavailable
 from presence_actors.lab.clusters import Launch, running_in_children
 from presence_actors.lab.experiments.ours import cluster_config, gateway_of, processes_of, zones_of
 from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule, SiteFault
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.signing.tokens import mint
 
 __all__ = ["Place", "Testbed", "Zones", "running_zones"]
 

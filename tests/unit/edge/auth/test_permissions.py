@@ -10,9 +10,9 @@ from presence_actors.core.grants import Action, Grants, Names, Scope
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, PERMISSION_MS_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.signing.tokens import mint, mint_permit
 
 KEY = b"k" * 32
 VERIFIER = TokenVerifier(KEY)

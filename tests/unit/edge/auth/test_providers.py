@@ -9,9 +9,9 @@ import pytest
 from presence_actors.cli.options.flags import given_options
 from presence_actors.core.grants import Grants, Scope
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError
+from presence_actors.signing.tokens import mint, mint_permit
 from tests.key_pairs import KeyPair, jwks, provider
 from tests.project_files import ROOT
 

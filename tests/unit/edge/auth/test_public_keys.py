@@ -13,9 +13,9 @@ from presence_actors.core.grants import Grants, Names, Scope
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.keys import public_keys
-from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError
+from presence_actors.signing.tokens import mint, mint_permit
 from tests.key_pairs import ISSUER, KeyPair, jwks, provider
 
 KEY = b"k" * 32

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 from presence_actors.core.grants import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.minting import mint
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.signing.tokens import mint
 from tests.project_files import ROOT, text_of
 
 KEY = b"k" * 32

@@ -9,9 +9,9 @@ import pytest
 from presence_actors.core.grants import Action, Grants, Names, Permit
 from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity, Ok, Unset, Unsub
-from presence_actors.edge.auth.minting import mint, mint_permit
 from presence_actors.edge.auth.tokens import PERMITS_PER_SECOND_MAX, PermitGate, TokenVerifier
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.permit_claims import expiry_of, is_permit
 from presence_actors.wire.stock.broadcasts import BroadcastCache
 from presence_actors.wire.stock.frames import Version
