@@ -35,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
 .PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-changes bench-sim dist lock clean
+	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-online bench-changes bench-sim dist lock clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -177,6 +177,9 @@ bench-storage: $(STAMP)  ## measure the CPU cost of storage, and the start with 
 
 bench-blocks: $(STAMP)  ## measure the CPU cost of blocks in a room of 10,000 (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_blocks $(ARGS)
+
+bench-online: $(STAMP)  ## list 19,000 online users, and measure how long clients wait meanwhile (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_online $(ARGS)
 
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)

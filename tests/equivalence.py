@@ -38,6 +38,7 @@ RELEASED = {
     "presence_actors.actors.apart": "ClusterApart",
     "presence_actors.actors.cluster": "Cluster",
     "presence_actors.actors.cluster_process": "ClusterProcess",
+    "presence_actors.backend": None,
     "presence_actors.cli": "main",
     "presence_actors.client.blocking": None,
     "presence_actors.client.events": "Status translate",
