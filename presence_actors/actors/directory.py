@@ -315,6 +315,8 @@ class Description(Portable, frozen=True):
     generation: str = ""
     #: The machine that its actor was created for; empty if Ray had only one.
     home: str = ""
+    #: Whether it follows `Layout.table`. Release 0.1.0 does not.
+    reads_tables: bool = False
 
 
 class PeerClock(msgspec.Struct, frozen=True):

@@ -113,6 +113,8 @@ class Layout(msgspec.Struct, frozen=True, omit_defaults=True):
     resting: tuple[NodeName, ...] = ()
     #: The number of changes since the cluster started.
     version: _Number = 0
+    #: {shard: the workers that it is placed on}. Without a table, rendezvous hashing decides.
+    table: dict[ShardId, tuple[NodeName, ...]] = {}
 
 
 class Roster(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig
@@ -32,9 +33,9 @@ HIDDEN = "hidden"
 class Office:
     """A cluster with present, absent and invisible users, and a watcher in each zone."""
 
-    def __init__(self, *, disks: bool = True, zones: tuple[str, ...] = ("a",), **options) -> None:
+    def __init__(self, *, disks=True, deals=True, zones=("a",), **options) -> None:
         config = ClusterConfig(shards=len(SHARDS), knobs=KNOBS, **options)
-        self.world = world = World(config, seed=1, disks=disks, zones=zones)
+        self.world = world = World(config, seed=1, disks=disks, deals=deals, zones=zones)
         self.notices: list[tuple[str, str]] = []
         world.notified = self.accept
         world.run(2_500)
@@ -119,6 +120,34 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
         office.check()
     assert sorted(office.world.disks.files) == (W[:2] if disks else [])
     assert office.events() == []
+
+
+def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone() -> None:
+    office = Office(nodes=3, zones=("a", "b"), deals=False)
+    world, rollout = office.world, office.world.rollout()
+    world.supervisors.deals = True
+    rollout.restart()
+    office.settle()
+    assert not rollout.layout.table
+    office.scale(workers=4)
+    world.run(KNOBS.unreachable_after_ms)
+    assert rollout.layout.table
+    assert {len(file.shards) for name, file in world.disks.files.items() if "a/" in name} == {2}
+    office.check()
+    assert office.events() == []
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing(replicas) -> None:
+    """An operator goes back to release 0.1.0."""
+    office = Office(nodes=4, replicas=replicas)
+    world, rollout = office.world, office.world.rollout()
+    assert rollout.layout.table
+    world.supervisors.deals = False
+    rollout.layout = msgspec.structs.replace(rollout.layout, table={})
+    world.run(ALL_OVER_MS)
+    office.check()
+    assert "online" not in statuses(office.watchers[0], HIDDEN)
 
 
 def test_changes_keep_flowing_while_shards_move() -> None:

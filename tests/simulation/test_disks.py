@@ -13,7 +13,7 @@ from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE
 from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, Handover
 from presence_actors.core.replica import persistence
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.network import Faults
@@ -77,11 +77,11 @@ def stored_shards(world: World) -> set[tuple[str, int, int]]:
 
 
 def placed_shards(world: World) -> set[tuple[str, int, int]]:
-    config, workers = world.config, world.directory("a").workers
+    config, layout = world.config, world.directory("a").layout
     return {
         (name, config.shards, shard)
         for shard in range(config.shards)
-        for name in replicas_of(shard, workers, replicas=config.replicas)
+        for name in placed_on(shard, layout)
     }
 
 
@@ -99,15 +99,28 @@ def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -
 def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypatch) -> None:
     monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 3)
     world = started(nodes=4, shards=5)
-    world.set_faults(Faults(loss=0.1, duplication=0.2) if lossy else Faults())
     shapes = [{"nodes": 1}, {"workers": 3, "gateways": 1, "shards": 7}, {"nodes": 4, "shards": 7}]
     for number, shape in enumerate([*shapes, {"nodes": 4, "shards": 5}]):
+        world.set_faults(Faults(loss=0.1, duplication=0.2) if lossy else Faults())
         choose(world, USERS[number * 10 :], f"text {number}")
         restart(world, **shape)
         world.run(SAVED_MS)
+        world.set_faults(Faults())  # A query whose messages are lost answers `unknown`.
         expected = [f"text {min(number, place // 10)}" for place in range(len(USERS))]
         assert [frame.text for frame in shown(world, USERS)] == expected
         assert stored_shards(world) == placed_shards(world)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int) -> None:
+    world = World(cluster(nodes=4, shards=8, replicas=replicas), seed=1, disks=True, deals=False)
+    until_ready(world)
+    choose(world, USERS, "kept")
+    hashed = stored_shards(world)
+    restart(world)
+    world.run(SAVED_MS)
+    assert texts(world) == {"kept"}
+    assert stored_shards(world) == placed_shards(world) != hashed
 
 
 @pytest.mark.parametrize("after_ms", range(100, 900, 100))

@@ -31,7 +31,7 @@ from presence_actors.core.messages import Layout, Roster, ZoneReport
 from presence_actors.core.shared.placement import (
     Progress,
     Wish,
-    machines_at_start,
+    dealt,
     next_layout,
     workers_of,
 )
@@ -186,6 +186,7 @@ class Supervision:
             trouble=reason,
             actor=actor_of(self._config, seat),
             generation=generation,
+            reads_tables=True,
         )
 
     def is_recovering(self, instant: Instant) -> bool:
@@ -320,12 +321,21 @@ class Supervision:
         wish, hosts = self.wish, {actor.name: actor.host for actor in listening}
         # After a loss of all processes, Ray may have restarted workers away from their homes.
         homes = {actor.name: actor.home or actor.host for actor in listening}
-        layout = self._directory.layout or Layout(
-            machines_at_start(wish.workers, {}, homes), wish.replicas
-        )
+        layout, may_deal = self._directory.layout, self._all_read_tables()
+        if layout is None:
+            layout = Layout({name: homes.get(name, "") for name in wish.workers}, wish.replicas)
+            layout = dealt(layout, shards=wish.shards) if may_deal else layout
         hosts = self._homes.renew(layout.hosts, hosts, instant)
         lost = [name for name in workers_of(layout) if name not in self._kept_seats()]
-        return next_layout(layout, wish, hosts=hosts, progress=self.progress(), lost=lost)
+        return next_layout(
+            layout, wish, hosts=hosts, progress=self.progress(), lost=lost, may_deal=may_deal
+        )
+
+    def _all_read_tables(self) -> bool:
+        """Return whether no process of release 0.1.0 can be running, not even a silent one."""
+        adopted = {seat.node_name for name in self.adopted for seat in self._actors[name]}
+        known = self._described
+        return adopted <= known.keys() and all(one.reads_tables for one in known.values())
 
     def _kept_seats(self) -> dict[NodeName, Seat]:
         """Return the wanted seats, and after them the others that still have an actor."""

@@ -252,6 +252,7 @@ class SeatRuntime:
             seeds=tuple(self._hub.seeds()),
             actor=self._actor,
             metrics_url=self.metrics_url,
+            reads_tables=True,
         )
 
     def inspect(self, view: object = None) -> Inspection:

@@ -244,7 +244,7 @@ def _is_within(layout: Layout, workers: list[Worker]) -> bool:
     names = {worker.name for worker in workers}
     return len(layout.resting) <= WORKERS_REPORTED_MAX and all(
         len(group) <= len(names) and names.issuperset(group)
-        for group in (layout.hosts, *layout.leaving.values())
+        for group in (layout.hosts, *layout.leaving.values(), *layout.table.values())
     )
 
 

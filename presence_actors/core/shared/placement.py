@@ -4,6 +4,10 @@ Topics are mapped by a stable hash, and shards by rendezvous hashing (Thaler and
 which moves only the shards of a worker that joins or leaves. Both are pure functions of names, and
 must give the same result in every process, zone and release. The built-in ``hash`` does not.
 
+Hashing gives some workers twice their share, so the supervisor evens it out (`dealt`), and hands
+out the result as a table. The table also depends only on the names and hosts. A cluster that
+restarts therefore finds each shard in the file of the worker that it is placed on.
+
 Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
 another host. Only the supervisor changes the layout, by `next_layout`.
 
@@ -32,16 +36,17 @@ from presence_actors.core.ids import NodeName, ShardId, Topic
 from presence_actors.core.messages import Layout, Worker
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 __all__ = [
     "Progress",
     "Wish",
     "awaited",
+    "dealt",
+    "for_other_zones",
     "is_free_to_restart",
     "is_free_to_stop",
     "layout_of",
-    "machines_at_start",
     "members_of",
     "next_layout",
     "placed_on",
@@ -77,31 +82,20 @@ def rank(seed: str, name: NodeName) -> int:
     return _hash(f"{seed}|{name}")
 
 
-def machines_at_start(
-    names: Iterable[NodeName], before: Mapping[NodeName, str], present: Mapping[NodeName, str]
-) -> dict[NodeName, str]:
-    """Return the host that placement uses for each worker, or "" for a late worker.
-
-    Args:
-        names: All configured workers.
-        before: The previous result, or empty on the first call.
-        present: The hosts of the workers that have started.
-
-    >>> w0, w1 = NodeName("a/w0"), NodeName("a/w1")
-    >>> first = machines_at_start([w0, w1], {}, {w0: "x"})
-    >>> first, machines_at_start([w0, w1], first, {w0: "y", w1: "z"})
-    ({'a/w0': 'x', 'a/w1': ''}, {'a/w0': 'x', 'a/w1': ''})
-    """
-    return dict(before) or {name: present.get(name, "") for name in names}
-
-
 def replicas_of(shard: ShardId, workers: Sequence[Worker], *, replicas: int) -> list[NodeName]:
     """Return the workers that have a replica of the shard, best first.
 
     Hosts without a replica are preferred, so that losing one host loses one replica. A host gets
     two only if there are fewer hosts than replicas. A late worker counts as being on its own host.
     """
-    ranked = sorted(workers, key=lambda worker: (rank(str(shard), worker.name), worker.name))
+    return _first_on_distinct_hosts(_ranked(shard, workers), replicas)
+
+
+def _ranked(shard: ShardId, workers: Sequence[Worker]) -> list[Worker]:
+    return sorted(workers, key=lambda worker: (rank(str(shard), worker.name), worker.name))
+
+
+def _first_on_distinct_hosts(ranked: Sequence[Worker], replicas: int) -> list[NodeName]:
     chosen: list[Worker] = []
     for fresh_hosts_only in (True, False):
         for worker in ranked:
@@ -118,8 +112,80 @@ def layout_of(workers: Iterable[Worker], *, replicas: int) -> Layout:
     return Layout({worker.name: worker.host for worker in workers}, replicas)
 
 
+def dealt(layout: Layout, *, shards: int) -> Layout:
+    """Return the layout with a table that gives each worker the mean number of replicas.
+
+    The mean is rounded up or down. Distinct hosts come first, so a host with far more workers than
+    the others gives each of them fewer. The table stays empty if hashing is as even.
+    """
+    table = _deal(tuple(layout.hosts.items()), layout.replicas, shards)
+    return msgspec.structs.replace(layout, table=table)
+
+
+@lru_cache(maxsize=8)
+def _deal(
+    hosts: tuple[tuple[NodeName, str], ...], replicas: int, shards: int
+) -> dict[ShardId, tuple[NodeName, ...]]:
+    """Begin with hashing, and pass replicas from fuller workers to those with two fewer."""
+    workers = [Worker(name, host or name) for name, host in hosts]
+    host_of = {worker.name: worker.host for worker in workers}
+    ranked = {shard: _ranked(shard, workers) for shard in map(ShardId, range(shards))}
+    table = {shard: _first_on_distinct_hosts(one, replicas) for shard, one in ranked.items()}
+    held: dict[NodeName, list[ShardId]] = {name: [] for name in host_of}
+    for shard, names in table.items():
+        for name in names:
+            held[name].append(shard)
+
+    def offers(giver: NodeName) -> Iterator[tuple[int, ShardId, NodeName, NodeName]]:
+        """Yield for each shard the best-ranked taker that costs it none of its hosts."""
+        for shard in held[giver]:
+            kept = {host_of[name] for name in table[shard] if name != giver}
+            for place, taker in enumerate(ranked[shard]):
+                if (
+                    len(held[taker.name]) < len(held[giver]) - 1
+                    and taker.name not in table[shard]
+                    and (taker.host not in kept or host_of[giver] in kept)
+                ):
+                    yield place, shard, giver, taker.name
+                    break
+
+    def next_move() -> tuple[int, ShardId, NodeName, NodeName] | None:
+        fullest_first = sorted(held, key=lambda name: (-len(held[name]), name))
+        return next(filter(None, (min(offers(one), default=None) for one in fullest_first)), None)
+
+    if next_move() is None:
+        return {}
+    # Each move lowers the sum of the squared loads, so the loop ends.
+    while move := next_move():
+        _, shard, giver, taker = move
+        table[shard] = [*(name for name in table[shard] if name != giver), taker]
+        held[giver].remove(shard)
+        held[taker].append(shard)
+    return {shard: tuple(names) for shard, names in table.items()}
+
+
+def for_other_zones(layout: Layout) -> Layout:
+    """Return a layout with the same members and resting replicas that needs no table.
+
+    Release 0.1.0 reads no table, and drops it from the reports that it passes on. Other zones never
+    ask which members are leaving, so this layout places nothing, and lists all members as leaving.
+    """
+    if not layout.table:
+        return layout
+    members = {shard: tuple(members_of(shard, layout)) for shard in layout.table}
+    # A shard's last replica cannot rest, so its silence must count.
+    resting = tuple(
+        name
+        for name in layout.resting
+        if all(name in retiring_from(one, layout) for one in members if name in members[one])
+    )
+    return Layout({}, layout.replicas, members, resting, layout.version)
+
+
 def placed_on(shard: ShardId, layout: Layout) -> list[NodeName]:
     """Return the workers whose replicas of the shard are to stay, best first."""
+    if shard in layout.table:
+        return [*layout.table[shard]]
     workers = [Worker(name, host) for name, host in layout.hosts.items()]
     return replicas_of(shard, workers, replicas=layout.replicas)
 
@@ -175,6 +241,7 @@ def next_layout(
     hosts: Mapping[NodeName, str],
     progress: Mapping[NodeName, Progress],
     lost: Collection[NodeName] = (),
+    may_deal: bool = True,
 ) -> Layout:
     """Return the layout to publish next, which is `layout` itself if no step is possible.
 
@@ -184,10 +251,13 @@ def next_layout(
         hosts: The actual host of each worker that runs and listens for peers.
         progress: The latest report of each worker.
         lost: Workers that will not return. Their leaving replicas are removed without a report.
+        may_deal: Whether every process of the zone reads tables. It does if the layout has one.
     """
     if all(name in hosts or name in layout.hosts for name in wish.workers):
         actual = {name: hosts.get(name) or layout.hosts[name] for name in wish.workers}
         wanted = Layout(actual, wish.replicas, resting=wish.resting, version=layout.version + 1)
+        if may_deal or layout.table:
+            wanted = dealt(wanted, shards=wish.shards)
         is_resized = actual.keys() != layout.hosts.keys() or wish.replicas != layout.replicas
         may_spread = not (layout.leaving or wish.resting) and all(name in hosts for name in actual)
         if is_resized or (may_spread and _spreads_better(wanted, layout, wish.shards)):
@@ -200,7 +270,9 @@ def next_layout(
     }
     if (leaving, wish.resting) == (layout.leaving, layout.resting):
         return layout
-    return Layout(layout.hosts, layout.replicas, leaving, wish.resting, layout.version + 1)
+    return msgspec.structs.replace(
+        layout, leaving=leaving, resting=wish.resting, version=layout.version + 1
+    )
 
 
 def workers_of(layout: Layout) -> list[NodeName]:

@@ -22,6 +22,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import Layout, ZoneReport
+from presence_actors.core.shared.placement import for_other_zones
 
 __all__ = ["ZoneDirectory"]
 
@@ -48,7 +49,8 @@ class ZoneDirectory:
         self._retired = dict.fromkeys(event.retired)
         for report in event.reports:
             self.note_report(report)
-        mine = ZoneReport(self._zone, event.version, event.workers, event.layout, event.roster)
+        layout = event.layout and for_other_zones(event.layout)
+        mine = ZoneReport(self._zone, event.version, event.workers, layout, event.roster)
         changed = self._reports.get(self._zone) != mine
         self._reports[self._zone] = mine
         self._update_targets()

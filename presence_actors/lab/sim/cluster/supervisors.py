@@ -29,7 +29,7 @@ from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.rollout import Actor, Placement, Running
 from presence_actors.core.shared import placement
-from presence_actors.core.shared.placement import Progress, Wish, layout_of, machines_at_start
+from presence_actors.core.shared.placement import Progress, Wish, dealt
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
@@ -42,17 +42,20 @@ class Supervisors:
 
     Args:
         machines: {process that runs from the start: its machine}.
+        config: The size at the start.
+        deals: Whether shards are dealt evenly, or only hashed as in release 0.1.0.
     """
 
-    def __init__(self, machines: Mapping[NodeName, str]) -> None:
+    def __init__(
+        self, machines: Mapping[NodeName, str], config: ClusterConfig, *, deals: bool
+    ) -> None:
+        self._config, self.deals = config, deals
         #: {process that has ever run: its machine}.
         self._machines = dict(machines)
-        #: {zone: the machines that count for the placement of shards}.
-        self._placed: dict[ZoneId, dict[NodeName, str]] = {}
         #: {worker: its previous incarnation's reports on other zones}.
         self.reports: dict[NodeName, list[ZoneReport]] = {}
         self.retired: list[ZoneId] = []
-        #: The layouts of the zones that have a `Rollout`.
+        #: Each zone's layout. Only a `Rollout` changes it.
         self.layouts: dict[ZoneId, Layout] = {}
         #: The processes that a rollout has taken out of the directory.
         self.removed: set[NodeName] = set()
@@ -102,15 +105,16 @@ class Supervisors:
             name for name in sorted(names) if zone_of(name) == zone and name not in self.removed
         ]
         workers = [name for name in in_zone if "/w" in name]
-        placed = machines_at_start(workers, self._placed.get(zone, {}), self._machines)
-        self._placed[zone] = placed
-        if (layout := self.layouts.get(zone)) is not None:
-            placed = layout.hosts
+        if zone not in self.layouts:
+            hosts = {name: self._machines.get(name, "") for name in workers}
+            first = Layout(hosts, self._config.replicas)
+            self.layouts[zone] = dealt(first, shards=self._config.shards) if self.deals else first
+        layout = self.layouts[zone]
         return ClusterChanged(
             workers=[
                 Worker(
                     name,
-                    placed.get(name, self._machines.get(name, "")),
+                    layout.hosts.get(name, self._machines.get(name, "")),
                     (name, 1) if self.has_run(name) else None,
                 )
                 for name in workers
@@ -168,7 +172,7 @@ class Rollout:
         #: The actors that exist, including those that are down or still starting.
         self._actors = self._wanted()
         self._outdated: list[Actor] = []
-        self.layout = layout_of(world.directory(zone).workers, replicas=config.replicas)
+        self.layout = self._supervisors.layouts[zone]
         self._wish = Wish([*self.layout.hosts], config.replicas, config.shards)
         #: {actor: when it last answered}.
         self._answered_ms: dict[Actor, int] = {}
@@ -230,6 +234,7 @@ class Rollout:
             hosts={name: self._supervisors.machine_of(name) for name in progress},
             progress=progress,
             lost=[seat for actor in self._actors if self._is_lost(actor) for seat in actor.seats],
+            may_deal=self._supervisors.deals,
         )
         if self._supervisors.layouts.get(self._zone) != layout:
             self.layout = self._supervisors.layouts[self._zone] = layout

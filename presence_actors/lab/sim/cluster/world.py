@@ -153,6 +153,7 @@ class World:
         encode_every: One in this many frames between processes is encoded, and must decode to the
             same messages. The rest are passed as objects, which is cheaper and equivalent.
         disks: Whether workers keep their records in files, which outlive them (`World.disks`).
+        deals: Whether shards are dealt evenly at the start, or only hashed as in release 0.1.0.
     """
 
     def __init__(
@@ -165,6 +166,7 @@ class World:
         check_every: int = 20,
         encode_every: int = 10,
         disks: bool = False,
+        deals: bool = True,
     ) -> None:
         self.config = config.check()
         self.check_every = check_every
@@ -194,9 +196,9 @@ class World:
         self._connections = count(1)
         #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
         self._serving: dict[ConnectionId, Process] = {}
-        self._bring_up(late)
+        self._bring_up(late, deals=deals)
 
-    def _bring_up(self, late: Collection[NodeName]) -> None:
+    def _bring_up(self, late: Collection[NodeName], *, deals: bool = True) -> None:
         for zone in self.zones:
             for index in range(self.config.workers):
                 # A joining zone must sync with the others before it is ready.
@@ -206,7 +208,9 @@ class World:
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
         self.supervisors = Supervisors(
-            {name: self.seats(name)[-1] for name in self.processes if name not in late}
+            {name: self.seats(name)[-1] for name in self.processes if name not in late},
+            self.config,
+            deals=deals,
         )
         for name in filter(self.supervisors.has_run, self.processes):
             self._enlist(name, self.supervisors.machine_of(name))

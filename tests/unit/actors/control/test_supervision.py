@@ -347,3 +347,17 @@ def test_a_cluster_is_settled_only_when_every_seat_listens_and_has_the_directory
     assert supervision.is_settled()
     supervision.fail(Seat("a", "gateway", 0), "a missing package", Instant(2))
     assert not supervision.is_settled()
+
+
+@pytest.mark.parametrize("third", ["new", "old", "silent"])
+def test_shards_are_dealt_only_if_every_process_is_known_to_read_tables(third: str) -> None:
+    supervision = Supervision(ClusterConfig(workers=3, gateways=1), started=Instant(0))
+    supervision.adopt(["worker-0", "worker-1", "worker-2", "gateway-0"])
+    for name in ("a/w0", "a/w1", "a/w2", "a/g0"):
+        if name != "a/g0" or third != "silent":
+            reads_tables = name != "a/g0" or third == "new"
+            supervision.learn(
+                msgspec.structs.replace(description_of(name), reads_tables=reads_tables)
+            )
+    supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
+    assert bool(supervision.directory.layout.table) == (third == "new")

@@ -8,7 +8,20 @@ import pytest
 
 from presence_actors.core.events import Worker
 from presence_actors.core.ids import NodeName, ShardId, Topic
-from presence_actors.core.shared.placement import rank, replicas_of, shard_of
+from presence_actors.core.messages import Layout
+from presence_actors.core.shared.placement import (
+    Wish,
+    dealt,
+    for_other_zones,
+    layout_of,
+    members_of,
+    next_layout,
+    placed_on,
+    rank,
+    replicas_of,
+    retiring_from,
+    shard_of,
+)
 
 SHARDS = 64
 
@@ -93,3 +106,77 @@ def test_ranks_of_different_seeds_are_unrelated() -> None:
         for n in range(400)
     )
     assert 150 < first < 250
+
+
+def dealt_on(nodes: int, hosts: int, replicas: int = 2, shards: int = SHARDS) -> Layout:
+    found = workers(*(f"host {index % hosts}" for index in range(nodes)))
+    return dealt(layout_of(found, replicas=replicas), shards=shards)
+
+
+@pytest.mark.parametrize("replicas", [1, 2, 3])
+@pytest.mark.parametrize(
+    ("nodes", "hosts", "shards"),
+    [(3, 3, 16), (7, 1, 16), (8, 4, 4), (12, 2, 32), (16, 16, 16), (40, 5, 16), (116, 8, 128)],
+)
+def test_a_deal_is_even_and_uses_distinct_hosts(nodes, hosts, shards, replicas) -> None:
+    layout = dealt_on(nodes, hosts, replicas, shards)
+    table = [placed_on(shard, layout) for shard in range(shards)]
+    counts = [sum(name in names for names in table) for name in layout.hosts]
+    assert max(counts) - min(counts) <= 1
+    for names in table:
+        assert len(set(names)) == replicas
+        assert len({layout.hosts[name] for name in names}) == min(hosts, replicas)
+
+
+def test_distinct_hosts_outrank_an_even_deal() -> None:
+    layout = dealt(layout_of(workers("x", "x", "x", "y"), replicas=2), shards=SHARDS)
+    counts = Counter(name for shard in range(SHARDS) for name in placed_on(shard, layout))
+    assert sorted(counts.values()) == [21, 21, 22, SHARDS]
+
+
+def test_a_deal_is_the_same_in_every_release_and_order() -> None:
+    """Otherwise a restart would have to move records between the workers' files."""
+    layout = dealt_on(4, 4, shards=8)
+    backwards = Layout(dict(reversed(layout.hosts.items())), 2)
+    assert dealt(backwards, shards=8).table == layout.table
+    assert (
+        " ".join(one[-1] + other[-1] for one, other in layout.table.values())
+        == "23 31 23 13 20 10 10 02"
+    )
+
+
+def test_a_cluster_that_hashing_fills_evenly_has_no_table() -> None:
+    assert dealt_on(2, 2).table == {}
+
+
+def test_a_hashed_cluster_is_dealt_when_it_is_scaled_and_all_processes_read_tables() -> None:
+    hosts = {worker.name: worker.host for worker in workers(*"uvwxyz")}
+    hashed = Layout(dict([*hosts.items()][:4]), 2)
+
+    def after(layout: Layout, nodes: int, *, may_deal: bool) -> Layout:
+        wish = Wish([*hosts][:nodes], 2, SHARDS)
+        return next_layout(layout, wish, hosts=hosts, progress={}, may_deal=may_deal)
+
+    assert after(hashed, 4, may_deal=True) is hashed
+    assert after(hashed, 5, may_deal=False).table == {}
+    even = after(hashed, 5, may_deal=True)
+    assert even.table == dealt_on(5, 5).table != {}
+    assert after(even, 6, may_deal=False).table == dealt_on(6, 6).table
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_other_zones_find_the_members_without_the_table(replicas: int) -> None:
+    before = dealt_on(5, 5, replicas)
+    wish = Wish([*before.hosts][:4], replicas, SHARDS, resting=(NodeName("a/w1"),))
+    layout = next_layout(before, wish, hosts=before.hosts, progress={})
+    told = for_other_zones(layout)
+
+    def resting(shard: ShardId, one: Layout) -> list[NodeName]:
+        return [name for name in retiring_from(shard, one) if name in one.resting]
+
+    assert layout.table
+    assert layout.leaving
+    assert not told.table
+    for shard in map(ShardId, range(SHARDS)):
+        assert members_of(shard, told) == members_of(shard, layout)
+        assert resting(shard, told) == (resting(shard, layout) if replicas > 1 else [])
