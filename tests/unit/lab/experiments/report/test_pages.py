@@ -65,7 +65,7 @@ def test_the_pages_show_a_failure_the_trace_and_the_hashes(tmp_path, undrawn):
         assert sha256[:12] in text_of(comparison, "parameters")
     assert "Crashes" not in text_of(page, "repeat")
     assert text_of(overview, "verdicts").endswith("failed")
-    assert text_of(comparison, "verdicts").endswith("phi.py:stop not run failed")
+    assert text_of(comparison, "verdicts").endswith("phi.py:stop #1 old not run #2 new failed")
 
 
 def test_each_strategy_has_its_verdict(page):
