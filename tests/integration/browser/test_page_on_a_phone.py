@@ -56,7 +56,9 @@ def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_progr
             await page.until("zoe is in doubt", f"{_DOUBTED}?.textContent.includes('zoe')")
             await page.screenshot(tmp_path / "after.png")
             assert await page.look(f"{_DOUBTED}.getBoundingClientRect().bottom < innerHeight")
-            assert await page.look("document.querySelector('.faces .face').textContent") == "ZO"
+            # A room's view and a user's status arrive in separate frames.
+            first_face = "document.querySelector('.faces .face').textContent"
+            await page.until("zoe is the room's first face", f"{first_face} === 'ZO'")
             assert await page.look(_BROKEN) == []
 
     asyncio.run(look())

@@ -226,7 +226,7 @@ def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) 
         (("set", "alice", "sleepy"), 2, "choose one of online, away, dnd, invisible"),
         (("join", "lobby", "--as", "bob", "--meta", "glad"), 2, "write key=value"),
         (("token", "alice", "--key-file", "nowhere"), 2, "cannot be read"),
-        (("token", "shop", "--scope", "rule"), 2, "read, kick, intent, publish"),
+        (("token", "shop", "--scope", "rule"), 2, "read, list, kick, intent, publish"),
         (("join", "lobby"), 2, "--as"),
     ],
 )
