@@ -298,8 +298,9 @@ class WorkerMachine:
                 self._unstarted.setdefault(shard, self._first)
         # Replicas that are created later must sync first.
         self._first = False
+        cluster = self._cluster_with_zones()
         for shard in self._replicas:
-            self._dispatch(shard, self._cluster_with_zones())
+            self._dispatch(shard, cluster)
         if self._disk is not None:
             self._disk.note_cluster(self._cluster, now)
         self._start_replicas(now)

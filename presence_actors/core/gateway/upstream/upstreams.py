@@ -57,6 +57,8 @@ class _WorkerState:
         self.node: NodeId | None = None
         #: When this incarnation first answered.
         self.since = Instant(0)
+        #: The shards that have the worker among their candidates. Only these can be attached to it.
+        self.upstreams: list[Upstream] = []
         #: None unless a shard is attached to the worker.
         self.stream: Stream | None = None
         #: Whether the worker has set `Changed.opens` in this stream. Only then can a shard leave.
@@ -204,6 +206,11 @@ class Upstreams:
             if upstream.worker is not None and upstream.worker not in names:
                 self._leave(upstream.worker)
         self._workers = {name: self._workers.get(name) or _WorkerState() for name in sorted(hosts)}
+        for state in self._workers.values():
+            state.upstreams = []
+        for upstream in self.by_shard:
+            for name in upstream.candidates:
+                self._workers[name].upstreams.append(upstream)
         self.next_beat = now.instant
         self._await_preferred_until = self._context.after(self._context.knobs.peer_silence_ms)
 
@@ -323,9 +330,9 @@ class Upstreams:
         now = self._context.now
         return Beat(
             0 if state.stream is None else state.stream.number,
-            [one.shard for one in self.by_shard if one.worker == name and one.attached],
+            [one.shard for one in state.upstreams if one.worker == name and one.attached],
             now.instant,
-            {} if state.node is None else self._relay_requests(state.node),
+            self._relay_requests(state),
             self._turned_away.left_ms(now.instant),
         )
 
@@ -346,20 +353,21 @@ class Upstreams:
             if (name := upstream.worker) is not None:
                 self._workers[name].left.add(upstream.shard)
                 self._detach(upstream, self._workers[name])
-                if all(one.worker != name for one in self.by_shard):
+                if all(one.worker != name for one in self._workers[name].upstreams):
                     self._leave(name)
         return len(planned) > room
 
-    def _relay_requests(self, worker: NodeId) -> dict[ShardId, tuple[VersionVector, int]]:
+    def _relay_requests(self, state: _WorkerState) -> dict[ShardId, tuple[VersionVector, int]]:
         now, knobs = self._context.now, self._context.knobs
         oldest = now.instant - knobs.unreachable_after_ms - 2 * knobs.gossip_idle_ms
-        new = [name for name, state in self._workers.items() if state.since > oldest]
-        requests = (
-            (one.shard, one.relay_request(worker, is_new=one.worker in new))
-            for one in self.by_shard
-            if one.health.reach.origins or one.worker in new
-        )
-        return {shard: request for shard, request in requests if request is not None}
+        requests: dict[ShardId, tuple[VersionVector, int]] = {}
+        for one in state.upstreams:
+            is_new = one.worker is not None and self._workers[one.worker].since > oldest
+            if state.node is None or not (is_new or one.health.reach.origins):
+                continue
+            if (request := one.relay_request(state.node, is_new=is_new)) is not None:
+                requests[one.shard] = request
+        return requests
 
     def _check_silence(self) -> tuple[set[NodeName], bool]:
         """Return the workers in use that were silent twice in a row, and whether to recheck."""
@@ -504,7 +512,7 @@ class Upstreams:
         state = self._workers[name]
         state.stream, self._is_unsettled = None, True
         state.left, state.marks_openings = set(), False
-        for upstream in self.by_shard:
+        for upstream in state.upstreams:
             if upstream.worker == name:
                 self._detach(upstream, state)
 
