@@ -107,6 +107,9 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
     #: CPU per change, and adds half its length to the median delay.
     batch_ms: int = 30
+    #: How often a node sends each other node what can wait (`core.shared.pulse`). With 0 it follows
+    #: from the number of workers. Up to `flush_ms`, there is no pulse.
+    pulse_ms: int = 0
     #: How long a gateway keeps following a topic after its last subscriber has left.
     interest_linger_ms: int = 10_000
     #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.
@@ -154,7 +157,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         """
         for name in self.__struct_fields__:
             value = getattr(self, name)
-            if not isinstance(value, int) or value <= 0:
+            if not isinstance(value, int) or value < (0 if name == "pulse_ms" else 1):
                 raise ConfigError(name, value, "must be a positive number of milliseconds")
         self._require("client_lease_ms", 2 * self.heartbeat_ms, "2 x heartbeat_ms")
         self._require("gateway_lease_ms", 4 * self.gateway_beat_ms, "4 x gateway_beat_ms")

@@ -11,6 +11,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.links.faults import FaultGate, LinkFaults
 from presence_actors.links.link import (
+    DATA,
     FrameArrived,
     LinkClosed,
     LinkEffect,
@@ -39,7 +40,7 @@ class ConnectionOwner(Protocol):
     def link_opened(self, connection: "LinkConnection", peer: LinkPeer) -> None:
         """Handle a completed handshake. This may close the connection immediately."""
 
-    def frame_arrived(self, connection: "LinkConnection", payload: bytes) -> None:
+    def frame_arrived(self, connection: "LinkConnection", payload: bytes, kind: int) -> None:
         """Handle a frame received on an open link."""
 
     def link_closed(self, connection: "LinkConnection", closed: LinkClosed) -> None:
@@ -77,6 +78,8 @@ class LinkConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._pending: list[bytes] = []
         self._pending_size = 0
+        #: The writes to the socket so far, keep-alives included.
+        self.writes = 0
         self._linger: asyncio.TimerHandle | None = None
         self._gate: FaultGate | None = None
         if faults is not None:
@@ -121,7 +124,7 @@ class LinkConnection(asyncio.Protocol):
             size += self._gate.delayed_bytes
         return size
 
-    def send(self, payload: bytes) -> bool:
+    def send(self, payload: bytes, kind: int = DATA) -> bool:
         """Queue one frame. Return False if it does not fit or the link is not open."""
         size = len(payload)
         if (
@@ -131,7 +134,7 @@ class LinkConnection(asyncio.Protocol):
         ):
             return False
         keep_alive = self._machine.keep_alive_with_data(self._clock.now().instant)
-        self._carry_out(self._machine.send(payload) + keep_alive)
+        self._carry_out(self._machine.send(payload, kind) + keep_alive)
         return True
 
     def close(self, code: str, reason: str) -> None:
@@ -224,10 +227,10 @@ class LinkConnection(asyncio.Protocol):
         writes: list[bytes] = []
         for effect in effects:
             match effect:
-                case FrameArrived(payload):
+                case FrameArrived(payload, kind):
                     # The hub may have closed this link in `link_opened`, earlier in this batch.
                     if self.closed is None:
-                        self._owner.frame_arrived(self, payload)
+                        self._owner.frame_arrived(self, payload, kind)
                 case WriteBytes(data):
                     writes.append(data)
                 case LinkOpened(peer):
@@ -267,6 +270,7 @@ class LinkConnection(asyncio.Protocol):
             self.tls.encrypt(pending)
             pending = [encrypted] if (encrypted := self.tls.take_output()) else []
         if pending and self._transport is not None and not self._transport.is_closing():
+            self.writes += 1
             self._transport.writelines(pending)
 
     def _end(self, closed: LinkClosed) -> None:
@@ -336,6 +340,8 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     keys: tuple[str, ...] = ()
     #: The payloads of the frames in `dropped`.
     bytes_dropped: int = 0
+    #: The writes to the socket of the open link. Those of a shared link count at its worker.
+    writes: int = 0
 
 
 def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:

@@ -77,6 +77,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     shards: Annotated[int, msgspec.Meta(ge=0, le=SHARDS_MAX)] = 0
     #: The number of HMACs that the sender can read in a proof.
     proofs_max: Annotated[int, msgspec.Meta(ge=1)] = 1
+    #: The gateway in a worker's process, if the link can carry its frames too.
+    partner: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)] | None = None
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,6 +110,7 @@ class LinkIdentity:
         "cluster",
         "keys",
         "node",
+        "partner",
         "role",
         "shards",
         "tls_inside",
@@ -136,6 +139,8 @@ class LinkIdentity:
             raise ConfigError("role", role, f"must be one of {', '.join(ROLES)}")
         self.cluster = cluster
         self.node = node
+        #: As in `Hello`.
+        self.partner: NodeId | None = None
         self.role = cast("Role", role)
         self.keys = ClusterSecret.decode(secret).keys
         self.versions = versions
@@ -165,6 +170,7 @@ class LinkIdentity:
             nonce=nonce,
             shards=self.shards,
             proofs_max=KEYS_MAX,
+            partner=self.partner,
         )
 
     def proof(self, prover: Side, *, dialer: Hello, listener: Hello) -> bytes:

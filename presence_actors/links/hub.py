@@ -4,6 +4,10 @@ There is one open link per node name. A new link replaces the existing one, sinc
 is known to be alive at both ends. However, an older incarnation cannot replace a newer one that is
 linked.
 
+The two seats of a node have a hub each. A gateway and a worker without a link of their own use the
+*shared* link between the workers of their nodes, if both of these have named their gateway in the
+handshake. The frames of both seats in one tick then take one write.
+
 New certificates apply to new links. An open link is closed, and so dialled again, only when the
 peer's certificate expires or a CA is removed from the bundle.
 """
@@ -22,7 +26,15 @@ from presence_actors.links.certificates import CertificateFolder, CertificateInf
 from presence_actors.links.connection import LinkConnection, LinkInfo, SeedInfo
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.handshake import NONCE_SIZE, LinkIdentity, Side
-from presence_actors.links.link import LinkClosed, LinkLimits, LinkMachine, LinkPeer
+from presence_actors.links.link import (
+    DATA,
+    FROM_PARTNER,
+    TO_PARTNER,
+    LinkClosed,
+    LinkLimits,
+    LinkMachine,
+    LinkPeer,
+)
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.wire.peer import VERSIONS
@@ -270,6 +282,7 @@ class LinkHub:
         self._tls_folder = None if tls is None else tls.folder
         self._certificates: CertificateFolder | None = None
         self._reloading: asyncio.Task[None] | None = None
+        self.node = node
         self._name = name_of(node)
         self._host = host
         self._port = port
@@ -288,11 +301,18 @@ class LinkHub:
         self._connections: set[LinkConnection] = set()
         #: The open link of each name.
         self._links: dict[str, LinkConnection] = {}
+        #: {name: the open shared link that leads there}, and the hub of a worker's gateway.
+        self._shared: dict[str, LinkConnection] = {}
+        self._partner: LinkHub | None = None
         self._traffic: dict[str, _Traffic] = {}
         #: {(host or node name, code): when it was logged}, oldest first.
         self._refusals_logged: dict[tuple[str, str], Instant] = {}
         self._started = False
         self._closed = False
+
+    def carry(self, gateway: "LinkHub") -> None:
+        """Share this worker's links with the gateway in its process. Call this before `start`."""
+        self._partner, self._identity.partner = gateway, gateway.node
 
     async def start(self) -> int:
         """Start listening and dialling, and return the bound port.
@@ -381,8 +401,10 @@ class LinkHub:
         too long. True does not guarantee delivery.
         """
         traffic = self._traffic_of(to)
-        link = self._links.get(to)
-        if link is None or not link.send(payload):
+        link, kind = self._links.get(to), DATA
+        if link is None:
+            link, kind = self._shared.get(to), TO_PARTNER if self._partner else FROM_PARTNER
+        if link is None or not link.send(payload, kind):
             traffic.dropped += 1
             traffic.bytes_dropped += len(payload)
             return False
@@ -392,18 +414,22 @@ class LinkHub:
 
     def is_linked(self, name: str) -> bool:
         """Return whether there is an open link to the node with this name."""
-        return name in self._links
+        return name in self._links or name in self._shared
+
+    def is_shared(self, name: str) -> bool:
+        """Return whether a shared link leads to the node with this name."""
+        return name in self._shared
 
     def version_of(self, name: str) -> int:
         """Return the version for frames to a node: that of its link, or else the newest."""
-        link = self._links.get(name)
+        link = self._links.get(name) or self._shared.get(name)
         if link is None or link.peer is None:
             return self._identity.versions[-1]
         return link.peer.version
 
     def links(self) -> list[LinkInfo]:
         """Return every peer that is linked, is dialled or was sent to, sorted by name."""
-        names = sorted({*self._targets, *self._links, *self._traffic})
+        names = sorted({*self._targets, *self._links, *self._shared, *self._traffic})
         return [self._info(name) for name in names]
 
     def seeds(self) -> list[SeedInfo]:
@@ -465,9 +491,8 @@ class LinkHub:
                 return
             old.close("replaced", f"{peer.node} has reconnected")
         self._links[peer.name] = connection
-        traffic = self._traffic_of(peer.name)
-        traffic.since = self._clock.now().wall
-        traffic.failure = None
+        self._note_partners(connection, peer)
+        self._note_state(peer.name, None)
         address = connection.remote_address
         _log.info(
             "LinkOpened peer=%s address=%s version=%d tls=%s",
@@ -479,15 +504,17 @@ class LinkHub:
         if self._on_link is not None:
             self._on_link(peer.node, True, "open")  # noqa: FBT003  # the caller's signature
 
-    def frame_arrived(self, connection: LinkConnection, payload: bytes) -> None:
-        """Count a received frame and pass it to `on_frame`."""
+    def frame_arrived(self, connection: LinkConnection, payload: bytes, kind: int) -> None:
+        """Pass a received frame to the seat that it is for."""
         peer = connection.peer
         if peer is None:
             return
-        traffic = self._traffic_of(peer.name)
-        traffic.frames_in += 1
-        traffic.bytes_in += len(payload)
-        self._on_frame(peer.node, payload)
+        if kind == DATA:
+            self.deliver(peer.node, payload)
+        elif kind == FROM_PARTNER and peer.partner is not None:
+            self.deliver(peer.partner, payload)
+        elif self._partner is not None:
+            self._partner.deliver(peer.node, payload)
 
     def link_closed(self, connection: LinkConnection, closed: LinkClosed) -> None:
         """Unregister a closed link, or log a failed handshake."""
@@ -503,9 +530,8 @@ class LinkHub:
             self._log_refusal(peer.name, connection.remote_address, closed)
             return
         del self._links[peer.name]
-        traffic = self._traffic_of(peer.name)
-        traffic.since = self._clock.now().wall
-        traffic.failure = (closed.code, closed.reason)
+        self._note_state(peer.name, closed)
+        self._note_partners(connection, peer)
         _log.info("LinkClosed peer=%s reason=%r", peer.node, reason)
         if self._on_link is not None:
             self._on_link(peer.node, False, reason)  # noqa: FBT003  # the caller's signature
@@ -514,7 +540,37 @@ class LinkHub:
         """Unregister a closed socket."""
         self._connections.discard(connection)
 
+    # For this hub, and for the hub that carries it.
+
+    def deliver(self, sender: NodeId, payload: bytes) -> None:
+        """Count a received frame and pass it to `on_frame`."""
+        traffic = self._traffic_of(name_of(sender))
+        traffic.frames_in += 1
+        traffic.bytes_in += len(payload)
+        self._on_frame(sender, payload)
+
+    def note_shared(self, name: str, link: LinkConnection) -> None:
+        """Record that the shared link to a name has opened or closed."""
+        if link.closed is None:
+            self._shared[name] = link
+        else:
+            self._shared.pop(name, None)
+        if name not in self._links:
+            self._note_state(name, link.closed)
+
     # Internals.
+
+    def _note_partners(self, link: LinkConnection, peer: LinkPeer) -> None:
+        if self._partner is not None and peer.partner is not None:
+            self.note_shared(name_of(peer.partner), link)
+            self._partner.note_shared(peer.name, link)
+
+    def _note_state(self, name: str, closed: LinkClosed | None) -> None:
+        traffic = self._traffic_of(name)
+        traffic.since = self._clock.now().wall
+        traffic.failure = (
+            None if closed is None or name in self._shared else (closed.code, closed.reason)
+        )
 
     def _make_connection(self, dialled: str | None, side: Side) -> LinkConnection:
         machine = LinkMachine(
@@ -636,8 +692,10 @@ class LinkHub:
         return SeedInfo(address=address, name=name, open=False, code=code, trouble=reason)
 
     def _info(self, name: str) -> LinkInfo:
-        link = self._links.get(name)
+        link = self._links.get(name) or self._shared.get(name)
         peer = link.peer if link is not None else None
+        if peer is not None and peer.partner is not None and name != peer.name:
+            peer = LinkPeer(peer.partner, "gateway", peer.version, peer.keys)
         traffic = self._traffic.get(name) or _Traffic()
         return LinkInfo(
             name=name,
@@ -653,6 +711,7 @@ class LinkHub:
             frames_out=traffic.frames_out,
             dropped=traffic.dropped,
             bytes_dropped=traffic.bytes_dropped,
+            writes=self._links[name].writes if name in self._links else 0,
             since=traffic.since,
             trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
             encrypted=link is not None and link.tls is not None,

@@ -11,9 +11,9 @@ Rules:
 3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
 4. A closed machine stays closed and ignores all input.
 
-A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
-timestamps, so that the round trip is measured under load as well as when idle. After half that time
-it goes out with the next data, which saves both processes a wake-up.
+A keep-alive goes alone only after `keepalive_ms` without any frame. It carries two timestamps that
+measure the round trip. So that this also happens under load, one goes out with the next data after
+half that time, which costs neither process a wake-up.
 """
 
 import struct
@@ -37,8 +37,11 @@ from presence_actors.links.handshake import (
 )
 
 __all__ = [
+    "DATA",
+    "FROM_PARTNER",
     "HELLO",
     "TLS_HANDSHAKE",
+    "TO_PARTNER",
     "FrameArrived",
     "FrameReader",
     "LinkClosed",
@@ -113,7 +116,10 @@ PROOF: Final = 2
 REFUSAL: Final = 3
 KEEP_ALIVE: Final = 4
 DATA: Final = 5
-_KIND_LAST: Final = DATA
+#: Data on a shared link: from the sender's partner to the receiver, or to the receiver's partner.
+FROM_PARTNER: Final = 6
+TO_PARTNER: Final = 7
+_KIND_LAST: Final = TO_PARTNER
 #: The first byte of a TLS connection. No plain link starts with it, because a hello is short.
 TLS_HANDSHAKE: Final = 0x16
 
@@ -239,6 +245,8 @@ class LinkPeer(msgspec.Struct, frozen=True):
     version: int = PROTOCOL
     #: The fingerprints of the cluster's keys that both sides have; empty with the zone's secret.
     keys: tuple[str, ...] = ()
+    #: The gateway in the peer's process, if the link is shared: both ends are nodes of one zone.
+    partner: NodeId | None = None
 
     @property
     def name(self) -> NodeName:
@@ -256,6 +264,7 @@ class FrameArrived(msgspec.Struct, frozen=True, tag=True):
     """Hand this payload to the host."""
 
     payload: bytes
+    kind: int = DATA
 
 
 class LinkOpened(msgspec.Struct, frozen=True, tag=True):
@@ -316,6 +325,7 @@ class LinkMachine:
         self._limits = limits
         self._hello = identity.hello(nonce)
         self._their_hello: Hello | None = None
+        self._is_shared = False
         self._certified: frozenset[ZoneId] | None = None
         self._state = LinkState.WAITS_FOR_HELLO
         self._frames = FrameReader(limits.handshake_frame_bytes_max)
@@ -325,7 +335,8 @@ class LinkMachine:
         self._has_received = False
         #: Set when the silence timeout is extended after a local stall. Cleared by received bytes.
         self._timeout_extended = False
-        self._next_keepalive = Instant(0)
+        #: When a keep-alive has to go alone, and when the last one was sent.
+        self._next_keepalive = self._keepalive_sent = Instant(0)
         #: The peer's latest keep-alive: its timestamp and its arrival time.
         self._echo: tuple[int, Instant] = (0, Instant(0))
         self._opened = Instant(0)
@@ -376,7 +387,7 @@ class LinkMachine:
             effects += self.close(error.code, str(error))
         return effects
 
-    def send(self, payload: bytes) -> list[LinkEffect]:
+    def send(self, payload: bytes, kind: int = DATA) -> list[LinkEffect]:
         """Return the writes for one data frame.
 
         Raises:
@@ -390,7 +401,7 @@ class LinkMachine:
                 f"a frame of {size} bytes is above the limit of {self._limits.frame_bytes_max}",
                 remedy="send it in parts",
             )
-        header = frame_header(DATA, size)
+        header = frame_header(kind, size)
         if size > _COPIED_BYTES_MAX:
             return [WriteBytes(header), WriteBytes(payload)]
         return [WriteBytes(header + payload)]
@@ -439,12 +450,15 @@ class LinkMachine:
                 return self._keep_alive(now_ms)
 
     def keep_alive_with_data(self, now_ms: Instant) -> list[LinkEffect]:
-        """Return a keep-alive to send along with a data frame, if one is due soon."""
-        is_near = self._next_keepalive - now_ms <= self._limits.keepalive_ms // 2
-        # After a stall, `deadline_reached` must still find the keep-alive overdue.
-        return self._keep_alive(now_ms) if is_near and now_ms < self._next_keepalive else []
+        """Record a data frame, and return a keep-alive to send along with it, if one is due."""
+        if now_ms >= self._next_keepalive:
+            return []  # After a stall, `deadline_reached` must still find the keep-alive overdue.
+        self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
+        is_due = 2 * (now_ms - self._keepalive_sent) >= self._limits.keepalive_ms
+        return self._keep_alive(now_ms) if is_due else []
 
     def _keep_alive(self, now_ms: Instant) -> list[LinkEffect]:
+        self._keepalive_sent = now_ms
         self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
         their_ms, arrived = self._echo
         echo_delay_ms = now_ms - arrived if their_ms else 0
@@ -481,6 +495,8 @@ class LinkMachine:
             case (LinkState.OPEN, k) if k == KEEP_ALIVE:
                 self._on_keepalive(payload, now_ms)
                 return []
+            case (LinkState.OPEN, k) if k in (FROM_PARTNER, TO_PARTNER) and self._is_shared:
+                return [FrameArrived(payload, k)]
         raise RemoteProtocolError(
             peer=self._their_hello.node if self._their_hello else "peer",
             code="malformed",
@@ -504,10 +520,14 @@ class LinkMachine:
         keys = self._identity.check_proof(proof, self._side.other, dialer=dialer, listener=listener)
         self._state = LinkState.OPEN
         self._frames.payload_bytes_max = self._limits.frame_bytes_max
-        self._opened = now_ms
+        self._opened = self._keepalive_sent = now_ms
         self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
         version = min(theirs.protocol, self._hello.protocol)
-        return [LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, version, keys))]
+        # A peer of another zone must not speak for a gateway of this one, or reach ours.
+        seats = (self._hello.node, theirs.node, theirs.partner or "")
+        self._is_shared = self._hello.partner is not None and len({*map(zone_of, seats)}) == 1
+        partner = NodeId(theirs.partner) if self._is_shared and theirs.partner else None
+        return [LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, version, keys, partner))]
 
     def _hellos(self, theirs: Hello) -> tuple[Hello, Hello]:
         """Return the dialer's and the listener's hello."""

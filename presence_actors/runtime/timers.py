@@ -193,7 +193,11 @@ class Ticker:
 
     def _arm(self) -> None:
         due = [timer.deadline for timer in self._timers.values() if timer.deadline is not None]
-        self._alarm.set(self._schedule.next_tick(min(due, default=None)))
+        first = min(due, default=None)
+        if first is not None and first + 1 in due:
+            # The clocks round differently, so two machines may be 1 ms apart for one wall time.
+            first = Instant(first + 1)
+        self._alarm.set(self._schedule.next_tick(first))
 
     def _tick(self) -> None:
         reads, roles = self._schedule.start_tick(self._clock.now().instant)

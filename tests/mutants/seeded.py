@@ -283,6 +283,22 @@ MUTANTS: Final = (
         "tests/unit/core/shared/test_reliable_stream.py",
     ),
     Mutant(
+        "keep a late beat for the next slot",
+        _ATTACHED,
+        "return is_on_time and not beat.relays",
+        "return not beat.relays",
+        "tests/simulation/test_pulse.py",
+        "miss_their_slots",
+    ),
+    Mutant(
+        "let the load of a login wait for its slot",
+        "presence_actors/core/gateway/upstream/shard.py",
+        "self._is_hurried |= topic in self._watch",
+        "pass",
+        "tests/simulation/test_pulse.py",
+        "a_login",
+    ),
+    Mutant(
         "accept a segment after a gap",
         "presence_actors/core/shared/reliable_stream.py",
         "if not segment.bodies or segment.sequence > self.received + 1:",

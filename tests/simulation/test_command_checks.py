@@ -183,7 +183,7 @@ def test_a_webhook_with_a_lost_record_need_not_be_corrected(
 
 def test_webhooks_may_omit_permanently_unreachable_users() -> None:
     """The worker that last wrote their entries is dead, as is their gateway's incarnation."""
-    verdict = run_seed(37, Options(span_ms=90_000))
+    verdict = run_seed(37, Options(span_ms=90_000, pulse=False))
     assert verdict.violation is None, verdict.violation
 
 

@@ -36,13 +36,13 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
     w0 --hash and key--> w1
     ```
     """
-    verdict = run_seed(seed, Options())
-    assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"
+    verdict = run_seed(seed, Options(pulse=False))
+    assert verdict.violation is None, f"presence sim --no-pulse --seed {seed}: {verdict.violation}"
 
 
 @pytest.mark.usefixtures("_keys_left_out")
 @pytest.mark.parametrize("seed", range(3, 5))
 def test_invariants_hold_with_omitted_keys(seed: int) -> None:
     """A key may have arrived in a list. A replica that lacks a key requests it."""
-    verdict = run_seed(seed, Options())
-    assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"
+    verdict = run_seed(seed, Options(pulse=False))
+    assert verdict.violation is None, f"presence sim --no-pulse --seed {seed}: {verdict.violation}"

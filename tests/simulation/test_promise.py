@@ -282,8 +282,8 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 @pytest.mark.parametrize("seed", read_seeds(ROOT / "tests/simulation/promise_regressions.txt"))
 def test_the_judge_finds_no_breach(seed: int) -> None:
-    verdict = run_seed(seed, Options(PROMISE))
-    assert verdict.violation is None, f"presence sim --scenario promise --seed {seed}"
+    verdict = run_seed(seed, Options(PROMISE, pulse=False))
+    assert verdict.violation is None, f"presence sim --scenario promise --no-pulse --seed {seed}"
     assert {case.split(", ")[1] for case in verdict.looked} == {
         "native",
         "stock",

@@ -235,7 +235,7 @@ def test_an_app_server_changes_nothing_else_of_a_plan() -> None:
 def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
     """Apart from the moves, a seed with few shards draws the same plan with and without them."""
     for seed in range(40):
-        moving = draw_plan(seed, Options(disks=False))
+        moving = draw_plan(seed, Options(disks=False, pulse=False))
         if moving.shards > 2:
             continue
         still = draw_plan(seed, Options(scenario="still", nodes=moving.nodes))
@@ -331,5 +331,5 @@ def test_twins_write_at_different_gateways() -> None:
 @pytest.mark.slow
 def test_a_visit_too_short_to_be_announced_need_not_move_last_seen() -> None:
     """The last device of user4 sends `bye` 9 ms after it arrives."""
-    verdict = run_seed(932, Options(scenario="moves"))
+    verdict = run_seed(932, Options(scenario="moves", pulse=False))
     assert verdict.violation is None, verdict.violation

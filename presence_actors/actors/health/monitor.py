@@ -59,6 +59,10 @@ _PROBE_SECONDS: Final = 2.0
 #: A single failure may be a stall of the probing process.
 _FAILURES_MIN: Final = 2
 _ROUND_MS: Final = 2_000
+#: With links to more seats of its zone than the first number, a round reads the second number of
+#: their clocks. Otherwise these readings would be a third of a large zone's frames.
+_SEATS_READ_MAX: Final = 32
+_SEATS_PER_TURN: Final = 16
 _ENVIRONMENT_SECONDS: Final = 20.0
 _START_SECONDS: Final = 0.5
 _SUBJECT: Final = "clock"
@@ -112,6 +116,9 @@ class HealthMonitor:
         self.key_files: list[str] = []
         self.ray: RayContact | None = None
         self._peers: dict[NodeName, PeerClock] = {}
+        #: The incarnations that were linked in the last round, and where the next turn starts.
+        self._linked: set[str | None] = set()
+        self._turn = 0
         #: The counters at each of the latest rounds, oldest first.
         self._counted: deque[Mapping[str, int]] = deque([{}], maxlen=RECENT_MS // _ROUND_MS)
         self._environment: Environment | None = None
@@ -167,9 +174,25 @@ class HealthMonitor:
                 self._log_silence("Zone", zone.zone, is_silent=zone.silent)
         # The worker of a node has the same clock and machine as its gateway.
         if is_worker(self._name) or not self._config.nodes:
-            linked = [NodeName(link.name) for link in self._links() if link.open]
-            await asyncio.gather(*map(self._read_clock, linked))
+            linked = {NodeName(link.name): link.node for link in self._links() if link.open}
+            await asyncio.gather(*map(self._read_clock, self._take_turn(linked)))
             self._log_machines(directory, linked)
+
+    def _take_turn(self, linked: Mapping[NodeName, str | None]) -> list[NodeName]:
+        """Return the peers whose clocks to read. New peers and wrong clocks wait for no turn."""
+        before, self._linked = self._linked, set(linked.values())
+        own = [name for name in linked if zone_of(name) == zone_of(self._name)]
+        if len(own) <= _SEATS_READ_MAX:
+            return [*linked]
+        # The two seats of a node are neighbours, so that their questions share a frame.
+        own.sort(key=lambda name: name.partition("/")[2][1:])
+        self._turn = (self._turn + _SEATS_PER_TURN) % len(own)
+        resting = {*[*own[self._turn :], *own[: self._turn]][_SEATS_PER_TURN:]}
+        return [
+            name
+            for name, node in linked.items()
+            if name not in resting or node not in before or ("Clock", name) in self._logged
+        ]
 
     async def _run_rounds(self) -> None:
         while True:

@@ -131,7 +131,7 @@ class WorkerMachine:
         self._deadlines: dict[ShardId, Instant] = {}
         #: The replicas with changes that wait for room in a stream. They run on every tick.
         self._sending: dict[ShardId, None] = {}
-        self._streams = GatewayStreams(knobs)
+        self._streams = GatewayStreams(node, knobs)
         self._history = RowHistory(node)
         self._awaited = AwaitedClients()
         self._due: Instant | None = None
@@ -291,6 +291,8 @@ class WorkerMachine:
         layout = self._cluster.layout or layout_of(workers, replicas=self._replication)
         if layout.version or any(worker.name == mine and worker.is_late for worker in workers):
             self._first = False  # Other workers have already served without this one.
+        if self._streams.note_size(len(layout.hosts), now):
+            self._tick_by(now.instant)
         for shard in map(ShardId, range(self._shards)):
             if mine not in members_of(shard, layout):
                 self._drop(shard)
@@ -378,6 +380,7 @@ class WorkerMachine:
         now, disk = self._now, self._disk
         if disk is not None and not disk.has_started:
             self._start_replicas(now)
+        beats = self._streams.begin_tick(now)
         # The replicas take turns at going first, so that a large update starves no other shard.
         waiting, self._sending = [*self._sending], {}
         due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
@@ -389,6 +392,8 @@ class WorkerMachine:
             if replica.is_sending:
                 self._sending[shard] = None
         batch.take(self._streams.take_segments(now.instant))
+        for gateway, beat in () if self._unstarted else beats:
+            batch.take([Send(name_of(gateway), [self._beat_ack(None, beat)])])
         if self._zones.has_others and (peer := self._zones.take_turn(now.instant)):
             batch.take([Send(peer, list(self._zones.reports()))])
         if disk is not None:
@@ -483,7 +488,9 @@ class WorkerMachine:
         for shard in beat.shards:
             if stream is not None and stream.is_open:
                 stream.is_open = self._receive(shard, sender, beat, stream)
-        batch.take([Send(name_of(sender), [self._beat_ack(stream, beat)])])
+        can_wait = self._streams.defers_answer(sender, beat, self._now.instant)
+        if not can_wait or (stream is not None and not stream.is_open):
+            batch.take([Send(name_of(sender), [self._beat_ack(stream, beat)])])
 
     def _beat_ack(self, stream: Stream | None, beat: Beat | None = None) -> BeatAck:
         now = self._now

@@ -8,6 +8,9 @@ only the affected rows, not a growing backlog.
 An acknowledgement travels with the next segment in the other direction. It gets a segment of its
 own only if the peer waits for it, or after a fifth of the resend interval.
 
+With a pulse (`core.shared.pulse`), a stream is *held* outside its slot: it counts as full, and
+sends nothing. An urgent segment releases both ends, so large updates keep their pace.
+
 Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
 could drop all of them, while beats with another period keep the link looking healthy.
 """
@@ -43,15 +46,25 @@ class Stream:
         number: Chosen by the gateway. A greater number replaces the stream.
         resend_ms: How long to wait for an acknowledgement.
         is_local: Whether the peer is in this process, so that an acknowledgement can wait longer.
+        pulse_ms: The interval at which the owner calls `release`, or 0 if nothing is held.
     """
 
     def __init__(
-        self, peer: NodeId, number: int, *, resend_ms: int, is_local: bool = False
+        self,
+        peer: NodeId,
+        number: int,
+        *,
+        resend_ms: int,
+        is_local: bool = False,
+        pulse_ms: int = 0,
     ) -> None:
         self.peer = peer
         self.number = number
-        self._resend_ms = resend_ms
+        self._plain_resend_ms = resend_ms
+        self.set_pulse(pulse_ms)
         self._ack_ms = resend_ms // _ACK_DELAYS_PER_RESEND * (4 if is_local else 1)
+        #: Set outside the slot of a pulse.
+        self.is_held = False
         #: Cleared when the stream ends. It then neither sends nor acknowledges.
         self.is_open = True
         #: The sequence numbers of the newest segment sent, and of the newest received in order.
@@ -60,6 +73,8 @@ class Stream:
         self._bodies: list[Body] = []
         self._parts = 0
         self._is_urgent = False
+        #: The sequence number of the newest urgent segment.
+        self._sent_urgent = 0
         #: The rows and topics in all bodies that are queued or unacknowledged.
         self._items = 0
         #: (sequence number, bodies, parts) of each unacknowledged segment, and the sum of parts.
@@ -71,8 +86,19 @@ class Stream:
         #: When an acknowledgement must go out, or None if none is owed.
         self._ack_at: Instant | None = None
 
+    def set_pulse(self, pulse_ms: int) -> None:
+        """Change the pulse. Acknowledgements wait for their slot, so retransmissions come later."""
+        self.pulse_ms, self._resend_ms = pulse_ms, self._plain_resend_ms + pulse_ms // 2
+        self.release()
+
+    def release(self) -> None:
+        """Let the next tick send all that has waited."""
+        self.is_held = False
+
     def has_room(self, *, for_part: bool) -> bool:
         """Return whether a body may be queued. Parts of large updates have a smaller window."""
+        if self.is_held:
+            return False
         if for_part and self._parts_in_flight + self._parts >= PARTS_UNACKNOWLEDGED_MAX:
             return False
         if self._items >= ITEMS_UNACKNOWLEDGED_MAX:
@@ -91,7 +117,7 @@ class Stream:
         if not segment.bodies or segment.sequence > self.received + 1:
             return []
         if segment.urgent:
-            self._ack_at = now
+            self._ack_at, self.is_held = now, False
         elif self._ack_at is None:
             self._ack_at = Instant(now + self._ack_ms)
         if segment.sequence <= self.received:
@@ -103,7 +129,8 @@ class Stream:
         """Remove the segments up to `ack`, and return their bodies in order."""
         done: list[Body] = []
         while self._unacknowledged and self._unacknowledged[0][0] <= ack:
-            _, bodies, parts = self._unacknowledged.popleft()
+            sequence, bodies, parts = self._unacknowledged.popleft()
+            self.is_held &= sequence > self._sent_urgent
             done += bodies
             self._parts_in_flight -= parts
         if done:
@@ -113,13 +140,18 @@ class Stream:
         return done
 
     def deadline(self) -> Instant | None:
-        """Return when the next retransmission or acknowledgement is due."""
+        """Return when the next retransmission or acknowledgement is due. None while held."""
+        if self.is_held:
+            return None
         repeat, ack = self._repeat_at, self._ack_at
         return ack if repeat is None or (ack is not None and ack < repeat) else repeat
 
     def take_segments(self, now: Instant, *, repeats: bool = True) -> list[Segment]:
         """Return the segment of this tick and, if `repeats`, the retransmissions that are due."""
         segments: list[Segment] = []
+        if self.is_held:
+            return segments
+        self.is_held = self.pulse_ms > 0
         if repeats and self._repeat_at is not None and now >= self._repeat_at:
             # Up to half an interval early. Multiples of the golden ratio spread evenly.
             early = self._resend_ms * (self._repeated * 618 % 1_000) // 2_000
@@ -135,9 +167,10 @@ class Stream:
             self._parts_in_flight += self._parts
             self._repeat_at = self._repeat_at or Instant(now + self._resend_ms)
             urgent = self._is_urgent or 2 * len(self._unacknowledged) > SEGMENTS_UNACKNOWLEDGED_MAX
+            self._sent_urgent = self._sent if urgent else self._sent_urgent
             segments.append(self._segment(self._sent, self._bodies, urgent=urgent))
             self._bodies, self._parts, self._is_urgent = [], 0, False
-        elif self._ack_at is not None and now >= self._ack_at:
+        elif self._ack_at is not None and (self.pulse_ms or now >= self._ack_at):
             segments.append(self._segment(self._sent, [], urgent=False))
         return segments
 

@@ -17,7 +17,7 @@ class Silence:
     """
 
     def __init__(self, *, linger_ms: int) -> None:
-        self._linger_ms = linger_ms
+        self.linger_ms = linger_ms
         #: When the silence ends. None while a server is silent, and once it has ended.
         self.ends_at: Instant | None = None
         #: The oldest last contact since the silence began, or None if there is no silence.
@@ -38,6 +38,6 @@ class Silence:
             self.names = list(dict.fromkeys(name for name, _ in silent))
             self.since, self.ends_at = min(oldest, self.since or oldest), None
         elif self.since is not None:
-            self.ends_at = self.ends_at or Instant(now + self._linger_ms)
+            self.ends_at = self.ends_at or Instant(now + self.linger_ms)
             if may_end and now >= self.ends_at:
                 self.since, self.names, self.ends_at = None, [], None

@@ -45,6 +45,9 @@ _NODES: Final = typer.Option(
 _DISKS: Final = typer.Option(
     "--disks/--no-disks", help="Give workers disks that outlive them. Default: by seed."
 )
+_PULSE: Final = typer.Option(
+    "--pulse/--no-pulse", help="Force the pulse of large zones on. Default: by seed."
+)
 _SPAN: Final = typer.Option(
     "--for", help="Virtual time of each run; at least 90s. Default: 5m, or 90s for `permissions`."
 )
@@ -90,6 +93,7 @@ def sim(  # noqa: PLR0913  # each is an option
     people: Annotated[int | None, typer.Option(min=1, help="Keep only this many devices.")] = None,
     nodes: Annotated[bool | None, _NODES] = None,
     disks: Annotated[bool | None, _DISKS] = None,
+    pulse: Annotated[bool | None, _PULSE] = None,
     gateways: Annotated[int | None, _GATEWAYS] = None,
     hosts: Annotated[
         int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
@@ -121,6 +125,7 @@ def sim(  # noqa: PLR0913  # each is an option
         app=app,
         nodes=nodes,
         disks=disks,
+        pulse=pulse,
     )
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
     # Validate before running anything: some seeds draw a cluster that the options do not fit.
@@ -353,6 +358,8 @@ def replay_command(seed: int, options: Options) -> str:
         parts.append("--app" if options.app else "--no-app")
     if options.disks is not None:
         parts.append("--disks" if options.disks else "--no-disks")
+    if options.pulse is not None:
+        parts.append("--pulse" if options.pulse else "--no-pulse")
     return " ".join(parts)
 
 

@@ -367,6 +367,8 @@ class Options(msgspec.Struct, frozen=True):
     nodes: bool | None = None
     #: Whether workers have disks; None lets the scenario and the seed decide.
     disks: bool | None = None
+    #: Whether a pulse is forced on; None lets the scenario and the seed decide.
+    pulse: bool | None = None
 
 
 _AS_DRAWN: Final = Options()
@@ -386,6 +388,16 @@ def _has_disks(seed: int, options: Options) -> bool:
     return is_drawn or SCENARIOS[options.scenario] == _RESTARTS
 
 
+def _with_pulse(plan: RunPlan, options: Options) -> RunPlan:
+    """Force a pulse on in four of eight seeds, mostly the longest. Nothing else changes."""
+    is_drawn = plan.seed // 4 % 2 == 1 and options.scenario != _STILL
+    if not (is_drawn if options.pulse is None else options.pulse):
+        return plan
+    per_beat = Random(f"{plan.seed}/pulse").choice([1, 1, 1, 1, 2, 4])
+    knobs = msgspec.structs.replace(plan.knobs, pulse_ms=-(-plan.knobs.gateway_beat_ms // per_beat))
+    return msgspec.structs.replace(plan, knobs=knobs)
+
+
 def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     """Return the plan of a seed.
 
@@ -394,7 +406,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     """
     kinds, is_of_permissions = _kinds(options), options.scenario == PERMISSIONS
     if options.scenario == PROMISE:
-        return _promise(seed, options)
+        return _with_pulse(_promise(seed, options), options)
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = with_room_to_move(plan) if options.scenario == CHANGES else plan
@@ -425,14 +437,14 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
         plan = _with_hosts(plan, options.hosts)
     if options.topology is not None:
         cut_pairs(options.topology, plan.hosts, Random(0))
-    return plan
+    return _with_pulse(plan, options)
 
 
 def _promise(seed: int, options: Options) -> RunPlan:
     kept = Options(
         PROMISE, faults=options.faults, people=options.people, nodes=options.nodes or None
     )
-    if options != kept:
+    if msgspec.structs.replace(options, pulse=None) != kept:
         raise UsageError(
             f"scenario {PROMISE!r} draws its own cluster, partitions and length",
             remedy="narrow it only with --faults and --people",

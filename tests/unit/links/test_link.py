@@ -444,7 +444,7 @@ def test_s_fed_dos_an_announced_frame_above_the_limit_ends_the_link() -> None:
     assert "100001" in closing(effects).reason
 
 
-@pytest.mark.parametrize("kind", [0, 6, 255])
+@pytest.mark.parametrize("kind", [0, 6, 7, 8, 255])
 def test_an_unknown_kind_of_frame_ends_the_link(kind: int) -> None:
     """The stream is unreadable after such a frame."""
     _, other = open_pair()
@@ -476,6 +476,13 @@ def test_a_keep_alive_that_is_due_soon_goes_out_with_data() -> None:
     assert one.keep_alive_with_data(Instant(START + 299)) == []
     assert written(one.keep_alive_with_data(Instant(START + 500)))[4] == KEEP_ALIVE
     assert one.deadline() == START + 1_100
+
+
+def test_no_keep_alive_goes_alone_soon_after_data() -> None:
+    one, _ = open_pair()
+    assert one.keep_alive_with_data(Instant(START + 200)) == []
+    assert one.deadline_reached(Instant(START + 799)) == []
+    assert written(one.deadline_reached(Instant(START + 800)))[4] == KEEP_ALIVE
 
 
 def test_keep_alives_measure_the_round_trip() -> None:
@@ -602,7 +609,7 @@ def test_arbitrary_bytes_never_raise(chunks: list[bytes], opened: bool) -> None:
     assert sum(isinstance(effect, LinkClosed) for effect in effects) <= 1
 
 
-@given(kind=st.integers(1, 5), payload=st.binary(max_size=100), state=st.integers(0, 2))
+@given(kind=st.integers(1, 7), payload=st.binary(max_size=100), state=st.integers(0, 2))
 def test_well_framed_garbage_never_raises(kind: int, payload: bytes, state: int) -> None:
     """Any kind with any payload in any state is accepted or refused."""
     machine = listener()

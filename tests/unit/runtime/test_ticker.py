@@ -131,6 +131,14 @@ def test_a_tick_wakes_only_the_machines_that_are_due(process: Process) -> None:
     assert process.ticks == [(START, "worker"), (START + 500, "gateway")]
 
 
+def test_deadlines_that_differ_by_rounding_share_a_tick(process: Process) -> None:
+    process.gateway.due, process.worker.due = START + 500, START + 501
+    process.gateway.host.start()
+    process.worker.host.start()
+    process.loop.passes(1_000)
+    assert process.ticks == [(START + 501, "gateway"), (START + 501, "worker")]
+
+
 def test_work_that_is_left_after_a_tick_gets_the_next_tick(process: Process) -> None:
     process.gateway.host.post(["worker", "gateway", "worker"])
     process.loop.passes(1_000)

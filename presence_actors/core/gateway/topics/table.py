@@ -249,6 +249,7 @@ class TopicTable:
         """Return `want`, and keep the topic until `unpin`."""
         view = self.want(topic)
         view.pins += 1
+        self._upstreams.by_shard[view.shard].queue.hurry(topic)  # A session's entries wait for it.
         return view
 
     def unpin(self, topic: Topic) -> None:

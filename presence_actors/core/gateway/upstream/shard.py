@@ -201,6 +201,8 @@ class ShardQueue:
         self._wants_vectors = False
         self._watch: dict[Topic, None] = {}
         self._unwatch: dict[Topic, None] = {}
+        #: Whether a topic in `_watch` must load without waiting for slots.
+        self._is_hurried = False
         #: Requests that wait for the acknowledgement of all writes queued so far.
         self._requests: list[RequestId] = []
         #: The unacknowledged bodies in order, each with the requests that wait for it.
@@ -247,6 +249,10 @@ class ShardQueue:
         self._watch[topic] = None
         self._queued[self._shard] = None
 
+    def hurry(self, topic: Topic) -> None:
+        """Have a queued request to watch a topic sent and answered at once, despite a pulse."""
+        self._is_hurried |= topic in self._watch
+
     def unwatch(self, topic: Topic) -> None:
         """Queue a request to stop watching a topic."""
         self._watch.pop(topic, None)
@@ -263,8 +269,10 @@ class ShardQueue:
     def send(self, stream: Stream, *, holds_intents: bool) -> bool:
         """Put the next operations into the stream if it has room. Return whether any are left.
 
-        With `holds_intents`, nothing is sent while an intent is queued.
+        With `holds_intents`, nothing is sent while an intent is queued. Writes wait for no slot.
         """
+        if stream.is_held and (self._is_hurried or self._has_writes):
+            stream.release()
         if not stream.has_room(for_part=self._has_more) or (holds_intents and self._durable):
             return True
         body = self._take_part()
@@ -275,8 +283,14 @@ class ShardQueue:
         if self._requests and not self._rows and self._unannounced is None:
             requests, self._requests = self._requests, requests
         self._sent.append((body, requests))
-        stream.queue(body, is_part=self._has_more, urgent=bool(requests))
+        is_urgent = bool(requests or (self._is_hurried and stream.pulse_ms))
+        stream.queue(body, is_part=self._has_more, urgent=is_urgent)
+        self._is_hurried = False
         return self._has_more
+
+    @property
+    def _has_writes(self) -> bool:
+        return bool(self._rows or self._durable or self._requests or any(self._forwarded))
 
     def _take_part(self) -> Operations:
         """Return the next operations, within the limits on rows and topics."""

@@ -4,6 +4,8 @@ Beats go to every worker, attached or not, so that live candidates are known in 
 leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
 a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
 
+With a pulse, a beat waits for its worker's slot, unless the worker is silent or is to relay rules.
+
 After a failure, the gateway ends the stream and attaches all its shards again. Shards whose replica
 still serves move in waves instead, and the stream goes on for the others. It may then carry changes
 and acknowledgements of an earlier attachment, which the gateway ignores.
@@ -16,8 +18,10 @@ last, and the gateway changes over as soon as another one is synced.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
+
+import msgspec
 
 from crdt import VersionVector
 from presence_actors.core.events import ClusterChanged
@@ -37,6 +41,7 @@ from presence_actors.core.instants import JITTER_MS, Instant, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
+from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.silence import Silence
 from presence_actors.core.views import AttachmentView, ZoneView
@@ -48,6 +53,8 @@ __all__ = ["Upstreams"]
 _CHECKS_PER_BEAT: Final = 4
 #: Planned moves come at the same interval. One wave has this fraction of all shards, or one shard.
 _WAVES: Final = 16
+
+_Relays = dict[ShardId, tuple[VersionVector, int]]
 
 
 class _WorkerState:
@@ -93,6 +100,9 @@ class Upstreams:
         self._own_worker = own_worker
         self._host = host
         self._replicas = replicas
+        #: The settings as configured. Those of the context allow for the pulse.
+        self._configured = context.knobs
+        self._pulse = Pulse(context.node, context.knobs)
         self.clock = ClusterClock(context)
         #: The clients that this gateway has turned away, and those that any gateway has.
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
@@ -211,8 +221,20 @@ class Upstreams:
         for upstream in self.by_shard:
             for name in upstream.candidates:
                 self._workers[name].upstreams.append(upstream)
+        if self._pulse.note_size(len(layout.hosts), now):
+            self._follow_pulse()
         self.next_beat = now.instant
         self._await_preferred_until = self._context.after(self._context.knobs.peer_silence_ms)
+
+    def _follow_pulse(self) -> None:
+        """Lengthen the waits that span slots: a load takes two, and a change takes one."""
+        knobs, pulse = self._configured, self._pulse
+        wait_ms = knobs.snapshot_wait_ms + 2 * pulse.ms
+        self._context.knobs = msgspec.structs.replace(knobs, snapshot_wait_ms=wait_ms)
+        self.silence.linger_ms = knobs.peer_silence_ms + pulse.ms
+        for name, state in self._workers.items():
+            if state.stream is not None:
+                state.stream.set_pulse(pulse.ms_with(name))
 
     def _rank_workers(self, event: ClusterChanged) -> dict[NodeName, int]:
         """Rank the workers; lower is better. Each gateway starts at a different worker."""
@@ -300,8 +322,8 @@ class Upstreams:
     # Ticks.
 
     def deadline(self) -> Instant:
-        """Return when the next beat, retransmission or acknowledgement is due."""
-        earliest = self.next_beat
+        """Return when the next beat, slot, retransmission or acknowledgement is due."""
+        earliest = min(self.next_beat, self._pulse.deadline or self.next_beat)
         for state in self._workers.values():
             earliest = min(earliest, (state.stream and state.stream.deadline()) or earliest)
         return earliest
@@ -324,15 +346,20 @@ class Upstreams:
             if recheck
             else now.next_multiple(beat_ms, after_ms=JITTER_MS)
         )
-        return {name: [self._beat(name, state)] for name, state in self._workers.items()}
+        beats: dict[NodeName, list[PeerMessage]] = {}
+        for name, state in self._workers.items():
+            relays = self._relay_requests(state)
+            if relays or not self._pulse.ms_with(name) or self._is_silent(name):
+                beats[name] = [self._beat(name, state, relays)]
+        return beats
 
-    def _beat(self, name: NodeName, state: _WorkerState) -> Beat:
+    def _beat(self, name: NodeName, state: _WorkerState, relays: _Relays) -> Beat:
         now = self._context.now
         return Beat(
             0 if state.stream is None else state.stream.number,
             [one.shard for one in state.upstreams if one.worker == name and one.attached],
             now.instant,
-            self._relay_requests(state),
+            relays,
             self._turned_away.left_ms(now.instant),
         )
 
@@ -357,10 +384,10 @@ class Upstreams:
                     self._leave(name)
         return len(planned) > room
 
-    def _relay_requests(self, state: _WorkerState) -> dict[ShardId, tuple[VersionVector, int]]:
+    def _relay_requests(self, state: _WorkerState) -> _Relays:
         now, knobs = self._context.now, self._context.knobs
         oldest = now.instant - knobs.unreachable_after_ms - 2 * knobs.gossip_idle_ms
-        requests: dict[ShardId, tuple[VersionVector, int]] = {}
+        requests: _Relays = {}
         for one in state.upstreams:
             is_new = one.worker is not None and self._workers[one.worker].since > oldest
             if state.node is None or not (is_new or one.health.reach.origins):
@@ -439,18 +466,26 @@ class Upstreams:
                 self._streams,
                 resend_ms=self._context.knobs.resend_ms,
                 is_local=upstream.worker == self._own_worker,
+                pulse_ms=self._pulse.ms_with(upstream.worker),
             )
-        state.stream.queue(attach, is_part=attach.more)
+        state.stream.release()
+        state.stream.queue(attach, is_part=attach.more, urgent=state.stream.pulse_ms > 0)
 
-    def take_segments(self) -> Iterator[tuple[NodeName, list[Segment]]]:
-        """Yield the segments of this tick for each worker."""
+    def take_segments(self) -> Iterator[tuple[NodeName, Sequence[PeerMessage]]]:
+        """Yield the segments of this tick for each worker, and the beats whose slot has come."""
+        now, pulse = self._context.now, self._pulse
+        for name in filter(pulse.serves, self._workers) if pulse.advance(now) else ():
+            state = self._workers[name]
+            if state.stream is not None:
+                state.stream.release()
+            if pulse.ms_with(name) and pulse.serves(name, with_beat=True):
+                yield name, [self._beat(name, state, {})]
         if self._queued:
             waiting = [shard for shard in self._queued if self._send(self.by_shard[shard])]
             self._queued.clear()
             # The upstreams take turns at going first, so that a large update starves no other.
             for shard in (*waiting[1:], *waiting[:1]):
                 self._queued[shard] = None
-        now = self._context.now
         for name, state in self._workers.items():
             if state.stream is not None and (segments := state.stream.take_segments(now.instant)):
                 yield name, segments
@@ -521,7 +556,8 @@ class Upstreams:
         health = upstream.health
         if health.is_current and state.last_message_at is not None:
             health.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
-            health.news_at = Instant(state.last_message_at - state.lag_ms)
+            # A message outside the slot leaves older changes behind.
+            health.news_at = Instant(state.last_message_at - state.lag_ms - self._pulse.ms)
         upstream.detach(now)
         self._is_unsettled = True
 

@@ -34,6 +34,7 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
+    Beat,
     Changed,
     ErasureReport,
     GatewayReport,
@@ -43,6 +44,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.store import Interest
+from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
 from presence_actors.core.values import FOR_ALL
 
@@ -51,6 +53,8 @@ __all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
 
 _Outboxes = tuple[Outbox, Outbox]
 NO_VECTORS: Final = (VersionVector(), VersionVector())
+#: A beat is recent for this many of its intervals.
+_RECENT_BEATS: Final = 1.25
 
 
 class AttachedGateway:
@@ -190,9 +194,11 @@ class AttachedGateway:
         return taken
 
     def gather_reach(self, reach: Reach) -> None:
-        """Buffer a change in which origins and holders are reachable."""
+        """Buffer a change in which origins and holders are reachable. Marks wait for no slot."""
         self._reach = reach
         self.is_dirty = True
+        if self.stream is not None:
+            self.stream.release()
 
     def gather_erasure(self, report: ErasureReport) -> None:
         """Buffer the answer to a marker."""
@@ -455,10 +461,17 @@ class GatewayStreams:
     """Keeps the newest stream of each gateway, even if it has ended.
 
     Otherwise a retransmission could open an ended stream again, with its numbers starting over.
+
+    With a pulse, the answer to a beat waits for its slot. If beats arrive at about that time, one
+    may just make its slot and the next just miss it. So a slot answers any recent beat, even for
+    the second time, and a later beat is answered at once. Otherwise the worker would seem silent.
     """
 
-    def __init__(self, knobs: Knobs) -> None:
+    def __init__(self, node: NodeId, knobs: Knobs) -> None:
         self._knobs = knobs
+        self._pulse = Pulse(node, knobs)
+        #: {gateway: (`sent` of its recent beat, when that arrived)}.
+        self._beats: dict[NodeId, tuple[Instant, Instant]] = {}
         #: {gateway: (its newest stream, when its last message arrived)}.
         self._streams: dict[NodeId, tuple[Stream, Instant]] = {}
 
@@ -472,9 +485,44 @@ class GatewayStreams:
         elif number > stream.number:
             stream.is_open = False
         if stream is None or number > stream.number:
-            stream = Stream(gateway, number, resend_ms=self._knobs.resend_ms)
+            pulse_ms = self._pulse.ms_with(gateway)
+            stream = Stream(gateway, number, resend_ms=self._knobs.resend_ms, pulse_ms=pulse_ms)
         self._streams[gateway] = stream, now
         return stream
+
+    def note_size(self, workers: int, now: Now) -> bool:
+        """Set the size of the zone, and return whether that changes the slots."""
+        if has_changed := self._pulse.note_size(workers, now):
+            for gateway, (stream, _) in self._streams.items():
+                stream.set_pulse(self._pulse.ms_with(gateway))
+        return has_changed
+
+    def defers_answer(self, gateway: NodeId, beat: Beat, now: Instant) -> bool:
+        """Keep a beat for the gateway's next slot, and return whether its answer can wait."""
+        if not self._pulse.ms_with(gateway):
+            return False
+        is_on_time = gateway in self._beats
+        self._beats[gateway] = beat.sent, now
+        return is_on_time and not beat.relays
+
+    def begin_tick(self, now: Now) -> list[tuple[NodeId, Beat]]:
+        """Release the streams whose slot has come, and return the beats to answer in it.
+
+        A beat's time is advanced by its wait, which so does not count as part of the round trip.
+        """
+        pulse, beats = self._pulse, list[tuple[NodeId, Beat]]()
+        if not pulse.advance(now):
+            return beats
+        for gateway in filter(pulse.serves, self._streams):
+            self._streams[gateway][0].release()
+        for gateway in [one for one in self._beats if pulse.serves(one, with_beat=True)]:
+            sent, arrived = self._beats[gateway]
+            waited_ms = now.instant - arrived
+            if waited_ms < _RECENT_BEATS * self._knobs.gateway_beat_ms:
+                beats.append((gateway, Beat(0, [], Instant(sent + waited_ms))))
+            else:
+                del self._beats[gateway]
+        return beats
 
     def _forget_others(self, gateway: NodeId, now: Instant) -> None:
         """Drop the streams of a gateway's other incarnations that have long been silent."""
@@ -484,13 +532,13 @@ class GatewayStreams:
                 del self._streams[other]
 
     def deadline(self, now: Instant) -> Instant | None:
-        """Return when the next retransmission or acknowledgement is due."""
+        """Return when the next slot, retransmission or acknowledgement is due."""
         due = (
             stream.deadline()
             for stream, contact in self._streams.values()
             if stream.is_open and now - contact < self._knobs.gateway_lease_ms
         )
-        return min((at for at in due if at is not None), default=None)
+        return min((at for at in (*due, self._pulse.deadline) if at is not None), default=None)
 
     def take_segments(self, now: Instant) -> list[Send]:
         """Return the segments that are due. Nothing is retransmitted to a silent gateway."""

@@ -82,6 +82,21 @@ def test_a_clock_is_logged_once_when_it_is_off_and_once_when_it_is_back(seats, p
     assert seats.round() == [f"ClockBack peer={peer} offset_ms=-2000"]
 
 
+def test_a_large_zone_reads_its_clocks_in_turn_and_a_wrong_one_in_each_round(
+    caplog, monkeypatch
+) -> None:
+    for index in range(3, 49):
+        monkeypatch.setitem(MACHINES, f"a/w{index}", "m1")
+    seats = Seats(caplog)
+    assert seats.round() == []
+    assert len(seats.monitor.signals().peers) == 49
+    for name, clock in seats.clocks.items():
+        clock.ms += 0 if name == "a/w0" else 3_000
+    assert [len(seats.round()) for _ in range(4)] == [17, 16, 16, 0]
+    seats.clocks["a/w0"].ms += 3_000
+    assert len(seats.round()) == 49
+
+
 def test_a_machine_is_silent_while_none_of_its_seats_is_linked(seats) -> None:
     seats.cut = {"a/w1", "b/w0"}
     assert seats.round() == []

@@ -8,7 +8,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Changed
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.core.shared.reliable_stream import Stream
-from tests.unit.core.builders import G0, G1, NOTHING, SHARD, incarnation
+from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W0, incarnation
 
 KNOBS = Knobs()
 CHANGED = Changed(SHARD, (NOTHING, NOTHING))
@@ -29,7 +29,7 @@ def receivers(streams: GatewayStreams, now: int) -> list[str]:
 
 
 def test_a_greater_number_replaces_the_stream_and_a_smaller_one_is_ignored() -> None:
-    streams = GatewayStreams(KNOBS)
+    streams = GatewayStreams(W0, KNOBS)
     old = sending(streams, G0, 2)
     assert streams.note_message(G0, 1, START) is None
     assert streams.note_message(G0, 2, START) is old
@@ -41,7 +41,7 @@ def test_a_greater_number_replaces_the_stream_and_a_smaller_one_is_ignored() -> 
 
 def test_an_ended_stream_stays_ended_and_sends_nothing() -> None:
     """Otherwise a retransmission would open it again, with its numbers starting over."""
-    streams = GatewayStreams(KNOBS)
+    streams = GatewayStreams(W0, KNOBS)
     stream = sending(streams, G0)
     assert receivers(streams, 0) == [name_of(G0)]
     stream.is_open = False
@@ -51,7 +51,7 @@ def test_an_ended_stream_stays_ended_and_sends_nothing() -> None:
 
 
 def test_unacknowledged_segments_are_resent_only_while_the_gateway_beats() -> None:
-    streams, silent = GatewayStreams(KNOBS), Instant(KNOBS.gateway_lease_ms)
+    streams, silent = GatewayStreams(W0, KNOBS), Instant(KNOBS.gateway_lease_ms)
     sending(streams, G0)
     assert receivers(streams, 0) == [name_of(G0)]
     assert streams.deadline(START) == KNOBS.resend_ms
@@ -63,7 +63,7 @@ def test_unacknowledged_segments_are_resent_only_while_the_gateway_beats() -> No
 
 def test_a_new_incarnation_drops_only_long_silent_streams_of_the_same_name() -> None:
     """An old incarnation may still run, and then keeps a stream of its own."""
-    streams = GatewayStreams(KNOBS)
+    streams = GatewayStreams(W0, KNOBS)
     old, other = sending(streams, G0, 5), sending(streams, G1)
     recent = sending(streams, incarnation("a/g0", 2), now=KNOBS.outlasts_ms)
     assert old.is_open
