@@ -351,6 +351,8 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: have not ended.
     beaten: Rows = NO_ROWS
     more: bool = False
+    #: Whether the gateway has never had a synced replica of the shard. It needs no settled intent.
+    is_first: bool = False
 
 
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -431,6 +433,9 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     erasures: list[ErasureReport] = []
     #: `Attach.number` in the first changes of an attachment. Always 0 from an earlier release.
     opens: _Number = 0
+    #: If set, the intents stamped before this time have reached all holders and a disk. Sent with
+    #: the intents of a first attachment, and in answer to `wants_vectors`.
+    settled_before: _Wall = WallMs(0)
 
 
 Body = Attach | Operations | Changed

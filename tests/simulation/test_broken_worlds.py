@@ -18,8 +18,8 @@ from presence_actors.core.effects import JoinHappened
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway.sessions import intents
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
+from presence_actors.core.gateway.topics.invisible import InvisibleUsers
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
-from presence_actors.core.gateway.topics.table import InvisibleUsers
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PRESENCE, Reach

@@ -340,7 +340,8 @@ class GatewayMachine:
 
     def _note_reports(self, upstream: Upstream, changed: Changed) -> None:
         """Take the rare news that needs the timers: reach, erasures, and records for all."""
-        if not (changed.reach or changed.erasures or (changed.durable and _concern_all(changed))):
+        is_rare = changed.reach or changed.erasures or changed.settled_before
+        if not (is_rare or (changed.durable and _concern_all(changed))):
             return
         self._gateway.agenda.wake()
         self._commands.forgetting.note_reports(upstream.shard, changed.erasures)

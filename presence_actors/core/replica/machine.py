@@ -292,6 +292,7 @@ class ReplicaMachine:
         if attachment.whole:
             self._writer.end_unannounced(attachment)
         self._attached.catch_up(attachment, self._context)
+        self._writer.owes_old_intents |= message.is_first
         return True
 
     def _has_moved_on(self, message: Attach) -> bool:
@@ -316,6 +317,8 @@ class ReplicaMachine:
             self._write_rules(attachment, body.durable)
         self._writer.write(PRESENCE, body.end_requests)
         self._attached.follow(attachment, body, self._context)
+        if body.wants_vectors:
+            self._writer.confirm_intents(attachment)
         if body.whole:
             attachment.whole = True
             self._writer.end_unannounced(attachment)
@@ -368,6 +371,8 @@ class ReplicaMachine:
             notify_at or self._next_cleanup,
             self.erasure.deadline() or self._next_cleanup,
         )
+        if self._writer.owes_old_intents and self._context.reach.ready:
+            self._writer.send_old_intents()
         if self._attached.send_changes(self._context):
             self._due = now.instant
         effects, self._context.effects = self._context.effects, []

@@ -19,7 +19,8 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from crdt import REMOVED, Key, Row
+from crdt import REMOVED, Key, Row, Stamp
+from crdt.hlc import stamp_wall
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import attachment_of, is_same_resume
 from presence_actors.core.ids import NodeId, is_newer, zone_of
@@ -30,6 +31,7 @@ from presence_actors.core.replica.gateways.attachments import AttachedGateway, A
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.records.durable import DurableRecords
+from presence_actors.core.replica.records.user_records import unsettled_intents
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.store import Interest, MergeResult
 from presence_actors.core.shared.end_requests import end_request_of
@@ -75,6 +77,10 @@ class Writer:
         self.drops = 0
         #: {key: reason} for unannounced entries, to be ended once our clock is usable.
         self.deferred_ends: dict[Key, LeaveReason] = {}
+        #: Set by a first attachment. Cleared by `send_old_intents`.
+        self.owes_old_intents = False
+        #: What `confirm_intents` last confirmed.
+        self._settled_before = WallMs(0)
 
     # The loop.
 
@@ -99,10 +105,7 @@ class Writer:
             rows = [row for row in rows if row.key not in void]
         if self._records.notifications is not None and is_ready:
             self._records.notifications.note(which, rows, now)
-        for row in rows:
-            for_all = which == DURABLE and row.holder == FOR_ALL
-            for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
-                watcher.gather(which, row)
+        self._gather(which, rows)
         if which == PRESENCE:
             self._check_holders(result.rows)
         else:
@@ -232,12 +235,51 @@ class Writer:
             if key not in holder.keys:
                 self.end([row], reason)
 
+    # Settled intents, which gateways need not keep (`core.gateway.topics.invisible`).
+
+    def confirm_intents(self, attachment: AttachedGateway) -> None:
+        """Tell a gateway that intents settle, if they reach all servers and our disk."""
+        context, saved = self._context, self._gossip.saved
+        is_heard = context.reach.ready and not context.reach.silences()
+        is_saved = saved is not None and self._store.is_current(saved)
+        if is_heard and is_saved and self._gossip.all_have_records(context.now):
+            attachment.settled_before = self._settled_before = self._tombstones_since()
+
+    def send_old_intents(self) -> None:
+        """Send first attachments the old intents that they may need. The replica must be synced.
+
+        In a silence, only those count as settled that did before it. Without a disk none does,
+        because the gateways' copies are what restores them.
+        """
+        self.owes_old_intents = False
+        before = self._settled_before
+        if self._gossip.saved is not None and not self._context.reach.silences():
+            before = self._tombstones_since()
+        intents = unsettled_intents(self._store.maps, before, self._context.now.wall)
+        for attachment in [one for one in self._attached if one.intents_after]:
+            for row in intents:
+                if row.stamp <= attachment.intents_after:
+                    attachment.gather(DURABLE, row)
+            attachment.intents_after, attachment.settled_before = Stamp(0), before
+
+    def _tombstones_since(self) -> WallMs:
+        return WallMs(stamp_wall(self._context.knobs.horizon.drop_before(self._context.now.wall)))
+
     # Details of publishing.
 
     def interest(self) -> Interest | None:
         """Return which changes of a large delta concern gateways. Webhooks need all of them."""
         notifies = self._records.notifications is not None and self._context.is_ready
         return None if notifies else self._attached.interest(self._store.presence.columns.hasher)
+
+    def _gather(self, which: int, rows: Iterable[Row]) -> None:
+        for row in rows:
+            if which == DURABLE and row.holder == FOR_ALL:
+                for gateway in self._attached:
+                    gateway.gather_for_all(row)
+            else:
+                for watcher in self._attached.watchers_of(row.key[0]):
+                    watcher.gather(which, row)
 
     def publish_gone(self, rows: Sequence[Row]) -> None:
         """Send watchers the live rows that were dropped without a tombstone."""

@@ -242,6 +242,7 @@ class RoomView(TopicView):
         "_removed",
         "has_overdue",
         "name",
+        "note_entry",
         "published",
         "reach_changed",
         "resumed",
@@ -258,6 +259,8 @@ class RoomView(TopicView):
         self._invisible = invisible
         #: Says whether a new entry has to wait, because its user may be invisible.
         self.withholds: Callable[[Row], bool] = lambda _: False
+        #: Is told of each key that gets or loses a row, and whether that entry is live now.
+        self.note_entry: Callable[[Key, bool], None] = lambda _key, _is_live: None
         self._outlasts_ms = outlasts_ms
         #: Keys that changed since the last diff.
         self._dirty: dict[Key, None] = {}
@@ -309,9 +312,15 @@ class RoomView(TopicView):
         self.subscribers.drop(connection)
         self.resumed.drop(connection)
 
+    def close(self) -> None:
+        """Report all entries as gone, before the view is dropped."""
+        for key in self.rows[PRESENCE]:
+            self.note_entry(key, False)  # noqa: FBT003
+
     def _note_merged(self, which: int, row: Row) -> None:
         self._dirty[row.key] = None
         if which == PRESENCE:
+            self.note_entry(row.key, row.status > 0)
             if self._by_stamp is not None and not self._by_stamp.add(row):
                 self._by_stamp = None
             self._removed.pop(row.key, None)
@@ -333,6 +342,7 @@ class RoomView(TopicView):
 
     def _forget(self, key: Key, which: int = PRESENCE) -> None:
         del self.rows[which][key]
+        self.note_entry(key, False)  # noqa: FBT003
         self._removed.pop(key, None)
         self._dirty[key] = None
 
@@ -462,11 +472,9 @@ class RoomView(TopicView):
         diff = Diff(topic=self.name, updates=updates, leaves=leaves, resumed=True)
         return diff, after_changes(theirs, ours, oldest)
 
-    def mark_users(self, users: Collection[str]) -> bool:
-        """Mark the entries of these users as changed, and return whether there are any."""
-        keys = [key for key, row in self.rows[PRESENCE].items() if key[1] in users and row.live]
-        self._dirty.update(dict.fromkeys(keys))
-        return bool(keys)
+    def mark(self, key: Key) -> None:
+        """Mark an entry as changed, because its user has become visible or invisible."""
+        self._dirty[key] = None
 
     def invisible_leaves(self) -> list[Leave]:
         """Return leaves for the live entries of invisible users, sorted by ref.

@@ -27,7 +27,15 @@ from presence_actors.core.gateway.topics.views import (
 )
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, Namespace, Topic, UserId, user_topic
+from presence_actors.core.ids import (
+    ConnectionId,
+    Namespace,
+    NodeId,
+    ShardId,
+    Topic,
+    UserId,
+    user_topic,
+)
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -114,6 +122,8 @@ class TopicReporter:
         self._context = context
         self._upstreams = upstreams
         self._intent_expiry = intent_expiry
+        #: Per shard, the latest `Changed.settled_before`.
+        self.settled: dict[ShardId, WallMs] = {}
 
     def status(
         self, view: UserView, hidden: Hidden = NO_BLOCKS.hidden, *, on_rule: OnRule | None = None
@@ -166,11 +176,20 @@ class TopicReporter:
         )
 
     def withholds(self, upstream: Upstream, row: Row) -> bool:
-        """Return whether an entry's holder is silent, and its user's intent was never loaded."""
-        if self._unreachable_since(upstream, row) is None:
+        """Return whether an entry's holder is silent, and this gateway may lack its user's intent.
+
+        It lacks all if the user's shard was never synced. It may lack the settled ones, which were
+        settled only for that shard: an entry here may have been silent for even longer.
+        """
+        if (since := self._unreachable_since(upstream, row)) is None:
             return False
         topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
-        return not self._upstreams.of(topic).health.was_synced
+        theirs, reach = self._upstreams.of(topic), upstream.health.reach
+        # `since` is later than the last contact if this gateway has lost its replica meanwhile.
+        origin, holder = NodeId(row.origin), NodeId(row.holder)
+        since = min(since, reach.origins.get(origin, since), reach.holders.get(holder, since))
+        is_old = since - self._context.knobs.outlasts_ms < self.settled.get(theirs.shard, 0)
+        return is_old or not theirs.health.was_synced
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
         """Return the last contact with the origin or holder of an entry, if it is unreachable."""

@@ -8,7 +8,7 @@ as a silence, reaches them in slices (`Sweeps`).
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from functools import partial, reduce
+from functools import reduce
 
 import msgspec
 
@@ -49,12 +49,9 @@ from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
-    Namespace,
     ShardId,
     Topic,
-    UserId,
     started_wall,
-    user_topic,
     zone_of,
 )
 from presence_actors.core.instants import Instant, WallClock, WallMs
@@ -227,10 +224,8 @@ class Subscriptions(TopicTable):
         user_views: dict[Topic, UserView] = {}
         if changed.gone or changed.full_resync or upstream.progress.has_lapsed:
             self._take_gone(upstream, changed)
-        for row in changed.durable:
-            self._invisible.merge(row)
-        if any(row.holder == FOR_ALL for row in changed.durable):
-            self._update_visibility()
+        if changed.durable or changed.settled_before:
+            self._take_intents(upstream.shard, changed)
         #: {changed topic: whether it had only joins and updates}.
         dirty = self._withheld.pop(upstream.shard, None) or {}
         for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
@@ -251,6 +246,14 @@ class Subscriptions(TopicTable):
         if changed.reach is not None:
             self._take_reach(upstream, changed.reach)
         return list(user_views.values())
+
+    def _take_intents(self, shard: ShardId, changed: Changed) -> None:
+        for row in changed.durable:
+            self._invisible.merge(shard, row)
+        if any(row.holder == FOR_ALL for row in changed.durable):
+            self._update_visibility()
+        if changed.settled_before:
+            self._note_settled(shard, changed.settled_before)
 
     def _note_user_row(self, view: UserView, which: int, row: Row) -> bool:
         """Record a new row of a user, and return whether it may concern the user's sessions."""
@@ -297,17 +300,14 @@ class Subscriptions(TopicTable):
 
         All these topics wait as long for their tick as they would after a real leave.
         """
-        for namespace, users in self._invisible.take_changed().items():
-            own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
-            self.review(own)
-            visit = partial(self._mark_users, f"{namespace}/", users)
-            for shard, views in enumerate(self._shards):
-                self._sweeps.add((visit, shard), views.rooms.values(), visit)
-
-    def _mark_users(self, prefix: str, users: Collection[str], view: RoomView) -> int:
-        if view.topic.startswith(prefix) and view.mark_users(users):
-            self._touch(view)
-        return 1 + len(view.rows[PRESENCE]) // ROWS_PER_WORK
+        for topic in self._invisible.take_changed():
+            self.review([topic])
+            for key in self._invisible.entries_of(topic):
+                room = self.want_room(Topic(key[0]))
+                room.mark(key)
+                self._touch(room)
+        for topic in self._invisible.take_doubted():
+            self.settle(self.want(topic))
 
     def _hold_back(
         self, upstream: Upstream, view: View, dirty: dict[Topic, bool], *, is_live: bool
@@ -356,7 +356,7 @@ class Subscriptions(TopicTable):
     def drop_erased_intents(self) -> None:
         """Stop treating forgotten users as invisible."""
         for row in [*filter(self.markers.erases, self._invisible.intents)]:
-            self._invisible.drop(row)
+            self._invisible.drop(self._upstreams.of(Topic(row.key[0])).shard, row)
 
     # Changes of reach.
 

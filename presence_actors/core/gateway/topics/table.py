@@ -5,117 +5,29 @@ An unused topic is kept for `interest_linger_ms`, and a tombstone for as long as
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Final, cast
+from typing import cast
 
-from crdt import REMOVED, Row, Stamp, VersionVector
+from crdt import Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core import limits
-from presence_actors.core.entries import IntentStatus
 from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.topics.invisible import ROUNDS_PER_HORIZON, InvisibleUsers
 from presence_actors.core.gateway.topics.rooms import RoomView, floor_at, refresh_ms
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK, Sweeps
 from presence_actors.core.gateway.topics.statuses import IntentExpiry, TopicReporter
 from presence_actors.core.gateway.topics.views import TopicView, UserView, is_of_user
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
-from presence_actors.core.ids import ShardId, Topic
-from presence_actors.core.instants import Instant, WallClock
+from presence_actors.core.ids import Namespace, ShardId, Topic
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye
 
 __all__ = ["ROWS_PER_WORK", "TopicTable", "View"]
 
 
-#: The minimum time between two scans for the entries of users. Each scan visits all entries.
-_SCAN_INTERVAL_MS: Final = 250
-
-
-class InvisibleUsers:
-    """Tracks the invisible users of each namespace.
-
-    Replicas send the intents of invisible users to every attached gateway, whatever it watches.
-    Only the holder ends an entry, and a dead or partitioned holder never receives the intent. Each
-    gateway therefore filters invisible users out of its rooms, whichever gateway holds their
-    entries.
-    """
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
-        #: The newest intent of each user that is or was invisible, by the user's topic.
-        self._intents: dict[str, Row] = {}
-        self._users: dict[str, dict[str, int]] = {}
-        #: When each intent expires, if it does.
-        self._expiries: LeaseTable[str] = LeaseTable()
-        self._clock = WallClock()
-        #: Per namespace, the users that changed visibility since the last scan.
-        self._changed: dict[str, dict[str, None]] = {}
-        self._next_scan_at = Instant(0)
-
-    def of(self, namespace: str) -> Mapping[str, int]:
-        """Return the invisible users of a namespace with their last seen. It stays up to date."""
-        return self._users.setdefault(namespace, {})
-
-    def merge(self, row: Row) -> None:
-        """Store a durable record, if it affects visibility and is newer than the stored one."""
-        stored = self._intents.get(row.key[0])
-        is_intent = row.holder == FOR_ALL and row.key[2] == INTENT_KEY
-        if is_intent and (stored is None or stored.order < row.order):
-            self._intents[row.key[0]] = row
-            self._update_visibility(row)
-
-    def drop(self, intent: Row) -> None:
-        """Remove a stored intent, as if the user had never had one."""
-        del self._intents[intent.key[0]]
-        self._update_visibility(intent._replace(status=REMOVED))
-
-    @property
-    def intents(self) -> Iterable[Row]:
-        """The newest intent of each user that is or was invisible."""
-        return self._intents.values()
-
-    def deadline(self) -> Instant | None:
-        """Return when the next intent expires or the next scan is due."""
-        expiry = self._expiries.deadline()
-        if not self._changed:
-            return expiry
-        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
-
-    def take_changed(self) -> dict[str, dict[str, None]]:
-        """Return the users of each namespace that changed visibility, if a scan is due."""
-        now = self._context.now
-        expired = self._expiries.take_expired(now.instant)
-        for topic in self._intents if self._clock.was_set(now) else expired:
-            self._update_visibility(self._intents[topic])
-        if not self._changed or now.instant < self._next_scan_at:
-            return {}
-        self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
-        changed, self._changed = self._changed, {}
-        return changed
-
-    def _update_visibility(self, row: Row) -> None:
-        topic, user, _ = row.key
-        namespace = topic.partition("/")[0]
-        users = self._users.setdefault(namespace, {})
-        now = self._context.now
-        intent = intent_of([row], now.wall)
-        if intent.until is None:
-            self._expiries.release(topic)
-        else:
-            self._expiries.renew(topic, Instant(now.instant + max(1, intent.until - now.wall)))
-        is_invisible = intent.status == IntentStatus.INVISIBLE
-        was_invisible = users.pop(user, None) is not None
-        if is_invisible:
-            users[user] = (intent.instead or Goodbye()).last_seen or 0
-        if is_invisible != was_invisible:
-            self._changed.setdefault(namespace, {})[user] = None
-
-
-#: Old tombstones are dropped this often in each horizon.
-_CLEANUPS_PER_HORIZON = 16
 #: Looking at this many rows is one unit of work.
 ROWS_PER_WORK = 8
 
@@ -149,7 +61,9 @@ class TopicTable:
         self._unwanted: LeaseTable[Topic] = LeaseTable(context.agenda)
         self._intent_expiry = IntentExpiry(context)
         self.reporter = TopicReporter(context, upstreams, self._intent_expiry)
-        self._invisible = InvisibleUsers(context)
+        self._invisible = InvisibleUsers(context, shards=len(self._shards))
+        #: The shards whose replica has yet to confirm the present round of their intents.
+        self._unconfirmed: set[ShardId] = set()
         self._next_cleanup = self._next_refresh = Instant(0)
         #: The sweeps for housekeeping.
         self._chores = Sweeps()
@@ -221,7 +135,7 @@ class TopicTable:
                 ):
                     yield row
         # These go last, because a view that was opened later may have an older intent, or none.
-        for row in (*self._invisible.intents, *revocations) if which == DURABLE else ():
+        for row in (*self._invisible.intents_of(shard), *revocations) if which == DURABLE else ():
             is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
             if is_here and not theirs.covers(row.origin, row.stamp):
                 yield row
@@ -264,19 +178,23 @@ class TopicTable:
         if is_of_user(topic):
             user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
             return user
+        namespace = Namespace(topic.partition("/")[0])
         room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
             topic,
             upstream.shard,
             outlasts_ms=self._context.knobs.outlasts_ms,
-            invisible=self._invisible.of(topic.partition("/")[0]),
+            invisible=self._invisible.of(namespace),
         )
         room.withholds = partial(self.reporter.withholds, upstream)
+        room.note_entry = partial(self._invisible.note_entry, namespace)
         return room
 
     def _close(self, view: View) -> None:
         topic, views = view.topic, self._shards[view.shard]
         for table in (self._views, views.rooms, views.users, views.with_entries):
             table.pop(topic, None)
+        if isinstance(view, RoomView):
+            view.close()
         self._intent_expiry.release(topic)
         self._upstream(view).queue.unwatch(topic)
 
@@ -311,10 +229,17 @@ class TopicTable:
                 upstream.queue.request_vectors()
 
     def _begin_cleanup(self) -> None:
-        """Drop the tombstones that the replicas have dropped, by their clocks and by ours."""
+        """Drop the tombstones that the replicas have dropped, by their clocks and by ours.
+
+        Begin the next round of the intents, unless a silent server may have entries to hide.
+        """
         now, knobs = self._context.now, self._context.knobs
-        self._next_cleanup = Instant(now.instant + knobs.horizon_ms // _CLEANUPS_PER_HORIZON)
+        self._next_cleanup = Instant(now.instant + knobs.horizon_ms // ROUNDS_PER_HORIZON)
+        self._unconfirmed = set()
         for upstream, views in zip(self._upstreams, self._shards, strict=True):
+            if self._invisible.intents_of(upstream.shard) and not self._upstreams.silence.since:
+                self._unconfirmed.add(upstream.shard)
+                upstream.queue.request_vectors()
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
             before = knobs.horizon.drop_before(min(now.wall, stamp_wall(newest)))
             visit = partial(self._clean, before)
@@ -326,6 +251,18 @@ class TopicTable:
         if table.users.get(view.topic) is view and not view.rows[PRESENCE]:
             table.with_entries.pop(view.topic, None)
         return work
+
+    def _note_settled(self, shard: ShardId, before: WallMs) -> None:
+        """Take a replica's word that the intents up to this time have taken effect everywhere."""
+        self.reporter.settled[shard] = max(before, self.reporter.settled.get(shard, before))
+        if shard in self._unconfirmed:
+            self._unconfirmed.remove(shard)
+            visit = partial(self._age, shard)
+            self._chores.add(("intents", shard), self._invisible.intents_of(shard), visit)
+
+    def _age(self, shard: ShardId, intent: Row) -> int:
+        self._invisible.age(shard, intent)
+        return 1
 
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]

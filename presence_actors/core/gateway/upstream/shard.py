@@ -97,15 +97,18 @@ class Upstream:
         treat those entries as left.
         """
         rows, more = self.queue.take_first_part(entries, self.number)
+        is_first, cursors = not self.health.was_synced, self.progress.vectors
         announcement = Attach(
             shard=self.shard,
             gateway=gateway,
             number=self.number,
             rows=Rows.of(rows.values()),
             topics=topics,
-            cursors=self.progress.vectors,
+            # An unsynced replica withholds old intents, which its vector covers nevertheless.
+            cursors=(cursors[PRESENCE], VersionVector()) if is_first else cursors,
             beaten=Rows.of(row for key, row in self.queue.superseded.items() if key not in rows),
             more=more,
+            is_first=is_first,
         )
         self.queue.note_announcement(announcement, unloaded)
         return announcement

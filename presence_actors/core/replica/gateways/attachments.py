@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
+from crdt import Key, KeyHasher, LWWMap, Row, Stamp, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
 from presence_actors.core.ids import NodeId, ShardId, Topic, name_of
@@ -44,7 +44,7 @@ from presence_actors.core.messages import (
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.store import Interest
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
-from presence_actors.core.values import FOR_ALL
+from presence_actors.core.values import FOR_ALL, INTENT_KEY
 
 __all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
 
@@ -70,12 +70,14 @@ class AttachedGateway:
         "beat",
         "cursors",
         "gateway",
+        "intents_after",
         "is_dirty",
         "is_new",
         "keys",
         "last_message_at",
         "number",
         "resumed_topics",
+        "settled_before",
         "silent_since",
         "stream",
         "superseded",
@@ -108,6 +110,10 @@ class AttachedGateway:
         #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
         self.resumed_topics: dict[Topic, None] = {}
         self.cursors = NO_VECTORS
+        #: Older intents wait until `Writer.send_old_intents` has chosen among them.
+        self.intents_after = Stamp(0)
+        #: For the next `Changed`.
+        self.settled_before = WallMs(0)
         #: Per map, the newest version of each row to send.
         self._pending: _Outboxes = (Outbox(), Outbox())
         #: {topic that the gateway loads from scratch: its unsent rows, per map}.
@@ -142,6 +148,11 @@ class AttachedGateway:
             self._pending[which].discard(row.key)
         (opening or self._pending)[which].put(row)
         self.is_dirty = True
+
+    def gather_for_all(self, row: Row) -> None:
+        """Buffer a record that goes to every gateway, unless it is an intent that has to wait."""
+        if row.stamp > self.intents_after or row.key[2] != INTENT_KEY or row.key[0] in self.topics:
+            self.gather(DURABLE, row)
 
     def gather_superseding(self, row: Row) -> None:
         """Buffer a row that superseded one of the gateway's entries."""
@@ -228,8 +239,9 @@ class AttachedGateway:
             full_resync=[] if rest else [*self._full_resync],
             more=more,
             erasures=[*self._erasures.values()],
+            settled_before=self.settled_before,
         )
-        self._superseding, self._erasures = {}, {}
+        self._superseding, self._erasures, self.settled_before = {}, {}, WallMs(0)
         if not rest:
             self._loaded, self._full_resync = {}, {}
         if not more:
@@ -302,6 +314,8 @@ class AttachedGateways:
         attachment = self.add(message.gateway, message.number, stream, now)
         attachment.whole = not message.more
         attachment.cursors = message.cursors
+        if message.is_first:
+            attachment.intents_after = self._knobs.horizon.drop_before(now.wall)
         attachment.resumed_topics = dict.fromkeys(message.topics)
         attachment.keys = {row.key: None for row in message.rows if row.live}
         attachment.superseded = {row.key: row for row in message.beaten}
@@ -401,7 +415,7 @@ class AttachedGateways:
         """
         for row in context.store.durable.holder_rows(FOR_ALL):
             if not attachment.cursors[DURABLE].covers(row.origin, row.stamp):
-                attachment.gather(DURABLE, row)
+                attachment.gather_for_all(row)
         self._look_up_resumed(attachment, context)
         attachment.gather_reach(context.reach)
 

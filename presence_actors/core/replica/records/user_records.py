@@ -8,6 +8,7 @@ from itertools import filterfalse
 import msgspec
 
 from crdt import Key, LWWMap, Origin, Row, Stamp, VersionVector
+from crdt.hlc import stamp_wall
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.instants import WallMs
@@ -35,6 +36,7 @@ __all__ = [
     "records_of_last_seen",
     "records_to_relay",
     "rule_records",
+    "unsettled_intents",
 ]
 
 
@@ -83,6 +85,27 @@ def records_to_relay(
         numbers = numbers[[key[2] != LAST_SEEN_KEY for key in ids.take(numbers).tolist()]]
     rows = durable.rows_at(numbers)
     return after, reached, [row for row in rows if is_rule(row) or row.holder == FOR_ALL]
+
+
+def unsettled_intents(maps: tuple[LWWMap, LWWMap], before: WallMs, wall: WallMs) -> list[Row]:
+    """Return the intents for all gateways from `before` on, and older ones that may hide entries.
+
+    Those are of invisible users with an entry or a tombstone, whose holder may have learned of the
+    intent only just now, or not at all.
+    """
+    presence, durable = maps
+    return [
+        row
+        for row in durable.holder_rows(FOR_ALL)
+        if row.key[2] == INTENT_KEY
+        and (
+            stamp_wall(row.stamp) >= before
+            or (
+                intent_of([row], wall).status == IntentStatus.INVISIBLE
+                and presence.topic_rows(row.key[0], beyond=VersionVector())
+            )
+        )
+    ]
 
 
 def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> list[Row]:

@@ -124,13 +124,13 @@ def test_the_entries_of_invisible_users_are_left_out() -> None:
     hidden: dict[str, int] = {}
     found = view(alice, hidden=hidden)
     hidden["alice"] = WALL
-    assert found.mark_users(hidden)
+    found.mark(alice.key)
     assert found.take_diff() == Diff(topic="room:lobby", leaves=[left(alice)])
     assert found.invisible_leaves() == [left(alice)]
     found.merge(PRESENCE, entry("alice", written=2, meta={"n": 1}))
     assert found.take_diff() is None
     del hidden["alice"]
-    assert found.mark_users(["alice"])
+    found.mark(alice.key)
     again = shown(alice, meta={"n": 1})
     assert found.take_diff() == Diff(topic="room:lobby", joins=[again])
     assert found.invisible_leaves() == []
