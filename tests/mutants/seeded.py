@@ -428,6 +428,22 @@ MUTANTS: Final = (
         "behind_a_cut",
     ),
     Mutant(
+        "let gateways drop intents that no disk has",
+        "presence_actors/core/replica/writer.py",
+        "if is_heard and is_saved and",
+        "if is_heard and",
+        "tests/simulation/test_settled_intents.py",
+        "loss_of_all_replicas and none",
+    ),
+    Mutant(
+        "show entries that are silent for longer than the gateway has intents",
+        "presence_actors/core/gateway/topics/statuses.py",
+        "return is_old or not",
+        "return not",
+        "tests/simulation/test_settled_intents.py",
+        "omits_entries",
+    ),
+    Mutant(
         "omit the goodbye from the record of an invisible intent",
         "presence_actors/core/replica/records/user_records.py",
         "msgspec.structs.replace(intent, instead=instead)",

@@ -9,9 +9,9 @@ import pytest
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway.topics.rooms import RoomView
-from presence_actors.core.gateway.upstream import shard as shard_module
 from presence_actors.core.ids import NodeName, Topic
 from presence_actors.core.messages import Attach
+from presence_actors.core.replica.gateways.attachments import AttachedGateways
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set
@@ -117,7 +117,7 @@ def test_users_stay_hidden_after_the_loss_of_all_replicas(disks: str) -> None:
     world.run(SETTLED_MS)
     restart(world, G[0])
     restart(world, G[1])
-    assert kept(world) == [0, 0] if disks == "lost" else kept(world) == [len(USERS)] * 2
+    assert kept(world) == [0 if disks == "lost" else len(USERS)] * 2
     for name in W[:2]:
         world.kill(name, restart_after_ms=100)
     if disks == "lost":
@@ -139,7 +139,7 @@ def test_a_device_behind_a_long_partition_stays_hidden(cut: str) -> None:
     restart(world, G[1])
     watchers = [watch(world, [index], topics=[ROOM, "room:yard"]) for index in (0, 1)]
     world.heal()
-    world.run(SETTLED_MS)
+    world.run(SETTLED_MS + 2_000)
     assert [joins(one) for one in watchers] == [[], []]
     assert kept(world)[:2] == [0, 0]
 
@@ -160,7 +160,6 @@ def test_a_new_gateway_omits_entries_that_are_silent_for_longer_than_it_has_inte
     world.run(500)
     world.cut(apart[:1], apart[1:])
     hide_and_leave(world, [user])
-    world.client(user, gateways=[0], zone="b")
     for client in world.clients:
         client.ask(Bye())
     world.run(SETTLED_MS)
@@ -174,7 +173,12 @@ def test_a_new_gateway_omits_entries_that_are_silent_for_longer_than_it_has_inte
 @pytest.mark.parametrize("earlier", ["gateways", "replicas"])
 def test_beside_an_earlier_release_gateways_have_all_intents(earlier: str, monkeypatch) -> None:
     """Such a gateway never sets `is_first`. Such a replica ignores it, and confirms nothing."""
-    monkeypatch.setattr(shard_module, "Attach", lambda is_first, **fields: Attach(**fields))
+    attach = AttachedGateways.attach
+
+    def attach_without_flag(self, message: Attach, *rest):
+        return attach(self, msgspec.structs.replace(message, is_first=False), *rest)
+
+    monkeypatch.setattr(AttachedGateways, "attach", attach_without_flag)
     if earlier == "replicas":
         monkeypatch.setattr(Writer, "confirm_intents", lambda *_: None)
     world = started()
@@ -186,7 +190,7 @@ def test_beside_an_earlier_release_gateways_have_all_intents(earlier: str, monke
 
 def test_a_switch_visits_only_the_rooms_of_its_user(monkeypatch) -> None:
     world = started()
-    ann = join(world, "ann")
+    join(world, "ann")
     watcher = watch(world, [1], topics=[ROOM, *(f"room:{number}" for number in range(20))])
     world.run(1_000)
     visited, mark = [], RoomView.mark
@@ -194,7 +198,19 @@ def test_a_switch_visits_only_the_rooms_of_its_user(monkeypatch) -> None:
     world.cut([G[0]], W[:2])
     hide_and_leave(world, ["other", "ann"])
     assert (visited, in_room(watcher)) == ([f"default/{ROOM}"], [])
+
+
+def test_views_drop_a_tombstone_when_replicas_do() -> None:
+    world = started()
+    watch(world, [1])
+    ann = join(world, "ann")
+    world.run(500)
     ann.ask(Bye())
+    world.run(KNOBS.horizon.retention_ms - 500)
+    view = world.gateway(1)._gateway.subscriptions.get(Topic(f"default/{ROOM}"))
+    assert len(view.rows[0]) == 1
+    world.run(2_500)
+    assert not view.rows[0]
 
 
 def test_closed_rooms_leave_no_entry_in_the_index() -> None:

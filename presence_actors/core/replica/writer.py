@@ -248,14 +248,15 @@ class Writer:
     def send_old_intents(self) -> None:
         """Send first attachments the old intents that they may need. The replica must be synced.
 
-        In a silence, only those count as settled that did before it. Without a disk none does,
-        because the gateways' copies are what restores them.
+        In a silence, only those count as settled that did before it. Unsaved ones never do,
+        because only the gateways' copies can restore them.
         """
         self.owes_old_intents = False
-        before = self._settled_before
-        if self._gossip.saved is not None and not self._context.reach.silences():
-            before = self._tombstones_since()
-        intents = unsettled_intents(self._store.maps, before, self._context.now.wall)
+        context, before, saved = self._context, self._settled_before, self._records.loaded
+        if self._gossip.saved is not None:
+            saved = saved.merge(self._gossip.saved)
+            before = before if context.reach.silences() else self._tombstones_since()
+        intents = unsettled_intents(self._store.maps, saved, before=before, wall=context.now.wall)
         for attachment in [one for one in self._attached if one.intents_after]:
             for row in intents:
                 if row.stamp <= attachment.intents_after:

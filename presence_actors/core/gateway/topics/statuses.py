@@ -188,7 +188,8 @@ class TopicReporter:
         # `since` is later than the last contact if this gateway has lost its replica meanwhile.
         origin, holder = NodeId(row.origin), NodeId(row.holder)
         since = min(since, reach.origins.get(origin, since), reach.holders.get(holder, since))
-        is_old = since - self._context.knobs.outlasts_ms < self.settled.get(theirs.shard, 0)
+        settled = self.settled.get(theirs.shard)
+        is_old = settled is not None and since < settled + self._context.knobs.outlasts_ms
         return is_old or not theirs.health.was_synced
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:

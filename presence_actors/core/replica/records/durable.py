@@ -46,6 +46,8 @@ class DurableRecords:
         )
         self.retention = Retention(store.durable, knobs, zone if has_webhooks else None)
         self.invisible = InvisibleIntents(markers)
+        #: What the file had at the start.
+        self.loaded = VersionVector()
         #: The records written for intents before the sync, without the history of their users.
         self._early: dict[Key, Row] = {}
 
@@ -54,6 +56,7 @@ class DurableRecords:
     def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
         """Fill the empty map from our file. Return False if the stamps are ahead of our clock."""
         is_loaded = self._context.store.load(records, vector, now)
+        self.loaded = self._durable.vector
         if self.notifications is not None:
             self.notifications.note_file(records)
         self.invisible.note(self._durable.holder_rows(FOR_ALL))

@@ -87,25 +87,24 @@ def records_to_relay(
     return after, reached, [row for row in rows if is_rule(row) or row.holder == FOR_ALL]
 
 
-def unsettled_intents(maps: tuple[LWWMap, LWWMap], before: WallMs, wall: WallMs) -> list[Row]:
-    """Return the intents for all gateways from `before` on, and older ones that may hide entries.
+def unsettled_intents(
+    maps: tuple[LWWMap, LWWMap], saved: VersionVector, *, before: WallMs, wall: WallMs
+) -> list[Row]:
+    """Return the intents for all gateways that are unsaved, from `before` on, or may hide entries.
 
-    Those are of invisible users with an entry or a tombstone, whose holder may have learned of the
-    intent only just now, or not at all.
+    The last are those of invisible users with an entry or a tombstone, whose holder may have
+    learned of the intent only just now, or not at all.
     """
     presence, durable = maps
-    return [
-        row
-        for row in durable.holder_rows(FOR_ALL)
-        if row.key[2] == INTENT_KEY
-        and (
-            stamp_wall(row.stamp) >= before
-            or (
-                intent_of([row], wall).status == IntentStatus.INVISIBLE
-                and presence.topic_rows(row.key[0], beyond=VersionVector())
-            )
-        )
-    ]
+
+    def is_needed(row: Row) -> bool:
+        if stamp_wall(row.stamp) >= before or not saved.covers(row.origin, row.stamp):
+            return True
+        is_invisible = intent_of([row], wall).status == IntentStatus.INVISIBLE
+        return is_invisible and bool(presence.topic_rows(row.key[0], beyond=VersionVector()))
+
+    rows = durable.holder_rows(FOR_ALL)
+    return [row for row in rows if row.key[2] == INTENT_KEY and is_needed(row)]
 
 
 def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> list[Row]:

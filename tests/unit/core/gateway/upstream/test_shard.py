@@ -250,7 +250,7 @@ def test_an_announcement_has_all_entries_and_the_unacknowledged_tombstones() -> 
     trial.runs(0)
     none = VersionVector()
     assert trial.sent() == [
-        Attach(SHARD, G0, 1, Rows.of([current, GONE]), [OTHER], (none, none)),
+        Attach(SHARD, G0, 1, Rows.of([current, GONE]), [OTHER], (none, none), is_first=True),
         Operations(SHARD, watch=[LOBBY]),
     ]
 
@@ -296,6 +296,7 @@ def test_each_attempt_has_a_greater_number_and_a_fresh_stream() -> None:
     """No message of an older attempt can be mistaken for a current one."""
     trial = standing()
     trial.upstream.progress.take(changed(upto=3))
+    trial.upstream.health.was_synced = True
     attach, _ = trial.moves(ALICE, to=W0)
     assert (attach.number, attach.cursors) == (2, changed(upto=3).vectors)
     segment = trial.newest[W0]
