@@ -302,8 +302,9 @@ class Subscriptions(TopicTable):
         """
         for topic in self._invisible.take_changed():
             self.review([topic])
-            for key in self._invisible.entries_of(topic):
-                room = self.want_room(Topic(key[0]))
+            found = [(self.want_room(Topic(k[0])), k) for k in self._invisible.entries_of(topic)]
+            # Real leaves arrive shard by shard, so the order of the joins would be a trace.
+            for room, key in sorted(found, key=lambda pair: pair[0].shard):
                 room.mark(key)
                 self._touch(room)
         for topic in self._invisible.take_doubted():
