@@ -115,9 +115,9 @@ def test_users_stay_hidden_after_the_loss_of_all_replicas(disks: str) -> None:
     world.run(11_000 * (disks == "full"))  # A file counts as current for two periods of promises.
     hide_and_leave(world)
     world.run(SETTLED_MS)
-    restart(world, G[0])
-    restart(world, G[1])
-    assert kept(world) == [0 if disks == "lost" else len(USERS)] * 2
+    for name in G[:2]:
+        restart(world, name)
+        assert kept(world) == [0 if disks == "lost" else len(USERS)] * 2
     for name in W[:2]:
         world.kill(name, restart_after_ms=100)
     if disks == "lost":
