@@ -51,7 +51,7 @@ __all__ = [
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 12
+VERSION: Final = 13
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(11, VERSION + 1)
 #: The first version that reads inquiries, and the first that follows other zones' layouts.
