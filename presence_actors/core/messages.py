@@ -195,7 +195,7 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     map: _Map
     #: The receiver's vector, as the sender knows it.
     base: VersionVector
-    #: The sender's vector, without origins beyond the horizon.
+    #: The sender's vector, without origins beyond the horizon, or of zones that the receiver hears.
     seen: VersionVector
     clock: _Stamp
     #: The start and end of the range. Contiguous ranges from 0 contain all rows of an origin.
@@ -252,6 +252,12 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     relayed: list[GatewayReport] = []
     #: Whether the sender has found no file with the shard, and is not synced either.
     lacks_records: bool = False
+    #: The third zones that the sender hears itself. The receiver then relays nothing of them.
+    hears: tuple[ZoneId, ...] = ()
+    #: The sender's components of all other third zones, per map, which `seen` may leave out.
+    wants: tuple[VersionVector, VersionVector] | None = None
+    #: Whether the sender exchanges rows with the receiver's zone through another pair of replicas.
+    is_standby: bool = False
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -122,6 +122,21 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             },
         )
     ],
+    "gossip-between-zones": [
+        GossipPromise(
+            receiver=NodeId("b/w0/00"),
+            clock=SEEN[ORIGIN],
+            bases=(SEEN, SEEN),
+            seen=(SEEN, SEEN),
+            ready=True,
+            holders=[],
+            bridges=(ZoneId("b"), ZoneId("c")),
+            shards={SHARD: (Position(0), Position(0))},
+            hears=(ZoneId("c"),),
+            wants=(VersionVector({Origin("d/w0/00"): Stamp(7)}), VersionVector()),
+            is_standby=True,
+        )
+    ],
     "gossip-ack": [GossipAck(SHARD, WORKER, PRESENCE, transfer=3, accepted=True, seen=SEEN)],
     "gossip-loss": [
         GossipAck(SHARD, WORKER, PRESENCE, transfer=3, accepted=False, seen=SEEN, lost=True)

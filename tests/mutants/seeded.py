@@ -22,6 +22,7 @@ _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _CHANGES: Final = "tests/simulation/test_changes.py"
 _PROMISE: Final = "tests/simulation/test_promise.py"
+_RELAYS: Final = "tests/simulation/test_relays.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -163,6 +164,30 @@ MUTANTS: Final = (
         "enumerate(peer.transfers)",
         "enumerate(peer.transfers[:1])",
         "tests/property/test_promises.py",
+    ),
+    Mutant(
+        "claim the components of a zone whose rows are withheld",
+        _ROUNDS,
+        "seen=(_without_zones(seen[0], peer.hears), _without_zones(seen[1], peer.hears)),",
+        "seen=seen,",
+        _RELAYS,
+        "third_zone_relays",
+    ),
+    Mutant(
+        "relay nothing of a zone that was heard once",
+        _ROUNDS,
+        "peer.heard_at is not None and peer.heard_at > oldest",
+        "peer.heard_at is not None",
+        _RELAYS,
+        "third_zone_relays",
+    ),
+    Mutant(
+        "relay no record that was withheld before",
+        _TRANSFER,
+        "            self._rescan(released)\n",
+        "            pass\n",
+        _RELAYS,
+        "third_zone_relays",
     ),
     Mutant(
         "merge a delta that follows a lost one",

@@ -240,12 +240,11 @@ class ReplicaMachine:
         if peer is None or message.receiver not in (None, self._context.node):
             return
         if isinstance(message, GossipDelta):
-            transfer = peer.transfers[message.map]
-            self._receiver.note_progress(transfer, sender, message.seen, message.accepted)
+            self._receiver.note_progress(peer, sender, message.map, message.seen, message.accepted)
             self._on_delta(peer, sender, message)
             return
-        for which, transfer in enumerate(peer.transfers):
-            if (empty := self._receiver.unpack(transfer, sender, message, which)) is not None:
+        for which in (PRESENCE, DURABLE):
+            if (empty := self._receiver.unpack(peer, sender, message, which)) is not None:
                 self._on_delta(peer, sender, empty)
         self._reachability.note_promise(sender, message)
 

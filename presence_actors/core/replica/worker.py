@@ -137,7 +137,7 @@ class WorkerMachine:
         self._due: Instant | None = None
         self._now = now
         self._cluster = ClusterChanged([])
-        self._zones = ZoneDirectory(node)
+        self._zones = ZoneDirectory(node, shards=shards, replicas=replicas)
         self._authorship = Authorship(node, knobs, now)
         self._dialled: dict[NodeName, tuple[str, int]] = {}
         #: Limits the bandwidth of broadcasts on the link to each node.
@@ -153,11 +153,10 @@ class WorkerMachine:
             case ClusterChanged():
                 self._cluster = event
                 if self._zones.note_cluster(event):
-                    self._forward_reports(self._zones.reports(), self._node, batch)
+                    batch.take(self._zones.announce())
                 self._on_cluster(now)
             case PeerLinked(node=node):
-                # Newly linked nodes exchange all their zone reports.
-                batch.take([Send(name_of(node), list(self._zones.reports()))])
+                batch.take(self._zones.greet(node))
             case NoticeAnswered(shard=shard) if shard in self._replicas:
                 self._dispatch(shard, event)
             case NoticeAnswered():
@@ -280,11 +279,6 @@ class WorkerMachine:
         if bucket is None:
             bucket = self._broadcast_limits[to] = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
         return bucket.take(size_of(message.said), self._now.instant)
-
-    def _forward_reports(self, reports: list[ZoneReport], source: NodeId, batch: _Batch) -> None:
-        """Forward new zone reports to all other workers except their source."""
-        for name in self._zones.neighbours(source):
-            batch.take([Send(name, list(reports))])
 
     def _on_cluster(self, now: Now) -> None:
         workers, mine = self._cluster.workers, name_of(self._node)
@@ -448,7 +442,7 @@ class WorkerMachine:
     def _on_reports(self, sender: NodeId, reports: list[ZoneReport], batch: _Batch) -> None:
         zones = len(self._zones.reports())
         if new_reports := [report for report in reports if self._zones.note_report(report)]:
-            self._forward_reports(new_reports, sender, batch)
+            batch.take(self._zones.forward(new_reports, sender))
             if len(self._zones.reports()) > zones:
                 # The new zone may lack zones that joined after we first sent it our reports.
                 batch.take([Send(name_of(sender), list(self._zones.reports()))])

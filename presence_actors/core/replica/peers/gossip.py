@@ -7,6 +7,9 @@ Changes go out as deltas on the next tick. Every `gossip_idle_ms`, each peer als
 an empty delta of both maps up to our newest vectors, with our acknowledgements and our reports on
 gateways. A *greeting* is a promise that names no receiver. It is sent to a peer that is silent or
 has not reported its vectors yet.
+
+A peer in another zone gets nothing of the third zones that it hears itself: no rows, and therefore
+neither their components (A3) nor reports on their gateways.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from crdt import Origin, Stamp, VersionVector
+from crdt.hlc import STAMP_MAX, stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Report
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
@@ -44,7 +48,11 @@ class Peer:
     __slots__ = (
         "bridges",
         "has_sent_records",
+        "heard_at",
+        "heard_stamp",
+        "hears",
         "is_eager",
+        "is_standby",
         "kept",
         "lacks_records",
         "last_message_at",
@@ -53,6 +61,7 @@ class Peer:
         "receives_from_us",
         "requested_at",
         "transfers",
+        "wants",
     )
 
     def __init__(self, knobs: Knobs, numbers: Iterable[int] = (0, 0)) -> None:
@@ -71,13 +80,23 @@ class Peer:
         #: Before our sync: whether the last delta of the durable map reached the end of its log.
         self.has_sent_records = False
         #: These fields of the peer's last promise to us.
-        self.kept, self.lacks_records = Stamp(0), True
+        self.kept, self.lacks_records, self.is_standby = Stamp(0), True, False
+        self.hears: tuple[ZoneId, ...] = ()
+        self.wants: tuple[VersionVector, VersionVector] | None = None
+        #: The peer's newest stamp that came straight from its zone, and when.
+        self.heard_stamp = Stamp(0)
+        self.heard_at: Instant | None = None
         presence, durable = (Transfer(knobs, number) for number in numbers)
         self.transfers = (presence, durable)
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
         """Return whether the peer has sent nothing for `after_ms`, or nothing at all."""
         return self.last_message_at is None or now - self.last_message_at >= after_ms
+
+    def note_seen(self, sender: NodeId, which: int, seen: VersionVector) -> bool:
+        """Call `Transfer.note_seen`, with the components that the peer reports only in promises."""
+        whole = seen if self.wants is None else seen.merge(self.wants[which])
+        return self.transfers[which].note_seen(whole, Origin(sender))
 
 
 class Gossip:
@@ -88,6 +107,8 @@ class Gossip:
 
     Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
     name among those that receive from the other zone. The other replicas get the changes from it.
+    A bridge's *partner* is the first replica of the other zone that it is connected to. Rows cross
+    only if one end is the other's partner. Otherwise all pairs would repair a partition at once.
 
     A leaving or resting replica comes last as a bridge and as the zone's leader. Another replica
     so takes over while it still runs.
@@ -192,16 +213,64 @@ class Gossip:
                 return None
             presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
             peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
-            peer.kept, peer.lacks_records = Stamp(0), True
+            peer.kept, peer.lacks_records, peer.is_standby = Stamp(0), True, False
+            peer.hears, peer.wants = (), None
             self.want_round(now)
+        if self._remote and self._is_silent(peer, now):
+            self._note_return(zone_of(node), now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
         if isinstance(message, GossipPromise):
             peer.bridges, peer.lacks_records = message.bridges, message.lacks_records
+            peer.hears, peer.wants = message.hears, message.wants
+            peer.is_standby = message.is_standby
             peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
         return peer
+
+    def _note_return(self, zone: ZoneId, now: Now) -> None:
+        """Answer a remote peer that was silent at once, since rows wait for a two-way link.
+
+        After a partition, its zone counts as heard before its first rows arrive. Otherwise every
+        third zone would send them too.
+        """
+        peers = [peer for _, peer in self._remote.get(zone, ())]
+        if peers:
+            self.want_idle_round(now, within_ms=self._knobs.gossip_interval_ms)
+        if all(peer.is_silent(now.instant, self._knobs.unreachable_after_ms) for peer in peers):
+            for peer in peers:
+                peer.heard_at = now.instant
+
+    def note_merged(self, sender: NodeId, seen: VersionVector, now: Now) -> None:
+        """Record of which replicas in its own zone a remote peer has just brought recent news."""
+        zone = zone_of(sender)
+        for origin, stamp in seen.pairs() if zone in self._remote else ():
+            peer = self._peers.get(name_of(origin)) if zone_of(origin) == zone else None
+            # On a slow link, a relay is the better source.
+            is_recent = now.wall - stamp_wall(stamp) <= self._knobs.drift_ms_max
+            if peer is not None and is_recent and stamp > peer.heard_stamp:
+                peer.heard_stamp, peer.heard_at = stamp, now.instant
+
+    def _heard_zones(self, now: Now) -> list[ZoneId]:
+        """Return the zones that need no relay. A third zone may reach a replica that we miss."""
+        oldest = now.instant - self._silence_ms
+        return [
+            zone
+            for zone, peers in self._remote.items()
+            if all(peer.heard_at is not None and peer.heard_at > oldest for _, peer in peers)
+        ]
+
+    def seen_for(self, name: NodeName, which: int, now: Now) -> VersionVector:
+        """Return the vector to tell a peer. It claims no origin whose rows we withhold."""
+        return _without_zones(self._store.trusted(which, now), self._peers[name].hears)
+
+    def _withheld(self, peer: Peer, which: int, now: Now) -> VersionVector:
+        withheld = self._store.withheld(which, now)
+        if not peer.hears:
+            return withheld
+        heard = [one for one in self._store.vectors[which].origins() if zone_of(one) in peer.hears]
+        return withheld.merge(VersionVector.of_positive(dict.fromkeys(heard, Stamp(STAMP_MAX))))
 
     def note_ack(self, node: NodeId, message: GossipAck, now: Now) -> None:
         """Record a peer's answer to a delta."""
@@ -211,7 +280,7 @@ class Gossip:
         peer.last_message_at = now.instant
         transfer = peer.transfers[message.map]
         # Rebuild a delta immediately if its base has an origin that the peer stopped trusting.
-        continues = transfer.note_seen(message.seen, Origin(node))
+        continues = peer.note_seen(node, message.map, message.seen)
         if message.lost:
             continues |= transfer.note_loss(message.transfer)
         elif message.accepted:
@@ -289,6 +358,14 @@ class Gossip:
                 probes = probes and not is_found
         return recipients
 
+    def _is_standby(self, name: NodeName, bridges: tuple[ZoneId, ...], now: Now) -> bool:
+        """Return whether a peer is in another zone, and is not our partner there."""
+        zone = zone_of(name)
+        if zone not in bridges:
+            return zone != self._zone
+        connected = (one for one, peer in self._remote[zone] if self._is_connected(peer, now))
+        return name != next(connected, None)
+
     def all_restarted(self) -> bool:
         """Return whether every local peer has reported that it is not synced, or there is none."""
         return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
@@ -307,15 +384,18 @@ class Gossip:
         Other zones are updated in idle rounds, but a running transfer continues immediately.
         """
         messages: list[tuple[NodeName, GossipDelta]] = []
-        for name, peer in self._recipients(self.bridges(now), now):
+        bridges = self.bridges(now)
+        for name, peer in self._recipients(bridges, now):
             is_eager, peer.is_eager = peer.is_eager, False
             if not (is_eager or zone_of(name) == self._zone) or self._is_silent(peer, now):
                 continue
+            if peer.is_standby and self._is_standby(name, bridges, now):
+                continue
             for which, transfer in enumerate(peer.transfers):
                 if transfer.lags(self._store.maps[which]):
-                    step = self._next_range(name, transfer, which, now, idle=False)
+                    step = self._next_range(name, which, now, idle=False)
                     if step is not None:
-                        messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+                        messages.append((name, self._delta(name, which, step, now, ready=ready)))
         return messages
 
     def promises(
@@ -326,11 +406,14 @@ class Gossip:
         bridges = self.bridges(now)
         ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
         seen = (self._store.trusted(PRESENCE, now), self._store.durable.vector)
+        # An unsynced replica is synced by one peer's vector, which must then have all zones.
+        heard = self._heard_zones(now) if ready else []
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
             presence, durable = peer.transfers
             is_silent = self._is_silent(peer, now)
             greets = is_silent or presence.acked is None or durable.acked is None
+            is_standby, is_local = self._is_standby(name, bridges, now), zone_of(name) == self._zone
             positions = [_NO_POSITION, _NO_POSITION]
             for which, transfer in enumerate(peer.transfers):
                 if is_silent:
@@ -338,31 +421,39 @@ class Gossip:
                 if greets:
                     continue
                 # An unsynced peer needs a promise of both maps, to learn that it has caught up.
-                is_news = which == PRESENCE or not peer.ready
-                is_news = is_news or not transfer.is_settled(self._store.durable)
-                step = self._next_range(name, transfer, which, now, idle=True) if is_news else None
+                is_news = which == PRESENCE or not peer.ready or self._has_records_for(peer, now)
+                is_sent = is_news and not (is_standby and peer.is_standby)
+                step = self._next_range(name, which, now, idle=True) if is_sent else None
                 if step is not None and step.number:
-                    messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+                    messages.append((name, self._delta(name, which, step, now, ready=ready)))
                 positions[which] = (
                     Position(transfer.accepted)
                     if step is None or step.number
                     else Position(transfer.accepted, step.follows, step.stretch)
                 )
+            hears = () if is_local else tuple(zone for zone in heard if zone != zone_of(name))
             promise = GossipPromise(
                 receiver=None if greets else peer.node,
                 clock=self._store.clock.last,
                 bases=(presence.acked or _NO_VECTOR, durable.acked or _NO_VECTOR),
-                seen=seen,
+                seen=(_without_zones(seen[0], peer.hears), _without_zones(seen[1], peer.hears)),
                 ready=ready,
-                holders=reports if zone_of(name) == self._zone else ours,
-                relayed=[] if zone_of(name) == self._zone else relayed,
+                holders=reports if is_local else ours,
+                relayed=[] if is_local else _relayed_to(peer, relayed),
                 lacks_records=self.lacks_records,
                 bridges=bridges,
                 shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
                 kept=self._kept_of(peer) if name in self.retiring else Stamp(0),
+                hears=hears,
+                wants=None if is_local else _wants(seen, (self._zone, zone_of(name), *hears)),
+                is_standby=is_standby,
             )
             messages.append((name, promise))
         return messages
+
+    def _has_records_for(self, peer: Peer, now: Now) -> bool:
+        withheld = self._withheld(peer, DURABLE, now)
+        return not peer.transfers[DURABLE].is_settled(self._store.durable, withheld)
 
     def _for_other_zones(
         self, reports: list[GatewayReport]
@@ -377,27 +468,29 @@ class Gossip:
         origin, (presence, durable) = Origin(peer.node or ""), self._store.vectors
         return min(presence[origin], (durable if self.saved is None else self.saved)[origin])
 
-    def _next_range(
-        self, name: NodeName, transfer: Transfer, which: int, now: Now, *, idle: bool
-    ) -> Range | None:
+    def _next_range(self, name: NodeName, which: int, now: Now, *, idle: bool) -> Range | None:
         """Read the log. A peer in another zone must answer, since it may send us no promises."""
-        return transfer.next_range(
+        peer = self._peers[name]
+        return peer.transfers[which].next_range(
             self._store.maps[which],
-            self._store.withheld(which, now),
+            self._withheld(peer, which, now),
             now.instant,
             idle=idle,
             urgent=zone_of(name) != self._zone,
         )
 
-    def _delta(self, peer: Peer, which: int, step: Range, now: Now, *, ready: bool) -> GossipDelta:
+    def _delta(
+        self, name: NodeName, which: int, step: Range, now: Now, *, ready: bool
+    ) -> GossipDelta:
         self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
+        peer = self._peers[name]
         transfer, rows = peer.transfers[which], step.rows
         return GossipDelta(
             shard=self._shard,
             receiver=peer.node or NodeId(""),
             map=which,
             base=transfer.acked or _NO_VECTOR,
-            seen=self._store.trusted(which, now),
+            seen=self.seen_for(name, which, now),
             clock=self._store.clock.last,
             stretch=step.stretch,
             ready=ready,
@@ -409,6 +502,23 @@ class Gossip:
             more=step.more,
             urgent=step.urgent,
         )
+
+
+def _without_zones(vector: VersionVector, zones: Collection[ZoneId]) -> VersionVector:
+    if not zones:
+        return vector
+    return vector.without(origin for origin in vector.origins() if zone_of(origin) in zones)
+
+
+def _wants(
+    seen: tuple[VersionVector, VersionVector], heard: Collection[ZoneId]
+) -> tuple[VersionVector, VersionVector] | None:
+    presence, durable = (_without_zones(vector, heard) for vector in seen)
+    return (presence, durable) if presence or durable else None
+
+
+def _relayed_to(peer: Peer, reports: list[GatewayReport]) -> list[GatewayReport]:
+    return [report for report in reports if zone_of(report.gateway) not in peer.hears]
 
 
 class GossipReceiver:
@@ -429,23 +539,23 @@ class GossipReceiver:
         self._interest = interest
 
     def note_progress(
-        self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int
+        self, peer: Peer, sender: NodeId, which: int, seen: VersionVector, accepted: int
     ) -> None:
         """Record what a peer has of one map."""
-        transfer.note_seen(seen, Origin(sender))
-        if transfer.note_accepted(accepted, self._context.now.instant):
+        peer.note_seen(sender, which, seen)
+        if peer.transfers[which].note_accepted(accepted, self._context.now.instant):
             self._gossip.want_round(self._context.now)
 
     def unpack(
-        self, transfer: Transfer, sender: NodeId, promise: GossipPromise, which: int
+        self, peer: Peer, sender: NodeId, promise: GossipPromise, which: int
     ) -> GossipDelta | None:
         """Record what a promise reports of one map, and return its empty delta, if it has one."""
         context = self._context
         position, seen = promise.shards[context.shard][which], promise.seen[which]
-        self.note_progress(transfer, sender, seen, position.accepted)
+        self.note_progress(peer, sender, which, seen, position.accepted)
         if position.stretch is None:
             if which == PRESENCE and not self._store.observe(promise.clock, context.now):
-                self._report_refusal(transfer, sender)
+                self._report_refusal(peer.transfers[which], sender)
             return None
         return GossipDelta(
             shard=context.shard,
@@ -479,6 +589,8 @@ class GossipReceiver:
             self.answer(sender, delta.map, delta.transfer, accepted=False)
             return None
         transfer.refused, transfer.accepted = None, max(transfer.accepted, delta.transfer)
+        if delta.map == PRESENCE:
+            self._gossip.note_merged(sender, delta.seen, self._context.now)
         return result
 
     def answer(
@@ -486,7 +598,7 @@ class GossipReceiver:
     ) -> None:
         """Acknowledge or refuse the delta with this number."""
         context = self._context
-        seen = self._store.trusted(which, context.now)
+        seen = self._gossip.seen_for(name_of(peer), which, context.now)
         ack = GossipAck(context.shard, peer, which, number, accepted, seen, lost)
         context.send(name_of(peer), ack)
 

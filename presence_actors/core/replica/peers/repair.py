@@ -80,7 +80,7 @@ class Transfer:
         self._keys_upto = 0
         #: During a rescan, the rows to skip because the peer still has them.
         self._had = HAD_NONE
-        #: The origins beyond our horizon, and the stamps up to which their rows were not sent.
+        #: {origin: the stamp up to which its rows were not sent}; see `next_range`.
         self._withheld = VersionVector()
         #: The number of the peer's newest delta that we have merged.
         self.accepted = 0
@@ -171,10 +171,11 @@ class Transfer:
         """Return whether the log has rows that were not sent yet."""
         return self._sent < source.log_position and not self.is_outdated
 
-    def is_settled(self, source: LWWMap) -> bool:
+    def is_settled(self, source: LWWMap, withheld: VersionVector) -> bool:
         """Return whether the peer has confirmed all that we have, so that a promise is no news."""
-        is_sent = self._after == source.log_position and not self._withheld
-        return is_sent and self.acked is not None and self.acked.dominates(source.vector)
+        is_sent = self._after == source.log_position and self._withheld == withheld
+        acked = self.acked
+        return is_sent and acked is not None and acked.merge(withheld).dominates(source.vector)
 
     def next_range(
         self, source: LWWMap, withheld: VersionVector, now: Instant, *, idle: bool, urgent: bool
@@ -183,7 +184,8 @@ class Transfer:
 
         Args:
             source: Our map.
-            withheld: The rows not to send, because their origins are beyond the horizon.
+            withheld: The rows not to send: their origins are beyond the horizon, or the peer hears
+                their zone itself. The delta must claim none of these origins.
             now: The current time.
             idle: Whether a promise is due. If not, return None rather than a range without news.
             urgent: Whether the peer must answer rows at once.
@@ -192,9 +194,9 @@ class Transfer:
             self._go_back()
         if self.acked is None or self._awaits:
             return None
-        if self._withheld and (active_again := self._withheld.origins() - withheld.origins()):
+        if self._withheld and (released := self._withheld.beyond(withheld)):
             # The peer has not received the withheld rows of these origins.
-            self._rescan(active_again)
+            self._rescan(released)
         self._withheld = withheld
         after, follows = self._sent, self._last
         rows, reached, complete = self._missing(source, self.acked, withheld)

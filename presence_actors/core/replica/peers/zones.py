@@ -6,6 +6,11 @@ the new ones. A new zone therefore needs the address of just one worker, and eve
 address of one that moved. A link may drop a report and stay open, so each worker also repeats the
 reports now and then, to one worker of another zone at a time.
 
+A report grows with its zone, so it goes only to a worker's *neighbours*. Those are the workers that
+share a shard with it, since a report should get wherever gossip does. In its own zone, worker i
+also has 3i to 3i + 2, modulo their number. This de Bruijn graph reaches all workers in a few steps
+in any layout. No report goes to the zone that it describes, which has it from its supervisor.
+
 A zone's supervisor keeps a copy of the reports. If all workers restart during a partition, they
 still know which peers are missing.
 
@@ -14,30 +19,42 @@ Between zones, as within one, the worker with the smaller name dials.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Final
 
+from msgspec.structs import replace
+
+from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged, Worker
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import Layout, ZoneReport
+from presence_actors.core.shared.placement import layout_of, members_of
 
 __all__ = ["ZoneDirectory"]
 
 _REPEAT_MS: Final = 20_000
+#: The neighbours that a worker has in its own zone by rank alone.
+_FAN_OUT: Final = 3
+#: A new report goes to this many neighbours in each other zone. They pass it on there.
+_CROSSINGS_MAX: Final = 4
 
 
 class ZoneDirectory:
     """Stores the newest report of each zone, including our own."""
 
-    def __init__(self, node: NodeId) -> None:
+    def __init__(self, node: NodeId, *, shards: int, replicas: int) -> None:
         self._node = node
+        self._shards, self._replicas = shards, replicas
         self._zone = zone_of(node)
         self._reports: dict[ZoneId, ZoneReport] = {}
         self._retired: dict[ZoneId, None] = {}
         #: Workers of other zones that we dial: {name: address}.
         self.targets: dict[NodeName, tuple[str, int]] = {}
+        #: {zone: our neighbours in it}, or None until they are needed after a change.
+        self._neighbours: dict[ZoneId, dict[NodeName, None]] | None = None
         #: Whether there is another zone that is not retired.
         self.has_others = False
         #: The number of the interval in which `take_turn` was called last.
@@ -48,7 +65,7 @@ class ZoneDirectory:
         self._retired = dict.fromkeys(event.retired)
         for report in event.reports:
             self.note_report(report)
-        mine = ZoneReport(self._zone, event.version, event.workers, event.layout, event.roster)
+        mine = _report_of(self._zone, event)
         changed = self._reports.get(self._zone) != mine
         self._reports[self._zone] = mine
         self._update_targets()
@@ -91,11 +108,50 @@ class ZoneDirectory:
         """The zones that an operator has retired."""
         return sorted(self._retired)
 
-    def neighbours(self, besides: NodeId) -> list[NodeName]:
-        """Return the workers of all zones, except this one and `besides`."""
-        skip = (name_of(besides), name_of(self._node))
-        names = [worker.name for report in self._reports.values() for worker in report.workers]
-        return sorted(name for name in names if name not in skip)
+    def announce(self) -> Iterator[Send]:
+        """Send our own zone's report to the other zones."""
+        return self.forward([self._reports[self._zone]], self._node)
+
+    def forward(self, reports: Sequence[ZoneReport], source: NodeId) -> Iterator[Send]:
+        """Send new reports to our neighbours, except their source."""
+        for zone, names in self._find_neighbours().items():
+            news = [report for report in reports if report.zone != zone]
+            for name in islice(names, None if zone == self._zone else _CROSSINGS_MAX):
+                if news and name != name_of(source):
+                    yield Send(name, [*news])
+
+    def greet(self, node: NodeId) -> Iterator[Send]:
+        """Send the reports to a newly linked neighbour, or to a worker that no report lists."""
+        name, zone = name_of(node), zone_of(node)
+        workers = self._reports[zone].workers if zone in self._reports else []
+        is_listed = any(worker.name == name for worker in workers)
+        is_due = not is_listed or name in self._find_neighbours().get(zone, ())
+        if is_due and (reports := [one for one in self.reports() if one.zone != zone]):
+            yield Send(name, [*reports])
+
+    def _find_neighbours(self) -> dict[ZoneId, dict[NodeName, None]]:
+        if not self.has_others or self._zone not in self._reports:
+            return {}
+        if self._neighbours is None:
+            mine, rank, reports = name_of(self._node), self._rank(), self.reports()
+            ours = self._layout_in(self._reports[self._zone])
+            shards = [s for s in map(ShardId, range(self._shards)) if mine in members_of(s, ours)]
+            self._neighbours = {}
+            for report in filter(lambda one: one.workers, reports):
+                names, layout = sorted(w.name for w in report.workers), self._layout_in(report)
+                is_ours = report.zone == self._zone
+                ranks = range(_FAN_OUT * rank, _FAN_OUT * (rank + 1)) if is_ours else [rank]
+                found = [names[one % len(names)] for one in ranks]
+                found += [name for shard in shards for name in members_of(shard, layout)]
+                self._neighbours[report.zone] = dict.fromkeys(n for n in found if n != mine)
+        return self._neighbours
+
+    def _layout_in(self, report: ZoneReport) -> Layout:
+        return report.layout or layout_of(report.workers, replicas=self._replicas)
+
+    def _rank(self) -> int:
+        mine = name_of(self._node)
+        return sum(worker.name < mine for worker in self._reports[self._zone].workers)
 
     def take_turn(self, now: Instant) -> NodeName | None:
         """Return the worker to which the reports are due again, if any."""
@@ -103,13 +159,10 @@ class ZoneDirectory:
         if before is None or before == self._round or self._zone not in self._reports:
             return None
         theirs = [worker.name for _, workers in self.others() for worker in workers]
-        rank = sum(
-            worker.name < name_of(self._node) for worker in self._reports[self._zone].workers
-        )
-        return theirs[(before + rank) % len(theirs)] if theirs else None
+        return theirs[(before + self._rank()) % len(theirs)] if theirs else None
 
     def _update_targets(self) -> None:
-        mine = name_of(self._node)
+        mine, self._neighbours = name_of(self._node), None
         self.has_others = any(True for _ in self.others())
         self.targets = {
             worker.name: worker.address
@@ -117,3 +170,22 @@ class ZoneDirectory:
             for worker in workers
             if worker.address is not None and mine < worker.name
         }
+
+
+def _report_of(zone: ZoneId, event: ClusterChanged) -> ZoneReport:
+    """Return a zone's report, with numbers for Ray's ids of hosts, which would triple its size.
+
+    Placement only asks which hosts are equal, and which are unknown.
+    """
+    numbers = {"": ""}
+
+    def short(host: str) -> str:
+        return numbers.setdefault(host, str(len(numbers)))
+
+    workers = [Worker(one.name, short(one.host), one.address) for one in event.workers]
+    layout, roster = event.layout, event.roster
+    if layout is not None:
+        layout = replace(layout, hosts={name: short(at) for name, at in layout.hosts.items()})
+    if roster is not None:
+        roster = replace(roster, running={node: short(at) for node, at in roster.running.items()})
+    return ZoneReport(zone, event.version, workers, layout, roster)

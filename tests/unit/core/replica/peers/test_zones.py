@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import pytest
 
+from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId
-from presence_actors.core.messages import Worker, ZoneReport
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
+from presence_actors.core.messages import Roster, Worker, ZoneReport
 from presence_actors.core.replica.peers.zones import ZoneDirectory
+from presence_actors.core.shared.placement import layout_of, members_of
 from tests.unit.core.builders import G0, W0, name
 from tests.unit.core.replica.replica_stage import KNOBS, Stage, attach, bodies
 
@@ -17,7 +21,7 @@ A, B, C = ZoneId("a"), ZoneId("b"), ZoneId("c")
 def workers_of(zone: str, *ports: int) -> list[Worker]:
     """Return the workers of a zone, listening on these ports."""
     return [
-        Worker(NodeName(f"{zone}/w{index}"), "ray-node", ("127.0.0.1", port))
+        Worker(NodeName(f"{zone}/w{index}"), "1", ("127.0.0.1", port))
         for index, port in enumerate(ports)
     ]
 
@@ -26,7 +30,7 @@ def directory_of(
     node: str, *reports: ZoneReport, retired: tuple[ZoneId, ...] = ()
 ) -> ZoneDirectory:
     """Return the directory of a worker in a zone of two, after these reports."""
-    directory = ZoneDirectory(NodeId(node))
+    directory = ZoneDirectory(NodeId(node), shards=4, replicas=2)
     zone = node.partition("/")[0]
     directory.note_cluster(ClusterChanged(workers_of(zone, 1, 2), version=1, retired=list(retired)))
     for report in reports:
@@ -65,7 +69,7 @@ def test_reports_include_our_own_zone_and_all_others() -> None:
 
 def test_an_unchanged_cluster_is_not_reported_as_changed() -> None:
     """The supervisor sends its directory repeatedly."""
-    directory = ZoneDirectory(NodeId("a/w0/01"))
+    directory = ZoneDirectory(NodeId("a/w0/01"), shards=4, replicas=2)
     event = ClusterChanged(workers_of("a", 1), version=7)
     assert directory.note_cluster(event)
     assert not directory.note_cluster(event)
@@ -112,7 +116,7 @@ def test_a_new_incarnation_recovers_the_zones_from_the_supervisor() -> None:
     """A newer report from a peer wins, in either order of arrival."""
     newer = ZoneReport(B, 6, workers_of("b", 29, 22))
     event = ClusterChanged(workers_of("a", 1, 2), version=1, reports=[OF_B, OF_C])
-    directory = ZoneDirectory(NodeId("a/w0/02"))
+    directory = ZoneDirectory(NodeId("a/w0/02"), shards=4, replicas=2)
     directory.note_cluster(event)
     assert [zone for zone, _ in directory.others()] == [B, C]
     assert directory.reports_of_others() == [OF_B, OF_C]
@@ -121,10 +125,67 @@ def test_a_new_incarnation_recovers_the_zones_from_the_supervisor() -> None:
     assert directory.reports_of_others() == [newer, OF_C]
 
 
-def test_reports_are_forwarded_to_all_other_workers_except_their_source() -> None:
-    """This includes other zones. A worker does not forward a report that it already has."""
+def zones_sent(sends: Iterable[Send]) -> dict[str, list[str]]:
+    """Return {recipient: the zones whose reports it gets}."""
+    return {send.to: [report.zone for report in send.messages] for send in sends}
+
+
+def test_a_report_goes_neither_to_its_own_zone_nor_to_its_source() -> None:
     directory = directory_of("a/w0/01", OF_B, OF_C)
-    assert directory.neighbours(NodeId("b/w1/01")) == ["a/w1", "b/w0", "c/w0"]
+    assert zones_sent(directory.announce()) == {"b/w0": [A], "b/w1": [A], "c/w0": [A]}
+    forwarded = directory.forward([OF_B, OF_C], NodeId("b/w1/01"))
+    assert zones_sent(forwarded) == {"a/w1": [B, C], "b/w0": [C], "c/w0": [B]}
+
+
+def test_a_single_zone_sends_reports_only_to_a_worker_of_another() -> None:
+    directory = directory_of("a/w0/01")
+    assert [*directory.announce(), *directory.greet(NodeId("a/w1/01"))] == []
+    assert zones_sent(directory.greet(NodeId("b/w0/01"))) == {"b/w0": [A]}
+
+
+def large_directory(index: int, *, shards: int) -> ZoneDirectory:
+    """Return the directory of a worker in zone a, where both a and b have 40 workers."""
+    directory = ZoneDirectory(NodeId(f"a/w{index}/01"), shards=shards, replicas=2)
+    directory.note_cluster(ClusterChanged(workers_of("a", *range(40)), version=1))
+    directory.note_report(ZoneReport(B, 1, workers_of("b", *range(40))))
+    return directory
+
+
+@pytest.mark.parametrize("first", ["a/w0", "a/w17", "a/w9"])
+def test_a_report_gets_from_any_worker_to_all_even_if_few_share_a_shard_and_one_is_down(
+    first: str,
+) -> None:
+    """A zone joins at one worker. The others must learn of it before they can dial it."""
+    reached = [first]
+    for worker in reached:
+        sends = large_directory(int(worker[3:]), shards=1).forward([OF_B], NodeId("b/w0/01"))
+        reached += [send.to for send in sends if send.to not in (*reached, "a/w1")]
+    assert len(reached) == 39
+
+
+def test_in_large_zones_a_new_link_carries_reports_only_between_neighbours() -> None:
+    directory = large_directory(0, shards=40)
+    ours, theirs = (layout_of(workers_of(zone, *range(40)), replicas=2) for zone in "ab")
+    shards = [shard for shard in map(ShardId, range(40)) if "a/w0" in members_of(shard, ours)]
+    sharing = {name for shard in shards for name in members_of(shard, theirs)}
+    greeted = {send.to for n in range(41) for send in directory.greet(NodeId(f"b/w{n}/01"))}
+    assert sharing
+    assert greeted == {*sharing, "b/w0", "b/w40"}
+
+
+def test_a_report_has_short_names_for_hosts_and_the_same_placement() -> None:
+    hosts = ["x" * 56, "x" * 56, "", "y" * 56, "z" * 56]
+    workers = [Worker(NodeName(f"a/w{index}"), host) for index, host in enumerate(hosts)]
+    layout, directory = layout_of(workers, replicas=2), directory_of("a/w0/01")
+    directory.note_cluster(ClusterChanged(workers, layout=layout, roster=Roster({G0: hosts[3]})))
+    (report,) = directory.reports()
+    assert [worker.host for worker in report.workers] == ["1", "1", "", "2", "3"]
+    assert (report.layout, report.roster) == (
+        layout_of(report.workers, replicas=2),
+        Roster({G0: "2"}),
+    )
+    for shard in map(ShardId, range(32)):
+        assert members_of(shard, report.layout) == members_of(shard, layout)
 
 
 def test_a_retired_zone_is_not_passed_on_to_a_zone_that_joins_later() -> None:

@@ -1,0 +1,134 @@
+"""Three or more zones: each row crosses once, and a third zone relays only what is missed."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+
+from benchmarks.bench_zones import Crossings, new_directory, repair, steady, zones_of
+from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeName, ShardId, zone_of
+from presence_actors.core.messages import GossipPromise, PeerMessage
+from presence_actors.core.vocabulary import Intent, Set, Sub
+from presence_actors.lab.sim.cluster.network import Disturbed, Faults
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.world import Client, World
+from tests.simulation.steering import statuses
+
+pytestmark = pytest.mark.simulation
+
+B, C = ([NodeName(f"{zone}/w{index}") for index in (0, 1)] for zone in "bc")
+
+
+def watching(world: World, zone: str, users: list[str]) -> Client:
+    client = world.client(f"watcher in {zone}", gateways=[1], zone=zone)
+    client.ask(Sub(users=users))
+    world.run(1_000)
+    return client
+
+
+def replicas_agree(world: World) -> bool:
+    replicas = [world.worker(n, zone).replica(ShardId(0)) for zone in world.zones for n in (0, 1)]
+    rows = [[sorted(source.all_rows()) for source in one.maps()] for one in replicas]
+    return all(one == rows[0] for one in rows)
+
+
+def test_a_change_crosses_once_to_each_zone_and_a_pair_of_zones_costs_the_same() -> None:
+    (_, of_two), (crossings, of_five) = (
+        steady(zones, shards=1, users=10, span_ms=1_000) for zones in (2, 5)
+    )
+    assert crossings == 4
+    assert of_five <= 1.2 * of_two
+
+
+@pytest.mark.parametrize("zones", [2, 3])
+def test_a_repair_sends_each_row_once(zones: int) -> None:
+    assert repair(zones, shards=1, users=10) == 1
+
+
+def test_a_new_directory_costs_a_single_zone_no_bytes() -> None:
+    assert new_directory(1, nodes=8, shards=8)["own"][1] == 0
+
+
+@pytest.mark.parametrize("fault", ["cut", "one way", "deaf", "slow"])
+def test_a_third_zone_relays_between_two_that_lose_each_other(fault: str) -> None:
+    """Carol changes before b notices the fault, so zone a at first withholds her rows."""
+    world, clients = zones_of(3, shards=1, users=10)
+    carol, cecil = [client for client in clients if client.name in ("c0", "c1")]
+    bert, crossings = watching(world, "b", ["c0", "c1"]), Crossings(world)
+    if fault == "slow":
+        world.network.impair(Disturbed(Faults(delay=1.0, delay_ms=60_000)), product(C, B))
+    else:
+        world.cut(*((C, B) if fault == "deaf" else (B, C)), one_way=fault != "cut")
+    carol.ask(Set(status="away"))
+    cecil.ask(Intent(status="away"))
+    world.run(5_000)
+    assert statuses(bert, "c0") == statuses(bert, "c1") == ["online", "away"]
+    assert replicas_agree(world)
+    assert crossings.rows < 20, "the relay starts from the difference"
+    world.heal()
+    world.run(2_000)
+    crossings = Crossings(world)
+    carol.ask(Set(status="online"))
+    world.run(1_000)
+    assert (statuses(bert, "c0"), crossings.rows) == (["online", "away", "online"], 2)
+
+
+def test_a_replica_that_only_a_third_zone_reaches_is_relayed() -> None:
+    """Zone b still hears the other replica of zone c.
+
+    c/w0 --- a --- b --- c/w1
+    """
+    world, clients = zones_of(3, shards=1, users=2)
+    bert = watching(world, "b", ["c0", "c1"])
+    world.cut(world.seats(C[0]), [*world.seats(C[1]), *B])
+    world.cut([C[1]], [NodeName("a/w0"), NodeName("a/w1")])
+    world.run(3_000)
+    for client in clients:
+        client.ask(Set(status="away"))
+    world.run(3_000)
+    assert statuses(bert, "c0") == statuses(bert, "c1") == ["online", "away"]
+    assert replicas_agree(world)
+
+
+def test_the_last_rows_of_a_lost_zone_get_from_the_zone_that_has_them_to_the_others() -> None:
+    world, clients = zones_of(3, shards=1, users=1)
+    bert = watching(world, "b", ["c0"])
+    world.cut(B, C)
+    clients[-1].ask(Set(status="away"))
+    world.run(500)
+    for name in C:
+        world.kill(name, restart_after_ms=None)
+    world.run(5_000)
+    assert statuses(bert, "c0") == ["online", "away", "unreachable"]
+
+
+class WithOlderZone(World):
+    """Zone c neither sends nor reads the fields that version 13 has added to promises."""
+
+    def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
+        if "c" in (zone_of(sender.name), zone_of(to)):
+            messages = [
+                replace(one, hears=(), wants=None, is_standby=False)
+                if isinstance(one, GossipPromise)
+                else one
+                for one in messages
+            ]
+        super()._send(sender, to, messages)
+
+
+@pytest.mark.parametrize("apart", ["ab", "bc"])
+def test_a_zone_of_the_previous_release_relays_and_is_relayed(apart: str) -> None:
+    world = WithOlderZone(ClusterConfig(nodes=2, shards=1), seed=1, zones=("a", "b", "c"))
+    world.run(2_000)
+    clients = [world.client(zone, gateways=[0], zone=zone) for zone in world.zones]
+    watchers = [watching(world, zone, [*world.zones]) for zone in apart]
+    world.cut(*([name for name in world.processes if zone_of(name) == zone] for zone in apart))
+    for client in clients:
+        client.ask(Set(status="away"))
+    world.run(5_000)
+    for watcher, user in product(watchers, world.zones):
+        assert statuses(watcher, user)[-2:] == ["online", "away"]
+    assert replicas_agree(world)
