@@ -24,9 +24,9 @@ ROOMS: Final = ("room:a", "room:b", "room:c")
 #: {number: its weight}. The cost of a run grows with the square of both.
 _NODES: Final = {2: 5, 3: 6, 4: 6, 5: 3, 6: 2, 7: 1, 8: 1}
 _ZONES: Final = {1: 14, 2: 4, 3: 2}
-#: Plans of up to this many nodes may get more zones instead, by a draw of their own.
+#: {last digit of a seed: its zones}, if it has only a few nodes in each.
+_MANY_ZONES: Final = {5: 4, 8: 5}
 _FEW_NODES: Final = 3
-_MORE_ZONES: Final = {0: 16, 4: 1, 5: 2}
 #: {range of a fault's length in seconds: its weight}.
 _LENGTHS: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600): 1}
 _FAULTS: Final = (2, 5)
@@ -48,8 +48,7 @@ def draw_promise(seed: int) -> RunPlan:
     random = Random(f"{seed}/promise")
     (nodes,), (zones,) = (random.choices([*one], [*one.values()]) for one in (_NODES, _ZONES))
     if nodes <= _FEW_NODES:
-        (more,) = Random(f"{seed}/more zones").choices([*_MORE_ZONES], [*_MORE_ZONES.values()])
-        zones = max(zones, more)
+        zones = _MANY_ZONES.get(seed % 10, zones)
     plan = RunPlan(
         seed=seed,
         zones=[*"abcde"[:zones]],

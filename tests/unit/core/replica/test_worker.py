@@ -470,17 +470,14 @@ FAR = NodeId("b/w0/01")
 OF_B = ZoneReport(ZoneId("b"), 3, [Worker(name_of(FAR), "far host", ("127.0.0.1", 7))])
 
 
-def test_linked_workers_exchange_all_zone_reports() -> None:
+def test_linked_workers_exchange_the_reports_of_other_zones() -> None:
     """The other worker may be a new incarnation, or belong to a new zone."""
     machine = worker()
     machine.handle(cluster(W0, W1), at(0))
     machine.handle(MessagesReceived(FAR, [OF_B]), at(0))
     (sent,) = act(machine, PeerLinked(W1))
     assert sent.to == name_of(W1)
-    assert [message.zone for message in sent.messages if isinstance(message, ZoneReport)] == [
-        "a",
-        "b",
-    ]
+    assert [message.zone for message in sent.messages if isinstance(message, ZoneReport)] == ["b"]
 
 
 def test_a_new_zone_report_is_forwarded_and_its_workers_are_dialled() -> None:
