@@ -161,8 +161,8 @@ MUTANTS: Final = (
     Mutant(
         "apply a combined promise to the presence map only",
         _REPLICA,
-        "enumerate(peer.transfers)",
-        "enumerate(peer.transfers[:1])",
+        "for which in (PRESENCE, DURABLE):",
+        "for which in (PRESENCE,):",
         "tests/property/test_promises.py",
     ),
     Mutant(
