@@ -8,7 +8,6 @@ from typing import Any
 
 import aiohttp
 import pytest
-from realtime import AsyncRealtimeClient
 
 from presence_actors import (
     Connected,
@@ -38,6 +37,8 @@ def run(story: Coroutine[Any, Any, None]) -> None:
 
 @pytest.mark.parametrize("encoding", ["json", "msgpack"])
 def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(encoding: str) -> None:
+    realtime = pytest.importorskip("realtime", reason="the lowest versions leave out stock clients")
+
     async def story() -> None:
         async with (
             SmallCluster() as cluster,
@@ -47,7 +48,7 @@ def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(enco
         ):
             room = await alice.join("lobby")
             await room.listen()
-            bob = AsyncRealtimeClient(f"{cluster.urls[1]}/realtime/v1", "dev:bob")
+            bob = realtime.AsyncRealtimeClient(f"{cluster.urls[1]}/realtime/v1", "dev:bob")
             inbox: asyncio.Queue[Any] = asyncio.Queue()
             channel = bob.channel("lobby").on_broadcast("cursor", inbox.put_nowait)
             await channel.subscribe(lambda state, _: inbox.put_nowait(state))
