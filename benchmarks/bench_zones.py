@@ -68,9 +68,12 @@ def steady(count: int, *, shards: int, users: int, span_ms: int) -> tuple[float,
     """Change each user once. Return the crossings per change, and the bytes per pair of zones."""
     world, clients = zones_of(count, shards=shards, users=users)
     crossings, random = Crossings(world), Random(1)
-    for client in clients:
-        world.after(random.randrange(span_ms), partial(client.ask, Set(status="away")))
-    world.run(span_ms + 750)
+    random.shuffle(clients)
+    start_ms = world.elapsed_ms
+    for number, client in enumerate(clients, start=1):
+        client.ask(Set(status="away"))
+        world.run(start_ms + span_ms * number // len(clients) - world.elapsed_ms)
+    world.run(750)
     return crossings.rows / len(clients), crossings.bytes / (count * (count - 1))
 
 

@@ -594,7 +594,7 @@ MUTANTS: Final = (
         "if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:",
         "if False:",
         _PROMISE,
-        "no_breach and 11",
+        "roams_across_a_cut",
     ),
     Mutant(
         "name an invisible sender",

@@ -273,8 +273,8 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
     up, down = work["write"] + 2 * work["load"], work["forward"] + work["load"]
     # So are the lookups of a list, but together: in a message per shard, and a frame per node.
     by_shard, by_node = (_filled(work["lookup"], work["connect"] * n) for n in (shards, nodes))
-    # A replica passes a row on to each peer that is not known to have it, and so does a bridge.
-    gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / 2
+    # A replica passes a row on to each peer that is not known to have it, and once to each zone.
+    gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / zones
     peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
 
     streamed = _batched(up + 2 * by_shard, nodes * shards, batch_ms)

@@ -244,12 +244,15 @@ class Gossip:
 
     def note_merged(self, sender: NodeId, seen: VersionVector, now: Now) -> None:
         """Record of which replicas in its own zone a remote peer has just brought recent news."""
-        zone = zone_of(sender)
+        zone, silent_ms = zone_of(sender), self._knobs.unreachable_after_ms
         for origin, stamp in seen.pairs() if zone in self._remote else ():
             peer = self._peers.get(name_of(origin)) if zone_of(origin) == zone else None
             # On a slow link, a relay is the better source.
             is_recent = now.wall - stamp_wall(stamp) <= self._knobs.drift_ms_max
             if peer is not None and is_recent and stamp > peer.heard_stamp:
+                if stamp_wall(stamp) - stamp_wall(peer.heard_stamp) >= silent_ms:
+                    # Otherwise local peers get the zone's rows a round before its gateways' beats.
+                    self.want_idle_round(now)
                 peer.heard_stamp, peer.heard_at = stamp, now.instant
 
     def _heard_zones(self, now: Now) -> list[ZoneId]:
