@@ -95,8 +95,12 @@ class Peer:
 
     def note_seen(self, sender: NodeId, which: int, seen: VersionVector) -> bool:
         """Call `Transfer.note_seen`, with the components that the peer reports only in promises."""
+        transfer = self.transfers[which]
+        if transfer.acked is not None:
+            # Otherwise the origins that the peer merely leaves out would restart the transfer.
+            transfer.acked = _without_zones(transfer.acked, self.hears)
         whole = seen if self.wants is None else seen.merge(self.wants[which])
-        return self.transfers[which].note_seen(whole, Origin(sender))
+        return transfer.note_seen(whole, Origin(sender))
 
 
 class Gossip:
