@@ -77,18 +77,21 @@ def steady(count: int, *, shards: int, users: int, span_ms: int) -> tuple[float,
     return crossings.rows / len(clients), crossings.bytes / (count * (count - 1))
 
 
-def repair(count: int, *, shards: int, users: int, redial_ms: int = 0) -> float:
+def repair(count: int, *, shards: int, users: int, redial_ms: int = 0, skew_ms: int = 0) -> float:
     """Change each user while zone a is cut off. Return the rows sent per row that a zone lacks."""
     world, clients = zones_of(count, shards=shards, users=users)
     workers = [name for name in world.processes if "/w" in name]
     links = [(one, other) for one, other in product(workers, workers) if one < "b" < other]
+    random = Random(1)
+    for name in workers:
+        world.set_clock(name, ahead_ms=random.randint(0, skew_ms))
     for one, other in links:
         world.cut([one], [other])
     world.run(1_500)
     for client in clients:
         client.ask(Set(status="away"))
     world.run(3_000)
-    crossings, random = Crossings(world), Random(1)
+    crossings = Crossings(world)
     for one, other in links:
         world.after(random.randint(0, redial_ms), partial(world.heal_between, [one], [other]))
     world.run(redial_ms + 2_500)

@@ -43,9 +43,10 @@ def test_a_change_crosses_once_to_each_zone_and_a_pair_of_zones_costs_the_same()
     assert of_five <= 1.2 * of_two
 
 
-@pytest.mark.parametrize("zones", [2, 3])
-def test_a_repair_sends_each_row_once(zones: int) -> None:
-    assert repair(zones, shards=1, users=10) == 1
+@pytest.mark.parametrize(("zones", "skew_ms"), [(2, 0), (3, 0), (2, 250)])
+def test_a_repair_sends_each_row_once(zones: int, skew_ms: int) -> None:
+    """With skewed clocks, the rounds differ in phase and another pair may connect first."""
+    assert repair(zones, shards=1, users=10, skew_ms=skew_ms) == 1
 
 
 def test_a_new_directory_costs_a_single_zone_no_bytes() -> None:

@@ -134,6 +134,8 @@ class Gossip:
         #: The peers in our zone, and those in each other zone, sorted by name.
         self._local: list[tuple[NodeName, Peer]] = []
         self._remote: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
+        #: {zone that is back after a partition: until when only the preferred pair may repair}.
+        self._reserved_until: dict[ZoneId, int] = {}
         #: The replicas of our zone that are leaving or resting, which may include this one.
         self.retiring: Collection[NodeName] = ()
         #: The durable vector of our file, or None without a disk.
@@ -220,7 +222,7 @@ class Gossip:
             peer.kept, peer.lacks_records, peer.is_standby = Stamp(0), True, False
             peer.hears, peer.wants = (), None
             self.want_round(now)
-        if self._remote and self._is_silent(peer, now):
+        if zone_of(node) in self._remote and self._is_silent(peer, now):
             self._note_return(zone_of(node), now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
@@ -237,14 +239,16 @@ class Gossip:
         """Answer a remote peer that was silent at once, since rows wait for a two-way link.
 
         After a partition, its zone counts as heard before its first rows arrive. Otherwise every
-        third zone would send them too.
+        third zone would send them too. The preferred pair gets the time to connect, unless the
+        zone was only silent to this replica.
         """
-        peers = [peer for _, peer in self._remote.get(zone, ())]
-        if peers:
-            self.want_idle_round(now, within_ms=self._knobs.gossip_interval_ms)
-        if all(peer.is_silent(now.instant, self._knobs.unreachable_after_ms) for peer in peers):
+        peers, after_ms = [peer for _, peer in self._remote[zone]], self._knobs.unreachable_after_ms
+        self.want_idle_round(now, within_ms=self._knobs.gossip_interval_ms)
+        if all(peer.is_silent(now.instant, after_ms) for peer in peers):
             for peer in peers:
                 peer.heard_at = now.instant
+            if self._store.silent_zones([zone], now, after_ms=after_ms, since=now.wall):
+                self._reserved_until[zone] = now.instant + 2 * self._knobs.gossip_idle_ms
 
     def note_merged(self, sender: NodeId, seen: VersionVector, now: Now) -> None:
         """Record of which replicas in its own zone a remote peer has just brought recent news."""
@@ -370,7 +374,10 @@ class Gossip:
         zone = zone_of(name)
         if zone not in bridges:
             return zone != self._zone
-        connected = (one for one, peer in self._remote[zone] if self._is_connected(peer, now))
+        peers = self._remote[zone]
+        if now.instant < self._reserved_until.get(zone, now.instant):
+            peers = peers[:1] if self.is_zone_leader(now) else []
+        connected = (one for one, peer in peers if self._is_connected(peer, now))
         return name != next(connected, None)
 
     def all_restarted(self) -> bool:
