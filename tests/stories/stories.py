@@ -243,7 +243,7 @@ async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None
         return there + await stage.sessions_at("g1") >= len([watcher, *crowd])
 
     await until_true(stage, "the crowd is back", are_back, within_ms=stage.knobs.grace_gateway_ms)
-    await stage.elapse(stage.knobs.gateway_lease_ms + stage.knobs.grace_gateway_ms + 2_000)
+    await stage.elapse(stage.knobs.unreachable_after_ms + stage.knobs.grace_gateway_ms + 1_000)
     changes = changes_since(watcher, before)
     if "w0" in victims:
         assert all(view.quality == "complete" for view in of_kind(watcher, View)[-1:])

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import pytest
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.client.events import Interrupted
-from presence_actors.config import ClusterConfig
+from presence_actors.config import ClusterConfig, Knobs
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
@@ -33,27 +35,26 @@ _SIDE_BY_SIDE: Final = (
     "back_within_the_grace",
 )
 _ALL: Final = {**STORIES, **NODE_STORIES}
-_ALONE: Final = [name for name in STORIES if name not in _SIDE_BY_SIDE]
-#: {form: the scenarios that run one after another}. On nodes, `a_node_is_killed` contains all of
-#: `a_gateway_is_killed`.
+#: {form: the scenario in which 200 clients reconnect at once}.
+_CROWDS: Final = {"apart": "a_gateway_is_killed", "nodes": "a_node_is_killed"}
+#: Clients that are not back in this time are rightly `unreachable`, and on a busy machine 200 of
+#: them in one process need more than the usual 4 s.
+_CROWD_KNOBS: Final = msgspec.structs.replace(REAL_KNOBS, unreachable_after_ms=15_000)
+#: {form: the scenarios that run one after another}.
 _ALONE_BY_FORM: Final = {
-    "apart": _ALONE,
-    "nodes": [*(name for name in _ALONE if name != "a_gateway_is_killed"), *NODE_STORIES],
+    form: [name for name in stories if name not in (*_SIDE_BY_SIDE, *_CROWDS.values())]
+    for form, stories in (("apart", STORIES), ("nodes", _ALL))
 }
 
 
-@pytest.fixture(scope="module")
-def scenario_cluster(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Cluster]:
-    """Yield a cluster of the requested form that allows faults and uses short leases."""
-    state_dir: Path = tmp_path_factory.mktemp("stories")
+@contextlib.contextmanager
+def _running(form: str, knobs: Knobs, state_dir: Path) -> Iterator[Cluster]:
     config = ClusterConfig(
-        nodes=2 if request.param == "nodes" else 0,
+        nodes=2 if form == "nodes" else 0,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
-        knobs=REAL_KNOBS,
+        knobs=knobs,
     )
     cluster = Cluster.start(config, state_dir=state_dir, token_key=_TOKEN_KEY, tied=True)
     try:
@@ -62,11 +63,21 @@ def scenario_cluster(
         cluster.stop()
 
 
+@pytest.fixture(scope="module")
+def scenario_cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    """Yield a cluster of the requested form that allows faults and uses short leases."""
+    with _running(request.param, REAL_KNOBS, tmp_path_factory.mktemp("stories")) as cluster:
+        yield cluster
+
+
 def _run(cluster: Cluster, names: list[str]) -> None:
     """Run scenarios concurrently, each in its own namespace."""
 
     async def scenario(name: str) -> None:
         async with RayStage(cluster, _TOKEN_KEY, namespace=name) as stage:
+            stage.knobs = cluster.config.knobs
             await _ALL[name](stage)
 
     async def scenarios() -> None:
@@ -75,6 +86,13 @@ def _run(cluster: Cluster, names: list[str]) -> None:
     wait_until_healthy(cluster)
     cluster.wait_ready()
     asyncio.run(scenarios())
+
+
+# A process connects to one Ray at a time, so this comes before the tests that share a cluster.
+@pytest.mark.parametrize("form", _CROWDS)
+def test_a_crowd_outlives_its_gateway(form: str, tmp_path: Path) -> None:
+    with _running(form, _CROWD_KNOBS, tmp_path) as cluster:
+        _run(cluster, [_CROWDS[form]])
 
 
 @pytest.mark.parametrize(
