@@ -75,7 +75,8 @@ def test_the_oracle_notices_a_broken_gateway(
 
 
 def test_the_replay_command_names_the_scenario_and_only_an_unusual_length() -> None:
-    assert replay_command(2, OPTIONS) == "presence sim --seed 2 --apart --scenario permissions"
+    usual = Options(scenario="permissions", span_ms=SPAN_MS_MIN)
+    assert replay_command(2, usual) == "presence sim --seed 2 --apart --scenario permissions"
     assert replay_command(2, Options(scenario="permissions")).endswith("--for 300000ms")
 
 
