@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import product
@@ -19,7 +20,7 @@ from presence_actors.core.ids import NodeId, NodeName, mint_node_id, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import GossipDelta, PeerMessage, Roster, Worker, ZoneReport
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.shared.placement import layout_of
+from presence_actors.core.shared.placement import dealt, layout_of
 from presence_actors.core.vocabulary import Set
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.sim.cluster.network import TrafficMeter
@@ -98,7 +99,7 @@ def repair(count: int, *, shards: int, users: int, redial_ms: int = 0, skew_ms: 
     return crossings.rows / (2 * users * (count - 1))
 
 
-def directory_of(zone: str, nodes: int, version: int) -> ClusterChanged:
+def directory_of(zone: str, nodes: int, shards: int) -> ClusterChanged:
     """Return the directory of a zone after a rolling restart, with a host for each node."""
     hosts, gateways = [f"{n:056x}" for n in range(nodes)], [f"{zone}/g{n}" for n in range(nodes)]
     workers = [
@@ -110,8 +111,8 @@ def directory_of(zone: str, nodes: int, version: int) -> ClusterChanged:
         {NodeName(name): _incarnation(name, 0) for name in gateways},
     )
     urls = {NodeName(name): "ws://gateway/ws" for name in gateways}
-    layout = layout_of(workers, replicas=2)
-    return ClusterChanged(workers, urls, version=version, layout=layout, roster=roster)
+    layout = dealt(layout_of(workers, replicas=2), shards=shards)
+    return ClusterChanged(workers, urls, version=1, layout=layout, roster=roster)
 
 
 def _incarnation(name: str, number: int) -> NodeId:
@@ -132,7 +133,7 @@ def new_directory(count: int, *, nodes: int, shards: int) -> dict[str, tuple[flo
     assert isinstance(worker, WorkerMachine)
     assert isinstance(gateway, GatewayMachine)
     reports = [_report_of(zone, config) for zone in _ZONES[1:count]]
-    ours = replace(directory_of("a", nodes, 1), reports=reports)
+    ours = replace(directory_of("a", nodes, shards), reports=reports)
     sizes: list[int] = []
 
     def handle(event: ClusterChanged | MessagesReceived) -> None:
@@ -155,7 +156,7 @@ def _report_of(zone: str, config: ClusterConfig) -> ZoneReport:
     node = _incarnation(f"{zone}/w0", 1)
     worker = new_machine(node, replace(config, shards=1), Random(1), first=True, now=_NOW)
     assert isinstance(worker, WorkerMachine)
-    worker.handle(directory_of(zone, config.workers, 1), _NOW)
+    worker.handle(directory_of(zone, config.workers, config.shards), _NOW)
     ((report,),) = _sent(worker.handle(PeerLinked(_incarnation("a/w0", 1)), _NOW))
     assert isinstance(report, ZoneReport)
     return report
@@ -187,6 +188,13 @@ def repairs(_context: RunContext) -> Iterator[Figure]:
 
 def directories(_context: RunContext) -> Iterator[Figure]:
     """Measure a new directory in zones of 300 nodes and 1,024 shards."""
+    layout = directory_of("a", 300, 1_024).layout
+    assert layout is not None
+    held = Counter(name for names in layout.table.values() for name in names)
+    mean = held.total() / 300
+    yield Figure(
+        "replicas at the busiest node, above the mean", 1, max(held.values()) - mean, "", aim=1
+    )
     for count in (1, 2, 5):
         for whose, (cpu_ms, size) in new_directory(count, nodes=300, shards=1_024).items():
             name = f"new directory of {whose} zone, {count} in all"
