@@ -275,7 +275,9 @@ class _Poller:
 
     def _poll(self) -> Zones:
         directory = self._cluster.directory()
-        theirs, ours = self._worker_of_successor(directory), directory.workers[0].name
+        # The first workers of two zones always have a link.
+        theirs = self._worker_of_successor(directory)
+        ours = min(one.name for one in directory.workers)
         old, new = self._ask(ours, ours), self._ask(ours, theirs)
         if old is None or new is None:
             return Zones(old or ZoneState(seats={ours: None}), ZoneState(seats={theirs: None}))
@@ -301,7 +303,7 @@ class _Poller:
             raise UsageError(f"zone {zone} has retired zone {successor}", remedy=f"run: {undo}")
         for report in directory.zones:
             if report.zone == successor and report.workers:
-                return report.workers[0].name
+                return min(one.name for one in report.workers)
         others = [one.zone for one in directory.zones if one.zone not in directory.retired]
         raise UsageError(
             f"no other zone {successor} has joined zone {zone}",

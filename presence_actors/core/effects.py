@@ -100,6 +100,8 @@ class Dial(msgspec.Struct, frozen=True, tag=True):
     """Keep links to these workers of other zones too. Replaces the previous `Dial`."""
 
     targets: dict[NodeName, tuple[str, int]]
+    #: The workers of other zones that are to dial this one.
+    awaited: list[NodeName] = []
 
 
 class Report(msgspec.Struct, frozen=True, tag=True):

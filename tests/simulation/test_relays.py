@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import product
 
 import pytest
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from benchmarks.bench_zones import Crossings, new_directory, repair, steady, zones_of
 from presence_actors.config import ClusterConfig
+from presence_actors.core.effects import Dial, WorkerEffect
 from presence_actors.core.ids import NodeName, ShardId, zone_of
 from presence_actors.core.messages import GossipPromise, PeerMessage
 from presence_actors.core.vocabulary import Intent, Set, Sub
@@ -133,3 +135,44 @@ def test_a_zone_of_the_previous_release_relays_and_is_relayed(apart: str) -> Non
     for watcher, user in product(watchers, world.zones):
         assert statuses(watcher, user)[-2:] == ["online", "away"]
     assert replicas_agree(world)
+
+
+class WithDialledLinks(World):
+    """Frames cross between zones only on the seed's link, and on those that a worker dials."""
+
+    def __init__(self, config: ClusterConfig) -> None:
+        self.dialled: dict[NodeName, set[NodeName]] = {}
+        super().__init__(config, seed=1, zones=("a", "b"), check_every=10**9, encode_every=1_000)
+
+    def _carry_out_for_worker(self, process: Process, effect: WorkerEffect) -> None:
+        if isinstance(effect, Dial):
+            for name in sorted({*effect.targets} - self.dialled.get(process.name, set())):
+                self.after(20, partial(self._introduce, process.name, name))
+            self.dialled[process.name] = {*effect.targets}
+        super()._carry_out_for_worker(process, effect)
+
+    def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
+        one, other = sorted((sender.name, to))
+        is_seed = (one, other) == ("a/w0", "b/w0")
+        if zone_of(one) == zone_of(other) or is_seed or other in self.dialled.get(one, ()):
+            super()._send(sender, to, messages)
+
+
+def test_large_zones_find_their_few_links_from_one_seed_and_after_scaling() -> None:
+    world = WithDialledLinks(ClusterConfig(nodes=17, shards=8))
+    world.run(3_000)
+    users = [f"user{number}" for number in range(24)]
+    clients = [world.client(user, gateways=[at % 4]) for at, user in enumerate(users)]
+    world.run(1_000)
+    watcher = watching(world, "b", users)
+    before = {(one, other) for one, others in world.dialled.items() for other in others}
+    rollout = world.rollout()
+    rollout.scale(workers=14, gateways=14)
+    assert world.run_until(lambda: rollout.step is None, 60_000), rollout.step
+    for client in clients:
+        client.ask(Set(status="away"))
+    world.run(2_000)
+    assert all(statuses(watcher, user) == ["online", "away"] for user in users)
+    after = {(one, other) for one, others in world.dialled.items() for other in others}
+    assert len(before) <= 8 * 2 * 2 + 17
+    assert after - before, "some replica has moved to a worker that had no link for it"

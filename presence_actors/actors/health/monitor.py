@@ -59,7 +59,7 @@ _PROBE_SECONDS: Final = 2.0
 #: A single failure may be a stall of the probing process.
 _FAILURES_MIN: Final = 2
 _ROUND_MS: Final = 2_000
-#: With links to more seats of its zone than the first number, a round reads the second number of
+#: With links to more seats than the first number, a round reads the second number of
 #: their clocks. Otherwise these readings would be a third of a large zone's frames.
 _SEATS_READ_MAX: Final = 32
 _SEATS_PER_TURN: Final = 16
@@ -181,13 +181,12 @@ class HealthMonitor:
     def _take_turn(self, linked: Mapping[NodeName, str | None]) -> list[NodeName]:
         """Return the peers whose clocks to read. New peers and wrong clocks wait for no turn."""
         before, self._linked = self._linked, set(linked.values())
-        own = [name for name in linked if zone_of(name) == zone_of(self._name)]
-        if len(own) <= _SEATS_READ_MAX:
+        if len(linked) <= _SEATS_READ_MAX:
             return [*linked]
         # The two seats of a node are neighbours, so that their questions share a frame.
-        own.sort(key=lambda name: name.partition("/")[2][1:])
-        self._turn = (self._turn + _SEATS_PER_TURN) % len(own)
-        resting = {*[*own[self._turn :], *own[: self._turn]][_SEATS_PER_TURN:]}
+        names = sorted(linked, key=lambda name: (zone_of(name), name.partition("/")[2][1:]))
+        self._turn = (self._turn + _SEATS_PER_TURN) % len(names)
+        resting = {*[*names[self._turn :], *names[: self._turn]][_SEATS_PER_TURN:]}
         return [
             name
             for name, node in linked.items()

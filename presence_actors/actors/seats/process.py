@@ -40,11 +40,12 @@ from presence_actors.actors.takeover_reports import SEAT_SUBJECT, SeatState
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
-from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of
+from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of, zone_of
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.certificates import LinkTls
+from presence_actors.links.connection import LinkInfo
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.inquiries import Inquiries, is_inquiry
@@ -148,6 +149,8 @@ class SeatRuntime:
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
         #: Workers of other zones that the machine has requested links to.
         self._remote_targets: dict[str, tuple[str, int]] = {}
+        #: The same, and those that dial this one.
+        self._remote_peers: set[str] = set()
         #: {name: the other seat of this node}; empty if workers and gateways are apart.
         self._paired: dict[str, SeatRuntime] = {}
         self._actor = actor_of(config, seat)
@@ -233,7 +236,17 @@ class SeatRuntime:
             for name, (host, port) in effect.targets.items()
             if host and 0 < port <= _PORT_LAST  # Bad input from a zone must not crash the actor.
         }
+        self._remote_peers = {*effect.targets, *effect.awaited}
         self._set_targets()
+
+    def _links(self) -> list[LinkInfo]:
+        """Return the links, except closed ones to other zones that the layouts no longer need."""
+        zones = set(map(zone_of, self._remote_peers))
+        return [
+            link
+            for link in self._hub.links()
+            if link.open or link.name in self._remote_peers or zone_of(link.name) not in zones
+        ]
 
     def report(self, effect: Report) -> None:
         """Log a problem that only an operator can fix."""
@@ -267,7 +280,7 @@ class SeatRuntime:
         return Inspection(
             self.describe(),
             view,
-            self._hub.links(),
+            self._links(),
             self._own_faults(),
             certificate=self._hub.certificate(),
             signals=self.health.signals(),

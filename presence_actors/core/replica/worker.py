@@ -22,7 +22,6 @@ import msgspec
 from crdt import KeyHasher
 from presence_actors.config import Knobs
 from presence_actors.core.effects import (
-    Dial,
     RestoreResult,
     Send,
     WorkerEffect,
@@ -139,7 +138,7 @@ class WorkerMachine:
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node, shards=shards, replicas=replicas)
         self._authorship = Authorship(node, knobs, now)
-        self._dialled: dict[NodeName, tuple[str, int]] = {}
+        self._dialled = self._zones.dial
         #: Limits the bandwidth of broadcasts on the link to each node.
         self._broadcast_limits: dict[NodeName, TokenBucket] = {}
 
@@ -168,11 +167,9 @@ class WorkerMachine:
             case RestoreRequested():
                 batch.take([self._restore(event)])
         effects = batch.effects(self._has_room)
-        targets = self._zones.targets
-        if targets is self._dialled or targets == self._dialled:
-            return effects
-        self._dialled = targets
-        return [*effects, Dial(targets)]
+        before, self._dialled = self._dialled, self._zones.dial
+        is_same = before is self._dialled or before == self._dialled
+        return effects if is_same else [*effects, self._dialled]
 
     def deadline(self) -> Instant | None:
         """Return when the next tick is due: at once after input, or for the next periodic work."""

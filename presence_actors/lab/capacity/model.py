@@ -16,6 +16,7 @@ import msgspec
 
 from presence_actors.config import Knobs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
+from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.errors import UsageError
 from presence_actors.links.link import LinkLimits
 
@@ -107,6 +108,8 @@ Work = dict[str, float]
 _KNOBS: Final = Knobs()
 _RETENTION_S: Final = _KNOBS.horizon.retention_ms / 1_000
 _KEEPALIVES_PER_S: Final = 1_000 / LinkLimits().keepalive_ms
+#: The frames with which a node of a large zone reads clocks and answers (`actors.health.monitor`).
+_CLOCK_FRAMES_PER_S: Final = 8
 #: Keeps `exp` in range. A view with this many subscribers at one gateway is never dropped.
 _SUBSCRIBERS_MAX: Final = 50.0
 
@@ -146,12 +149,13 @@ def count_work(
 def replica_skew(workload: Workload, size: Size) -> float:
     """Return how many times the mean share of the replicas' work the busiest node has.
 
-    Hashing places replicas at random. Few rooms leave some shards without work.
+    Shards are dealt evenly. Few rooms leave a random part of them without work.
     """
     rooms = workload.users * workload.rooms / _room_size(workload)
     shards = min(size.shards, math.ceil(rooms) or size.shards)
-    share = size.replicas / size.nodes
-    mean = shards * share
+    share, mean = size.replicas / size.nodes, shards * size.replicas / size.nodes
+    if shards == size.shards:
+        return math.ceil(mean) / mean
     # Blom's approximation of the expected greatest of normal variables.
     deviations = NormalDist().inv_cdf((size.nodes - 0.375) / (size.nodes + 0.25))
     most = mean + deviations * math.sqrt(mean * (1 - share))
@@ -268,17 +272,22 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
     """Count the messages, frames and batches that carry the rows."""
     nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
     batch_ms, writes = knobs.batch_ms, work["write"] * zones + work["last_seen"]
-    remote = 1 - replicas / nodes
+    remote, pairs, pulse_ms = 1 - replicas / nodes, nodes * (nodes - 1), pulse_ms_of(nodes, knobs)
     # Each load is requested, answered, and cancelled later.
-    up, down = work["write"] + 2 * work["load"], work["forward"] + work["load"]
+    asked, down = 2 * work["load"], work["forward"] + work["load"]
     # So are the lookups of a list, but together: in a message per shard, and a frame per node.
     by_shard, by_node = (_filled(work["lookup"], work["connect"] * n) for n in (shards, nodes))
     # A replica passes a row on to each peer that is not known to have it, and once to each zone.
     gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / zones
     peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
 
-    streamed = _batched(up + 2 * by_shard, nodes * shards, batch_ms)
-    streamed += _batched(down + by_shard, nodes * shards, batch_ms)
+    # With a pulse, writes still go at once.
+    streams, at_once, waiting = nodes * shards, work["write"], asked + 2 * by_shard
+    if pulse_ms:
+        streamed = _batched(at_once, streams, batch_ms) + _batched(waiting, streams, pulse_ms)
+    else:
+        streamed = _batched(at_once + waiting, streams, batch_ms)
+    streamed += _batched(down + by_shard, streams, pulse_ms or batch_ms)
     deltas = _batched(gossip, peers, batch_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
     work["message"] = streamed + deltas
     work["link_message"] = streamed * remote + deltas
@@ -290,10 +299,18 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
     work["cursor_origin"] = work["room_frame"] * replicas * zones
     work["bulk_row"] += work["loaded_row"]
 
-    pairs = nodes * (nodes - 1)
+    up, down = (asked + 2 * by_node) * remote, (down + by_node) * remote
+    if pulse_ms:
+        # A slot has a frame if it has the beat, or if anything waits or is to be acknowledged.
+        beat_share = pulse_ms / knobs.gateway_beat_ms
+        frames = beat_share * pairs * 1_000 / pulse_ms
+        frames += (1 - beat_share) * _batched(2 * (up + down), pairs, pulse_ms)
+        # The topic of a new session's own user loads at once, and that is acknowledged.
+        frames += _batched(at_once * remote, pairs, batch_ms) + 2 * work["connect"] * remote
+    else:
+        frames = _batched(at_once * remote + up, pairs, batch_ms) + _batched(down, pairs, batch_ms)
     work["frame"] = (
-        _batched((up + 2 * by_node) * remote, pairs, batch_ms)
-        + _batched((down + by_node) * remote, pairs, batch_ms)
+        frames
         + _batched(gossip, min(pairs, peers), batch_ms)
         + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
     )
@@ -307,10 +324,18 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
     nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
     beats, pairs = 1_000 / knobs.gateway_beat_ms, nodes * (nodes - 1)
     work["node"] = nodes
-    # The ends of links from gateways to workers, and between the workers of all zones.
-    work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
     work["beat_message"] = 2 * beats * pairs
-    work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
+    if pulse_ms_of(nodes, knobs):
+        # Two nodes share one link, whose beats and keep-alives ride in the frames of its slots.
+        # Workers of two zones have one only if they share a shard or their rank.
+        far = _filled(shards * replicas**2 + nodes, nodes * nodes) * (zones - 1)
+        work["link"] = pairs + far
+        work["message"] += work["beat_message"]
+        work["beat"] = _KEEPALIVES_PER_S * far + _CLOCK_FRAMES_PER_S * nodes
+    else:
+        # The ends of links from gateways to workers, and between the workers of all zones.
+        work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
+        work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
     work["replica"] = shards * replicas
     work["promise"] = (
         shards * (replicas * (replicas - 1) + zones - 1) * 1_000 / knobs.gossip_idle_ms
@@ -318,9 +343,8 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
     # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
     work["attachment"] = nodes * shards * zones
     work["report"] = work["attachment"] if replicas * zones > 1 else 0
-    # A gateway visits all shards twice and all workers once for each beat. The beat then makes each
-    # of its replicas visit their gateways.
-    work["scan"] += beats * nodes * nodes * (2 * shards + nodes + shards / replicas)
+    # A beat makes each of its replicas visit their gateways.
+    work["scan"] += beats * nodes * nodes * shards / replicas
 
 
 def _batched(rate: float, queues: float, interval_ms: int) -> float:

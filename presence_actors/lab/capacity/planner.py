@@ -29,6 +29,7 @@ Limit = Literal["cpu", "mesh", "shard", "connections", "memory", "network", "rep
 CONNECTIONS_MAX: Final = EdgeLimits().connections_max
 
 _SHARD_COUNTS: Final = tuple(1 << power for power in range(4, SHARDS_MAX.bit_length()))
+_SHARD_COUNTS_TRIED: Final = 4
 _ZONE_COUNTS: Final = (1, 2, 3, 4, 5, 6, 8, 12, 16, 24, 32, 48, ZONES_MAX)
 #: The terms that grow with the size of the cluster, even without clients.
 MESH: Final = ("beat", "replica", "attachment", "scan")
@@ -181,18 +182,14 @@ class Planner:
         yield most
 
     def _best(self, workload: Workload, nodes: int, zones: int) -> Estimate:
-        """Return the estimate with the best number of shards: more even out, and cost more."""
-        best = None
-        for shards in _SHARD_COUNTS:
-            if shards * self._replicas < nodes and shards < SHARDS_MAX:
-                continue
-            size = Size(nodes=nodes, shards=shards, replicas=self._replicas, zones=zones)
-            estimate = self.estimate(workload, size)
-            if best is not None and estimate.busiest_cores >= best.busiest_cores:
-                break
-            best = estimate
-        assert best is not None  # noqa: S101  # `SHARDS_MAX` is never skipped
-        return best
+        """Return the estimate with the best number of shards: more even out, and cost more.
+
+        There is at least one for each node, so that the zone can still grow.
+        """
+        counts = [shards for shards in _SHARD_COUNTS if shards >= nodes][:_SHARD_COUNTS_TRIED]
+        sizes = (Size(nodes=nodes, shards=n, replicas=self._replicas, zones=zones) for n in counts)
+        estimates = (self.estimate(workload, size) for size in sizes)
+        return min(estimates, key=lambda estimate: estimate.busiest_cores)
 
     def _enough(self, workload: Workload, zones: int) -> Estimate | None:
         """Return a size that carries the workload, with at most a tenth more nodes than needed."""

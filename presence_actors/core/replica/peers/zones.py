@@ -14,7 +14,9 @@ in any layout. No report goes to the zone that it describes, which has it from i
 A zone's supervisor keeps a copy of the reports. If all workers restart during a partition, they
 still know which peers are missing.
 
-Between zones, as within one, the worker with the smaller name dials.
+Between zones, as within one, the worker with the smaller name dials. If one of two zones is large,
+only neighbours have a link. Those include the workers of equal rank, so that reports still cross
+while the zones have each other's layouts wrong.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from presence_actors.core.effects import Send
+from presence_actors.core.effects import Dial, Send
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant
@@ -40,6 +42,8 @@ _REPEAT_MS: Final = 20_000
 _FAN_OUT: Final = 3
 #: A new report goes to this many neighbours in each other zone. They pass it on there.
 _CROSSINGS_MAX: Final = 4
+#: Between zones of at most this many workers, all pairs have a link.
+_ALL_LINKED_MAX: Final = 16
 
 
 class ZoneDirectory:
@@ -51,8 +55,9 @@ class ZoneDirectory:
         self._zone = zone_of(node)
         self._reports: dict[ZoneId, ZoneReport] = {}
         self._retired: dict[ZoneId, None] = {}
-        #: Workers of other zones that we dial: {name: address}.
-        self.targets: dict[NodeName, tuple[str, int]] = {}
+        #: The workers of other zones that this one has a link with, and which of them it dials.
+        self._linked: list[Worker] = []
+        self.dial = Dial({})
         #: {zone: our neighbours in it}, or None until they are needed after a change.
         self._neighbours: dict[ZoneId, dict[NodeName, None]] | None = None
         #: Whether there is another zone that is not retired.
@@ -139,8 +144,9 @@ class ZoneDirectory:
             self._neighbours = {}
             for report in filter(lambda one: one.workers, reports):
                 names, layout = sorted(w.name for w in report.workers), self._layout_in(report)
-                is_ours = report.zone == self._zone
-                ranks = range(_FAN_OUT * rank, _FAN_OUT * (rank + 1)) if is_ours else [rank]
+                ranks = range(_FAN_OUT * rank, _FAN_OUT * (rank + 1))
+                if report.zone != self._zone:
+                    ranks = range(rank, max(rank + 1, len(names)), max(1, self._size(self._zone)))
                 found = [names[one % len(names)] for one in ranks]
                 found += [name for shard in shards for name in members_of(shard, layout)]
                 self._neighbours[report.zone] = dict.fromkeys(n for n in found if n != mine)
@@ -148,6 +154,9 @@ class ZoneDirectory:
 
     def _layout_in(self, report: ZoneReport) -> Layout:
         return report.layout or layout_of(report.workers, replicas=self._replicas)
+
+    def _size(self, zone: ZoneId) -> int:
+        return len(self._reports[zone].workers) if zone in self._reports else 0
 
     def _rank(self) -> int:
         mine = name_of(self._node)
@@ -158,18 +167,23 @@ class ZoneDirectory:
         before, self._round = self._round, now // _REPEAT_MS
         if before is None or before == self._round or self._zone not in self._reports:
             return None
-        theirs = [worker.name for _, workers in self.others() for worker in workers]
-        return theirs[(before + self._rank()) % len(theirs)] if theirs else None
+        theirs = self._linked
+        return theirs[(before + self._rank()) % len(theirs)].name if theirs else None
 
     def _update_targets(self) -> None:
         mine, self._neighbours = name_of(self._node), None
         self.has_others = any(True for _ in self.others())
-        self.targets = {
-            worker.name: worker.address
-            for _, workers in self.others()
+        self._linked = [
+            worker
+            for zone, workers in self.others()
             for worker in workers
-            if worker.address is not None and mine < worker.name
-        }
+            if max(len(workers), self._size(self._zone)) <= _ALL_LINKED_MAX
+            or worker.name in self._find_neighbours().get(zone, ())
+        ]
+        self.dial = Dial(
+            {one.name: one.address for one in self._linked if one.address and mine < one.name},
+            [one.name for one in self._linked if one.name < mine],
+        )
 
 
 def _report_of(zone: ZoneId, event: ClusterChanged) -> ZoneReport:

@@ -92,7 +92,7 @@ def test_a_large_zone_reads_its_clocks_in_turn_and_a_wrong_one_in_each_round(
     assert len(seats.monitor.signals().peers) == 49
     for name, clock in seats.clocks.items():
         clock.ms += 0 if name == "a/w0" else 3_000
-    assert [len(seats.round()) for _ in range(4)] == [17, 16, 16, 0]
+    assert [len(seats.round()) for _ in range(4)] == [16, 16, 16, 1]
     seats.clocks["a/w0"].ms += 3_000
     assert len(seats.round()) == 49
 

@@ -141,6 +141,14 @@ def test_workers_of_other_zones_are_dialled_besides_our_own() -> None:
     assert process._hub._targets == {"a/w1": ("127.0.0.1", 1)}
 
 
+def test_a_closed_link_to_another_zone_is_shown_only_while_it_is_needed() -> None:
+    process, _ = process_of(Seat("b", "worker", 0))
+    for name in ("a/w0", "a/w1", "c/w0"):
+        process.send(NodeName(name), [])
+    process.dial(Dial({}, awaited=[W0]))
+    assert [link.name for link in process._links()] == ["a/w0", "c/w0"]
+
+
 def test_a_zone_is_joined_only_after_the_first_directory() -> None:
     """Only workers dial the join addresses."""
     worker, _ = process_of(Seat("b", "worker", 0), join=("127.0.0.1:4050",))

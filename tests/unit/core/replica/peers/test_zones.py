@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import product
 
 import pytest
 
@@ -86,26 +87,26 @@ def test_of_two_zones_the_smaller_name_dials(
     node: str, dialled: dict[str, tuple[str, int]]
 ) -> None:
     """Each pair has one link, regardless of which zone joined the other."""
-    assert directory_of(node, OF_B).targets == dialled
+    assert directory_of(node, OF_B).dial.targets == dialled
 
 
 def test_a_worker_that_moved_is_dialled_where_it_is_now() -> None:
     """Its zone has sent a newer report."""
     directory = directory_of("a/w0/01", OF_B, ZoneReport(B, 6, workers_of("b", 29, 22)))
-    assert directory.targets[NodeName("b/w0")] == ("127.0.0.1", 29)
+    assert directory.dial.targets[NodeName("b/w0")] == ("127.0.0.1", 29)
 
 
 def test_a_worker_without_an_address_is_not_dialled() -> None:
     """It does not listen yet."""
     report = ZoneReport(B, 5, [Worker(NodeName("b/w0"), "ray-node")])
-    assert directory_of("a/w0/01", report).targets == {}
+    assert directory_of("a/w0/01", report).dial.targets == {}
 
 
 def test_a_retired_zone_is_neither_dialled_nor_counted_until_it_is_restored() -> None:
     """Its report is still kept."""
     directory = directory_of("a/w0/01", OF_B, OF_C, retired=(B,))
     assert [zone for zone, _ in directory.others()] == [C]
-    assert list(directory.targets) == ["c/w0"]
+    assert list(directory.dial.targets) == ["c/w0"]
     assert directory.retired == [B]
     assert OF_B in directory.reports_of_others()
     directory.note_cluster(ClusterChanged(workers_of("a", 1, 2), version=2))
@@ -171,6 +172,27 @@ def test_in_large_zones_a_new_link_carries_reports_only_between_neighbours() -> 
     greeted = {send.to for n in range(41) for send in directory.greet(NodeId(f"b/w{n}/01"))}
     assert sharing
     assert greeted == {*sharing, "b/w0", "b/w40"}
+
+
+@pytest.mark.parametrize("sizes", [(40, 40), (40, 3), (17, 50)])
+def test_of_large_zones_few_pairs_have_a_link_and_both_ends_expect_it(sizes) -> None:
+    workers = {
+        zone: workers_of(zone, *range(1, n + 1)) for zone, n in zip((A, B), sizes, strict=True)
+    }
+    dials = {}
+    for zone, other in ((A, B), (B, A)):
+        for worker in workers[zone]:
+            directory = ZoneDirectory(NodeId(f"{worker.name}/01"), shards=8, replicas=2)
+            directory.note_cluster(ClusterChanged(workers[zone], version=1))
+            directory.note_report(ZoneReport(other, 1, workers[other]))
+            dials[worker.name] = directory.dial
+    links = {(name, far) for name, dial in dials.items() for far in dial.targets}
+    assert links == {(far, name) for name, dial in dials.items() for far in dial.awaited}
+    layouts = [layout_of(one, replicas=2) for one in workers.values()]
+    for shard in map(ShardId, range(8)):
+        assert links.issuperset(product(*(members_of(shard, layout) for layout in layouts)))
+    assert ("a/w0", "b/w0") in links, "a takeover asks over this link"
+    assert len(links) <= 8 * 2 * 2 + max(sizes)
 
 
 def test_a_report_has_short_names_for_hosts_and_the_same_placement() -> None:
