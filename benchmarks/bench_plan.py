@@ -20,12 +20,9 @@ import numpy as np
 from benchmarks.plan_trials import CALIBRATION, CHECKS, Run, Sample, measure
 from benchmarks.runner import RunContext, Runner
 from presence_actors.config import Knobs
-from presence_actors.core.events import ClusterChanged
-from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.upstreams import Upstreams
-from presence_actors.core.ids import NodeId, NodeName
-from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.messages import BeatAck, Worker
+from presence_actors.core.ids import NodeId
+from presence_actors.core.instants import Instant
+from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.errors import UsageError
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.meters import commit_of, this_machine
@@ -255,28 +252,22 @@ def _solve(
     return costs
 
 
-def measure_scan_us(*, nodes: int = 200, shards: int = 512) -> float:
-    """Return the CPU time of one step of a loop over shards or peers.
+def measure_scan_us(*, nodes: int = 200) -> float:
+    """Return the CPU time of one step of a loop over peers.
 
-    A cluster that fits one machine takes too few steps to show them, so this times the beats of a
-    gateway with many workers, without I/O.
+    A cluster that fits one machine takes too few steps to show them, so this times the two loops of
+    a worker's tick over the streams of many gateways, without I/O.
     """
-    knobs, now = Knobs(), Now(Instant(0), WallMs(0))
-    names = [NodeName(f"a/w{index}") for index in range(nodes)]
-    context = Context(NodeId("a/g0/1"), knobs, now)
-    upstreams = Upstreams(context, host="", shards=shards, replicas=2)
-    upstreams.note_cluster(ClusterChanged([Worker(name, name) for name in names]))
-    for name in names:
-        upstreams.note_beat_ack(BeatAck(NodeId(f"{name}/1"), []))
+    streams, now = GatewayStreams(NodeId("a/w0/1"), Knobs()), Instant(0)
+    for index in range(nodes):
+        streams.note_message(NodeId(f"a/g{index}/1"), 1, now)
     times = []
-    for beat in range(1, 10):
-        at = 10 * beat * knobs.unreachable_after_ms
-        context.now = Now(Instant(at), WallMs(at))
+    for _ in range(99):
         began = time.process_time()
-        beats = upstreams.take_beats(may_leave=False)
+        streams.take_segments(now)
+        streams.deadline(now)
         times.append(time.process_time() - began)
-        assert len(beats) == nodes
-    return float(np.median(times)) * 1e6 / (nodes * (2 * shards + nodes))
+    return float(np.median(times)) * 1e6 / (2 * nodes)
 
 
 if __name__ == "__main__":

@@ -79,7 +79,8 @@ class _Writes(TrafficMeter):
         return count
 
 
-def _simulate(nodes: int, pulse_ms: int) -> dict[str, float]:
+def simulate(nodes: int, pulse_ms: int) -> dict[str, float]:
+    """Return the traffic of a node per second, and the delays in ms."""
     config = ClusterConfig(nodes=nodes, shards=2 * nodes, knobs=Knobs(pulse_ms=pulse_ms))
     world, rng = World(config, check_every=10**9, encode_every=10**9), random.Random(2)
     world.run(3_000)
@@ -134,7 +135,7 @@ def _simulate(nodes: int, pulse_ms: int) -> dict[str, float]:
 def counted(context: RunContext) -> Iterator[Figure]:
     """Count the traffic of a node, and the delay from a change to its watchers."""
     nodes = 8 if context.options.quick else 32
-    plain, pulsed = _simulate(nodes, _NO_PULSE), _simulate(nodes, _PULSE_MS)
+    plain, pulsed = simulate(nodes, _NO_PULSE), simulate(nodes, _PULSE_MS)
     for name, value in pulsed.items():
         what, unit = (f"delay, {name}", "ms") if name[1].isdigit() else (name, "per node and s")
         yield Figure(f"{nodes} simulated nodes: {what}", 1, value, unit, plain[name], "no pulse")

@@ -141,8 +141,8 @@ def count_work(
     work["record"] = workload.stored_users * size.replicas
     for topics in _topics_of(workload):
         _count_topics(work, topics, size, workload.session_s, min(age_s, _RETENTION_S))
-    _count_transport(work, size, knobs)
     _count_mesh(work, size, knobs)
+    _count_transport(work, size, knobs)
     return work
 
 
@@ -301,10 +301,9 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
 
     up, down = (asked + 2 * by_node) * remote, (down + by_node) * remote
     if pulse_ms:
-        # A slot has a frame if it has the beat, or if anything waits or is to be acknowledged.
-        beat_share = pulse_ms / knobs.gateway_beat_ms
-        frames = beat_share * pairs * 1_000 / pulse_ms
-        frames += (1 - beat_share) * _batched(2 * (up + down), pairs, pulse_ms)
+        # A slot without the beat has a frame only if anything waits, or is to be acknowledged.
+        without_beat = 1 - pulse_ms / knobs.gateway_beat_ms
+        frames = without_beat * _batched(2 * (up + down), pairs, pulse_ms)
         # The topic of a new session's own user loads at once, and that is acknowledged.
         frames += _batched(at_once * remote, pairs, batch_ms) + 2 * work["connect"] * remote
     else:
@@ -314,9 +313,9 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
         + _batched(gossip, min(pairs, peers), batch_ms)
         + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
     )
-    work["batch"] = _batched(work["write"] + work["frame"], nodes, batch_ms)
-    # To find its next deadline, a replica visits its gateways, and a node its links.
-    work["scan"] = work["message"] * nodes / replicas + work["frame"] * nodes
+    work["batch"] = _batched(work["write"] + work["frame"] + work["pulse_frame"], nodes, batch_ms)
+    # In a tick, each seat visits its streams twice, and each replica its gateways.
+    work["scan"] = work["batch"] * (4 * nodes + shards)
 
 
 def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
@@ -330,7 +329,7 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
         # Workers of two zones have one only if they share a shard or their rank.
         far = _filled(shards * replicas**2 + nodes, nodes * nodes) * (zones - 1)
         work["link"] = pairs + far
-        work["message"] += work["beat_message"]
+        work["pulse_frame"], work["pulse_message"] = beats * pairs, work["beat_message"]
         work["beat"] = _KEEPALIVES_PER_S * far + _CLOCK_FRAMES_PER_S * nodes
     else:
         # The ends of links from gateways to workers, and between the workers of all zones.
@@ -343,8 +342,6 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
     # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
     work["attachment"] = nodes * shards * zones
     work["report"] = work["attachment"] if replicas * zones > 1 else 0
-    # A beat makes each of its replicas visit their gateways.
-    work["scan"] += beats * nodes * nodes * shards / replicas
 
 
 def _batched(rate: float, queues: float, interval_ms: int) -> float:
@@ -384,6 +381,8 @@ TERMS: Final[dict[Resource, tuple[str, ...]]] = {
         *("link_lookup", "link_record"),
     ),
 }
+#: {term of the CPU that only unmeasured sizes have: the term whose cost it takes}.
+_PRICED_AS: Final = {"pulse_frame": "frame", "pulse_message": "message"}
 #: {term that the files of earlier releases lack: the term whose cost it then takes}.
 _STAND_INS: Final = {
     "watch": "subscribe",
@@ -428,8 +427,10 @@ class Costs(msgspec.Struct, frozen=True, kw_only=True):
 
     def of(self, resource: Resource, work: Work) -> dict[str, float]:
         """Return how much of a resource each term of the work uses."""
-        units = self.units[resource]
-        return {term: units[term] * work.get(term, 0.0) for term in TERMS[resource]}
+        units = {term: self.units[resource][term] for term in TERMS[resource]}
+        if resource == "cpu_us":
+            units |= {term: units[like] for term, like in _PRICED_AS.items()}
+        return {term: cost * work.get(term, 0.0) for term, cost in units.items()}
 
     def total(self, resource: Resource, work: Work) -> float:
         """Return how much of a resource the work uses."""

@@ -8,7 +8,12 @@ from typing import Final, Literal
 
 import msgspec
 
-from presence_actors.core.limits import TRANSITION_RING_BYTES_MAX, WORKERS_REPORTED_MAX, ZONES_MAX
+from presence_actors.core.limits import (
+    GATEWAYS_TRACKED_MAX,
+    TRANSITION_RING_BYTES_MAX,
+    WORKERS_REPORTED_MAX,
+    ZONES_MAX,
+)
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.lab.capacity.model import (
     Costs,
@@ -32,7 +37,7 @@ _SHARD_COUNTS: Final = tuple(1 << power for power in range(4, SHARDS_MAX.bit_len
 _SHARD_COUNTS_TRIED: Final = 4
 _ZONE_COUNTS: Final = (1, 2, 3, 4, 5, 6, 8, 12, 16, 24, 32, 48, ZONES_MAX)
 #: The terms that grow with the size of the cluster, even without clients.
-MESH: Final = ("beat", "replica", "attachment", "scan")
+MESH: Final = ("beat", "pulse_frame", "pulse_message", "replica", "attachment", "scan")
 #: The share of a term that follows the replicas. Work on a link counts half for each end.
 _AT_REPLICAS: Final = {
     **dict.fromkeys(("merge", "replica", "row", "record"), 1.0),
@@ -175,7 +180,8 @@ class Planner:
 
     def _node_counts(self, zones: int) -> Iterator[int]:
         """Yield the possible numbers of nodes, about a tenth apart."""
-        nodes, most = self._replicas, SHARDS_MAX if zones == 1 else WORKERS_REPORTED_MAX
+        nodes, most = self._replicas, GATEWAYS_TRACKED_MAX // zones
+        most = min(most, SHARDS_MAX if zones == 1 else WORKERS_REPORTED_MAX)
         while nodes < most:
             yield nodes
             nodes += 1 + nodes // 10

@@ -9,6 +9,8 @@ from typing import Final
 import msgspec
 
 from presence_actors.cli.output import clean
+from presence_actors.config import Knobs
+from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.lab.capacity.model import Costs, Hardware, Workload
 from presence_actors.lab.capacity.planner import CONNECTIONS_MAX, MESH, Limit, Plan, Planner
 
@@ -344,6 +346,11 @@ def _extrapolation(result: Result) -> str:
         if factor > 1
     ]
     zones = " Several zones were not measured." if result.zones > 1 else ""
+    if pulse_ms := pulse_ms_of(result.nodes_per_zone, Knobs()):
+        zones += (
+            f" A zone of this size has a pulse, which delays changes by up to {pulse_ms} ms. Its "
+            "frames were counted in the simulator, and are priced like those of small clusters."
+        )
     if not beyond:
         return f"This size is within the measured ones.{zones}"
     return (

@@ -69,5 +69,5 @@ def test_the_calibration_tells_all_costs_of_cpu_apart():
     assert fit_units(runs, scan_us=truth["scan"])["cpu_us"] == pytest.approx(truth, rel=0.01)
 
 
-def test_the_steps_of_a_gateway_can_be_timed():
-    assert measure_scan_us(nodes=8, shards=16) > 0
+def test_the_steps_of_a_tick_can_be_timed():
+    assert measure_scan_us(nodes=8) > 0

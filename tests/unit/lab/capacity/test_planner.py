@@ -47,10 +47,11 @@ def test_a_node_uses_one_core_less_the_headroom():
     assert (result.processes, result.machines, result.bottleneck) == (25, 7, "cpu")
     assert (
         result.command
-        == "presence up --address auto --machines 7 --nodes 25 --shards 16 --replicas 2"
+        == "presence up --address auto --machines 7 --nodes 25 --shards 32 --replicas 2"
     )
     assert "Its largest cost: heartbeats" in text_of(found)
-    assert "has 5 times the nodes." in text_of(found)
+    assert "has 5 times the nodes, 2 times the shards." in text_of(found)
+    assert "delays changes by up to 125 ms" in text_of(found)
 
 
 def test_cheap_clients_meet_the_limit_of_connections():
@@ -68,20 +69,25 @@ def test_a_machine_has_fewer_nodes_than_cores_if_it_lacks_something_else(costs, 
 
 
 def test_a_mesh_that_outgrows_one_zone_leads_to_several():
-    found = report(BEATING, heartbeat=20_000, beat=500)
+    found = report(BEATING, heartbeat=20_000, beat=500, frame=2_500)
     assert (found.shortfall.limit, found.result.clusters, found.result.zones) == ("mesh", 1, 2)
     assert "10,000 users do not fit one zone." in text_of(found)
     assert "Bottleneck: the mesh." in text_of(found)
 
 
 def test_the_most_users_that_are_said_to_fit_do_and_a_few_more_do_not():
-    most = report(BEATING, heartbeat=20_000, beat=500).shortfall.users_max
-    assert report(replace(BEATING, users=most), heartbeat=20_000, beat=500).shortfall is None
-    assert report(replace(BEATING, users=most * 21 // 20), heartbeat=20_000, beat=500).shortfall
+    most = report(BEATING, heartbeat=20_000, beat=500, frame=2_500).shortfall.users_max
+    assert (
+        report(replace(BEATING, users=most), heartbeat=20_000, beat=500, frame=2_500).shortfall
+        is None
+    )
+    assert report(
+        replace(BEATING, users=most * 21 // 20), heartbeat=20_000, beat=500, frame=2_500
+    ).shortfall
 
 
 def test_users_that_fit_no_zones_are_split_among_clusters():
-    found = report(replace(BEATING, users=1_000_000), heartbeat=20_000, beat=500)
+    found = report(replace(BEATING, users=1_000_000), heartbeat=20_000, beat=500, frame=2_500)
     result = found.result
     assert result.zones == 1
     assert result.clusters * found.shortfall.users_max >= 1_000_000
@@ -91,7 +97,7 @@ def test_users_that_fit_no_zones_are_split_among_clusters():
 
 def test_separate_clusters_share_out_the_stored_users():
     many = replace(BEATING, users=1_000_000, stored_users=10**8)
-    result = report(many, heartbeat=20_000, beat=500, memory={"record": 100}).result
+    result = report(many, heartbeat=20_000, beat=500, frame=2_500, memory={"record": 100}).result
     assert result.clusters > 1
     assert result.memory_bytes * result.memory_shares["records"] == pytest.approx(2e10, rel=0.01)
 

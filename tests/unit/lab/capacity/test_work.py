@@ -6,11 +6,12 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.config import ClusterConfig
+from benchmarks.bench_pulse import simulate
+from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, ShardId, user_topic
 from presence_actors.core.messages import DURABLE, Changed, GossipDelta, Operations, Segment, Worker
 from presence_actors.core.replica.records.user_records import last_seen_record
-from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.shared.placement import dealt, layout_of, placed_on, shard_of
 from presence_actors.core.vocabulary import Patch, Set, Sub
 from presence_actors.lab.capacity.model import Size, Workload, count_work, replica_skew
 from presence_actors.lab.sim.cluster.world import World
@@ -30,7 +31,7 @@ def rows_in(message) -> int:
 
 @pytest.mark.parametrize(
     "size",
-    [Size(nodes=6, shards=8, replicas=3), Size(nodes=3, shards=4, replicas=2, zones=3)],
+    [Size(nodes=6, shards=32, replicas=3), Size(nodes=3, shards=4, replicas=2, zones=3)],
     ids=["three replicas", "three zones"],
 )
 def test_links_carry_as_many_rows_as_in_the_simulator(size, monkeypatch):
@@ -107,8 +108,20 @@ def test_a_view_keeps_tombstones_no_longer_than_a_replica():
 
 
 def test_the_beats_of_a_node_grow_with_the_other_nodes():
-    few, many = (count_work(ROOMS, replace(SIZE, nodes=n))["beat"] / n for n in (11, 101))
+    few, many = (count_work(ROOMS, replace(SIZE, nodes=n))["beat"] / n for n in (2, 11))
     assert many == pytest.approx(10 * few)
+
+
+@pytest.mark.parametrize("pulse_ms", [125, 500])
+def test_a_pulse_has_as_many_frames_and_messages_as_in_the_simulator(pulse_ms):
+    counted, size = simulate(6, pulse_ms), Size(nodes=6, shards=12, replicas=2)
+    workload = Workload(users=120, watched=100, status_changes_per_s=8 * 6 / 120)
+    work = count_work(workload, size, knobs=Knobs(pulse_ms=pulse_ms))
+    # The model has the promises of idle replicas in the cost of a replica.
+    frames, promises = work["frame"] + work["pulse_frame"], work["promise"]
+    assert frames <= 6 * counted["frames of the machines"] <= frames + promises
+    messages = work["link_message"] + work["pulse_message"] + promises
+    assert messages == pytest.approx(6 * counted["messages"], rel=0.1)
 
 
 def test_each_zone_stores_and_merges_everything_but_serves_only_its_part():
@@ -154,13 +167,12 @@ def test_tombstones_grow_until_replicas_and_views_reach_their_limits():
 
 
 @pytest.mark.parametrize(("nodes", "shards"), [(2, 16), (10, 64), (50, 256)])
-def test_the_skew_is_near_that_of_the_real_placement(nodes, shards):
+def test_the_skew_is_that_of_the_real_placement(nodes, shards):
     workers = [Worker(NodeName(f"a/w{index}"), str(index)) for index in range(nodes)]
-    placed = Counter(
-        name for shard in range(shards) for name in replicas_of(ShardId(shard), workers, replicas=2)
-    )
+    layout = dealt(layout_of(workers, replicas=2), shards=shards)
+    placed = Counter(name for shard in range(shards) for name in placed_on(ShardId(shard), layout))
     skew = replica_skew(ROOMS, Size(nodes=nodes, shards=shards, replicas=2))
-    assert skew == pytest.approx(max(placed.values()) * nodes / (2 * shards), rel=0.25)
+    assert skew == pytest.approx(max(placed.values()) * nodes / (2 * shards))
 
 
 def test_one_room_falls_on_the_replicas_of_one_shard():
