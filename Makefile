@@ -35,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
 .PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-online bench-changes bench-sim dist lock clean
+	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-online bench-changes bench-pulse bench-zones bench-sim dist lock clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -183,6 +183,12 @@ bench-online: $(STAMP)  ## list 19,000 online users, and measure how long client
 
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
+
+bench-pulse: $(STAMP)  ## count the frames that the pulse saves, and measure it on 7 real nodes (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_pulse $(ARGS)
+
+bench-zones: $(STAMP)  ## count the traffic between zones, and the cost of a directory of 300 nodes
+	$(BIN)/python -m benchmarks.bench_zones $(ARGS)
 
 bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
 	$(BIN)/python -m benchmarks.bench_sim $(ARGS)

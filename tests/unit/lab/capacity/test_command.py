@@ -117,3 +117,10 @@ def test_an_unusable_costs_file_is_refused(tmp_path, content, cause):
     done = run_here("plan", "--users", "1k", "--costs", str(tmp_path / "costs.json"))
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)
     assert cause in done.stderr
+
+
+@pytest.mark.parametrize("words", ["--users 10M", "--users 5M --watched 100 --rooms 0"])
+def test_millions_of_users_fit_one_cluster(words):
+    result = plan(*words.split())["result"]
+    assert result["clusters"] == 1
+    assert result["shards"] >= result["nodes_per_zone"]
