@@ -232,11 +232,17 @@ def run_command(command: str, states: Path) -> None:
         raise InvalidRun(f"presence {command} failed: {done.stdout}{done.stderr}")
 
 
+def _commands(context: RunContext) -> tuple[str, ...]:
+    if context.options.large:
+        return "", _NEW_KEY, f"scale --nodes {context.options.large // 2}"
+    return _NODES if context.options.nodes else _APART
+
+
 async def observe(
     context: RunContext, urls: list[str], states: Path, keys: dict[str, bytes]
 ) -> tuple[list[Step], int]:
     """Run the commands under load. Return the steps, and how many clients end with a wrong view."""
-    commands, steps = _NODES if context.options.nodes else _APART, []
+    commands, steps = _commands(context), []
     audience = Audience(lambda user: mint(user, key=keys["old"]), seed=0)
     try:
         await audience.gather(urls, clients=context.options.clients)
@@ -275,6 +281,8 @@ def changes(context: RunContext) -> Iterator[Figure]:
     """Measure each command and the whole run. Then fail after a false event or a wrong view."""
     keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
     form = {"nodes": 2} if context.options.nodes else {"workers": 2, "gateways": 2}
+    if large := context.options.large:
+        form = {"nodes": large, "shards": 1 << (large - 1).bit_length()}
     with scratch_cluster(token_key=keys["old"], **form) as scratch:
         for name, key in keys.items():
             write_secret(scratch.states / name, key)
@@ -298,6 +306,7 @@ def changes(context: RunContext) -> Iterator[Figure]:
 if __name__ == "__main__":
     runner = Runner("Scaling and a rolling restart under load", [changes], quick=None)
     runner.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
+    runner.add_argument("--large", type=int, metavar="N", help="restart N nodes, then halve them")
     runner.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")
     runner.add_argument("--rate", type=float, default=100, help="changes per second")
     runner.run()

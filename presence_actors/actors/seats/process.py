@@ -147,10 +147,8 @@ class SeatRuntime:
         )
         self._versions, self._knobs = versions, config.knobs
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
-        #: Workers of other zones that the machine has requested links to.
-        self._remote_targets: dict[str, tuple[str, int]] = {}
-        #: The same, and those that dial this one.
-        self._remote_peers: set[str] = set()
+        #: The links to other zones that the machine has requested.
+        self._remote = Dial({})
         #: {name: the other seat of this node}; empty if workers and gateways are apart.
         self._paired: dict[str, SeatRuntime] = {}
         self._actor = actor_of(config, seat)
@@ -231,21 +229,17 @@ class SeatRuntime:
 
     def dial(self, effect: Dial) -> None:
         """Keep links to these workers of other zones, in addition to the links within the zone."""
-        self._remote_targets = {
-            str(name): (host, port)
-            for name, (host, port) in effect.targets.items()
-            if host and 0 < port <= _PORT_LAST  # Bad input from a zone must not crash the actor.
-        }
-        self._remote_peers = {*effect.targets, *effect.awaited}
+        self._remote = effect
         self._set_targets()
 
     def _links(self) -> list[LinkInfo]:
         """Return the links, except closed ones to other zones that the layouts no longer need."""
-        zones = set(map(zone_of, self._remote_peers))
+        needed = {*self._remote.targets, *self._remote.awaited}
+        zones = set(map(zone_of, needed))
         return [
             link
             for link in self._hub.links()
-            if link.open or link.name in self._remote_peers or zone_of(link.name) not in zones
+            if link.open or link.name in needed or zone_of(link.name) not in zones
         ]
 
     def report(self, effect: Report) -> None:
@@ -366,7 +360,12 @@ class SeatRuntime:
         linked = {name: address for name, address in local.items() if name not in self._paired}
         if self._has_pulse:
             linked = {name: at for name, at in linked.items() if not self._hub.is_shared(name)}
-        self._hub.set_targets({**self._remote_targets, **linked})
+        remote = {
+            str(name): (host, port)
+            for name, (host, port) in self._remote.targets.items()
+            if host and 0 < port <= _PORT_LAST  # Bad input from a zone must not crash the actor.
+        }
+        self._hub.set_targets({**remote, **linked})
 
     def _set_faults(self, old: tuple[Fault, ...], new: tuple[Fault, ...]) -> None:
         if self._faults is None:
