@@ -81,8 +81,12 @@ class Doubts:
         """Return changes without the timeouts that are held back."""
         if self._gateway.upstreams.silence.since is None:
             return changed
-        for row in filter(self._is_timeout, changed.rows):
-            self._held.renew(row, self._due(row))
+        for row in changed.rows:
+            view = None if row.live else self._gateway.subscriptions.room(Topic(row.key[0]))
+            is_shown = view is not None and row.key in view.published.entries
+            if view is not None and is_shown and decode_end(row.value).reason in _TIMEOUTS:
+                view.held[row] = None
+                self._held.renew(row, self._due(row))
         rows = [row for row in changed.rows if row not in self._held]
         return msgspec.structs.replace(changed, rows=rows)
 
@@ -91,11 +95,6 @@ class Doubts:
         if decode_end(row.value).reason == LeaveReason.REPLACED:
             return gateway.after(gateway.knobs.unreachable_ms_max)
         return gateway.after(gateway.knobs.unreachable_after_ms)
-
-    def _is_timeout(self, row: Row) -> bool:
-        view = None if row.live else self._gateway.subscriptions.room(Topic(row.key[0]))
-        is_shown = view is not None and row.key in view.published.entries
-        return is_shown and decode_end(row.value).reason in _TIMEOUTS
 
     def update(self) -> bool:
         """Begin to tell subscribers of a changed silence. Return whether the mark has changed."""

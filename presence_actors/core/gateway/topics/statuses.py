@@ -214,7 +214,9 @@ class TopicReporter:
     def cursor(self, view: RoomView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
         """Return a cursor for a range of users that covers both our vector and `theirs`."""
         upstream = self._upstream(view)
-        both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())
+        both = view.before_held(upstream.progress.vectors[PRESENCE]).merge(
+            theirs or VersionVector()
+        )
         return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))
 
 

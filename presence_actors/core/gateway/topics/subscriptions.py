@@ -115,7 +115,7 @@ class Subscriptions(TopicTable):
 
     def published_vector(self, view: RoomView) -> VersionVector:
         """Return the shard's vector without the view's unpublished changes."""
-        return (
+        return view.before_held(
             view.published.vector
             if self._awaits_tick(view)
             else self._upstream(view).progress.vectors[PRESENCE]
@@ -343,9 +343,10 @@ class Subscriptions(TopicTable):
 
     def merge_late(self, row: Row) -> None:
         """Merge a row of the presence map that was held back, and publish the result."""
-        view = self._views.get(Topic(row.key[0]))
-        if view is not None and view.merge(PRESENCE, row):
-            self._touch(view)
+        if (view := self.room(Topic(row.key[0]))) is not None:
+            if view.merge(PRESENCE, row):
+                self._touch(view)
+            view.held.pop(row, None)  # Not earlier, since `_touch` keeps the published vector.
 
     def drop_rows(self, view: View, which: int, rows: list[Row]) -> None:
         """Remove stored rows of a topic without tombstones, and publish the result."""
@@ -515,7 +516,7 @@ class Subscriptions(TopicTable):
         ours = upstream.progress.vectors[PRESENCE]
         if diff is not None and view.has_only_diffs and not upstream.health.has_unreachable:
             if live:
-                cursor = write_shard_cursor(view.shard, ours)
+                cursor = write_shard_cursor(view.shard, view.before_held(ours))
                 yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
             return
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):

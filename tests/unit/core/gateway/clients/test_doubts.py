@@ -11,7 +11,17 @@ from presence_actors.core.events import DeadlineReached
 from presence_actors.core.ids import ConnectionId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.vocabulary import DOUBT_CAP, Doubt, Hello, Intent, Set, StatusFrame, Sub
+from presence_actors.core.shared.cursors import read_cursor
+from presence_actors.core.vocabulary import (
+    DOUBT_CAP,
+    Diff,
+    Doubt,
+    Hello,
+    Intent,
+    Set,
+    StatusFrame,
+    Sub,
+)
 from tests.unit.core.builders import G1, LOBBY, W1, WALL, end, entry, name
 from tests.unit.core.gateway.access_stage import AccessStage, token
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, told
@@ -126,6 +136,28 @@ def test_a_timeout_during_a_silence_leaves_a_room_a_moment_late(reason, is_held)
         for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
     ]
     assert leaves == ([[], ["bob"]] if is_held else [["bob"], []])
+
+
+def test_no_cursor_covers_a_leave_that_is_held_back() -> None:
+    """Otherwise a client that resumes elsewhere meanwhile would keep the entry."""
+    stage = Stage()
+    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
+    stage.says(carol, Sub(topics=["room:lobby"]))
+    stage.ticks()
+    stage.hears(stage.replica.says(bob))
+    _reports(stage, GATEWAY_SILENT)
+    left = end(bob, reason="timeout", written=9)
+    dave = entry("dave", topic=LOBBY, holder=G1, written=10)
+    stage.replica.vector = stage.replica.vector.with_component(dave.origin, dave.stamp)
+    stage.hears(stage.replica.says(left, dave))
+    covers = [
+        vector.covers(left.origin, left.stamp)
+        for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
+        for frame in told(effects, carol)
+        if isinstance(frame, Diff)
+        for vector in read_cursor(frame.cursor).values()
+    ]
+    assert covers == [False, True]
 
 
 def test_an_own_user_is_unreachable_while_a_change_of_status_cannot_reach_a_replica() -> None:
