@@ -23,6 +23,7 @@ from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
 from presence_actors.client.room import Room
+from presence_actors.config import Knobs
 from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.results import InvalidRun
@@ -283,7 +284,8 @@ def changes(context: RunContext) -> Iterator[Figure]:
     form = {"nodes": 2} if context.options.nodes else {"workers": 2, "gateways": 2}
     if large := context.options.large:
         form = {"nodes": large, "shards": 1 << (large - 1).bit_length()}
-    with scratch_cluster(token_key=keys["old"], **form) as scratch:
+    knobs = Knobs(pulse_ms=context.options.pulse)
+    with scratch_cluster(token_key=keys["old"], knobs=knobs, **form) as scratch:
         for name, key in keys.items():
             write_secret(scratch.states / name, key)
         urls = scratch.cluster.gateway_urls
@@ -307,6 +309,7 @@ if __name__ == "__main__":
     runner = Runner("Scaling and a rolling restart under load", [changes], quick=None)
     runner.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
     runner.add_argument("--large", type=int, metavar="N", help="restart N nodes, then halve them")
+    runner.add_argument("--pulse", type=int, default=0, metavar="MS", help="force a pulse")
     runner.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")
     runner.add_argument("--rate", type=float, default=100, help="changes per second")
     runner.run()
