@@ -235,7 +235,7 @@ def run_command(command: str, states: Path) -> None:
 
 def _commands(context: RunContext) -> tuple[str, ...]:
     if context.options.large:
-        return "", _NEW_KEY, f"scale --nodes {context.options.large // 2}"
+        return "", f"{_NEW_KEY} --over 2s", f"scale --nodes {context.options.large // 2}"
     return _NODES if context.options.nodes else _APART
 
 
@@ -258,7 +258,7 @@ async def observe(
             await asyncio.sleep(_LAST_S if command == commands[-1] else _AFTER_S)
             steps.append(Step(command or "(none)", seconds, audience.take_observed()))
         load.cancel()
-        for url in urls:
+        for url in urls[: context.options.large // 2] if context.options.large else urls:
             async with connect(url, mint("newcomer", key=keys["new"])):
                 pass
         return steps, await audience.count_wrong_views()
