@@ -13,7 +13,7 @@ from presence_actors.core.ids import NodeName, Topic
 from presence_actors.core.messages import Attach
 from presence_actors.core.replica.gateways.attachments import AttachedGateways
 from presence_actors.core.replica.writer import Writer
-from presence_actors.core.shared.placement import layout_of, members_of, shard_of
+from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import HORIZON_KNOBS
@@ -147,8 +147,7 @@ def test_a_device_behind_a_long_partition_stays_hidden(cut: str) -> None:
 def test_a_new_gateway_omits_entries_that_are_silent_for_longer_than_it_has_intents() -> None:
     """Only the room's shard is cut, so the intent settles while ann's entry cannot end."""
     world = started("ab", shards=4, replicas=1)
-    layout = layout_of(world.directory("a").workers, replicas=1)
-    remote = layout_of(world.directory("b").workers, replicas=1)
+    layout, remote = (world.directory(zone).layout for zone in "ab")
 
     def hosts(topic: str) -> set[NodeName]:
         shard = shard_of(Topic(f"default/{topic}"), shards=4)

@@ -39,7 +39,8 @@ def cluster(*, nodes: bool, webhook: str = "") -> ClusterConfig:
     )
 
 
-@pytest.mark.parametrize("seed", range(4))
+# With these seeds, a user is back at the newcomer's gateway before the replicas are ready.
+@pytest.mark.parametrize("seed", [0, 1, 2, 5])
 def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> None:
     """The first client to return finds an empty cluster, and must get no leaves for the others.
 

@@ -322,6 +322,8 @@ class RoomView(TopicView):
 
     def _note_merged(self, which: int, row: Row) -> None:
         self._dirty[row.key] = None
+        if self.held:
+            self.reach_changed = True  # The row may end the mark of an entry.
         if which == PRESENCE:
             self.note_entry(row.key, row.status > 0)
             if self._by_stamp is not None and not self._by_stamp.add(row):

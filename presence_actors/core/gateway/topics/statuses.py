@@ -165,14 +165,21 @@ class TopicReporter:
 
     def view_frame(self, view: RoomView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
         """Return the frame that reports how complete this gateway's view of a room is."""
-        upstream = self._upstream(view)
+        upstream, silence = self._upstream(view), self._upstreams.silence
+        # An entry whose leave is held back may be outdated, although its own servers are back.
+        held = {row.key: row for row in view.held}
+
+        def since(row: Row) -> WallMs | None:
+            if row.key[1] in hidden:
+                return None
+            is_old = row.key in held and row.order < held[row.key].order
+            return self._unreachable_since(upstream, row) or (silence.since if is_old else None)
+
         return view.view_frame(
-            (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
-            if upstream.health.has_unreachable or view.has_overdue
-            else None,
-            self._upstreams.silence.names,
+            since if upstream.health.has_unreachable or view.has_overdue or held else None,
+            silence.names,
             is_synced=upstream.health.is_synced,
-            silent_since=self._upstreams.silence.since,
+            silent_since=silence.since,
         )
 
     def withholds(self, upstream: Upstream, row: Row) -> bool:

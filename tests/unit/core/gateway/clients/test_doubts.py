@@ -8,7 +8,7 @@ from presence_actors.core import limits
 from presence_actors.core.commands import Hide, ShareLastSeen
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import DeadlineReached
-from presence_actors.core.ids import ConnectionId, ZoneId
+from presence_actors.core.ids import ConnectionId, NodeName, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
 from presence_actors.core.shared.cursors import read_cursor
@@ -21,6 +21,7 @@ from presence_actors.core.vocabulary import (
     Set,
     StatusFrame,
     Sub,
+    ViewFrame,
 )
 from tests.unit.core.builders import G1, LOBBY, W1, WALL, end, entry, name
 from tests.unit.core.gateway.access_stage import AccessStage, token
@@ -136,6 +137,28 @@ def test_a_timeout_during_a_silence_leaves_a_room_a_moment_late(reason, is_held)
         for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
     ]
     assert leaves == ([[], ["bob"]] if is_held else [["bob"], []])
+
+
+@pytest.mark.parametrize("how", ["it leaves", "it resumes"])
+def test_an_entry_keeps_its_mark_while_its_leave_is_held_back(how) -> None:
+    """Its holder is back, but the versions that it wrote meanwhile never arrive."""
+    stage = Stage()
+    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
+    stage.says(carol, Sub(topics=["room:lobby"]))
+    stage.ticks()
+    stage.hears(stage.replica.says(bob))
+
+    def marks(effects: list[GatewayEffect]) -> list[int]:
+        return [len(one.unreachable) for one in told(effects, carol) if isinstance(one, ViewFrame)]
+
+    assert marks(_reports(stage, GATEWAY_SILENT))[-1] == 1
+    stage.hears(stage.replica.says(end(bob, reason="timeout", written=9)))
+    another_silent = Reach(True, {}, {}, {}, hiding={NodeName("a/g7"): SILENT})
+    assert set(marks(_reports(stage, another_silent))) == {1}
+    if how == "it resumes":
+        stage.hears(stage.replica.says(entry("bob", topic=LOBBY, holder=G1, resume=1, written=10)))
+    wait_ms = 200 if how == "it resumes" else KNOBS.unreachable_after_ms + 1_000
+    assert marks(stage.passes(wait_ms))[-1] == 0
 
 
 def test_no_cursor_covers_a_leave_that_is_held_back() -> None:
