@@ -41,7 +41,7 @@ _REPEAT_MS: Final = 20_000
 #: The neighbours that a worker has in its own zone by rank alone.
 _FAN_OUT: Final = 3
 #: A new report goes to this many neighbours in each other zone. They pass it on there.
-_CROSSINGS_MAX: Final = 4
+_CROSSINGS_MAX: Final = 3
 #: Between zones of at most this many workers, all pairs have a link.
 _ALL_LINKED_MAX: Final = 16
 
