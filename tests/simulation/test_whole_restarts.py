@@ -7,13 +7,14 @@ from itertools import groupby
 import msgspec
 import pytest
 
-from presence_actors.config import ClusterConfig
+from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.effects import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,
+    W,
     arrive,
     asks,
     in_room,
@@ -123,3 +124,20 @@ def in_view(watcher, after):
     """Return the changes of the reported quality, skipping the first `after` events."""
     events = [event for _, event in watcher.told[after:] if isinstance(event, ViewHappened)]
     return [quality for quality, _ in groupby(event.quality for event in events)]
+
+
+def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
+    """A cursor names replicas of one shard that are older than all those of another."""
+    config = ClusterConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=Knobs())
+    world = World(config, seed=1)
+    world.kill(W[1], restart_after_ms=2 * config.knobs.drift_ms_max)
+    world.run(2 * config.knobs.drift_ms_max + 10_000)
+    rooms = [f"room:{number}" for number in range(6)]
+    arrive(world, "ann", [0], *rooms)
+    watcher, mover = watch(world, [0], topics=rooms), watch(world, [1, 0], topics=rooms, name="bob")
+    world.run(1_000)
+    watcher.told.clear()
+    world.drop(mover)
+    world.run(5_000)
+    assert [event for _, event in watcher.told] == []
+    assert {mover.machine.view(room).quality for room in rooms} == {Quality.COMPLETE}

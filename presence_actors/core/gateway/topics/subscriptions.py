@@ -147,7 +147,10 @@ class Subscriptions(TopicTable):
         now = self._context.now
         if cursor:
             health, grace = self._upstream(view).health, self._upstreams.restart_grace
-            grace.note_start(WallMs(min(map(started_wall, cursor.origins()))))
+            started = WallMs(min(map(started_wall, cursor.origins())))
+            # In a new cluster, one shard can be much older than another without any restart.
+            if started < health.began or not health.reach.ready:
+                grace.note_start(started)
             if health.cut_off or not health.reach.ready or grace.are_expected(health.began):
                 until = now.instant  # The client takes its room as complete until it is warned.
         pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
