@@ -19,8 +19,6 @@ from typing import Any, NoReturn
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from tests.tiers import mark_tiers
-
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that. Some tests
 # send SIGINT to their children, so restore the handler.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -74,12 +72,6 @@ def _profile_name() -> str:
 
 
 settings.load_profile(_profile_name())
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tiers before `-m` selects by them."""
-    mark_tiers(items)
 
 
 def pytest_configure(config: pytest.Config) -> None:
