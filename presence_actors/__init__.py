@@ -49,6 +49,9 @@ if TYPE_CHECKING:
         UsageError,
     )
 
+#: The builds of both wheels read this line.
+__version__ = "0.2.0.dev0"
+
 __all__ = [
     "ConfigError",
     "Connected",

@@ -2,11 +2,11 @@
 
 import re
 import tomllib
-from importlib.metadata import version
 from pathlib import Path
 
 import yaml
 
+from presence_actors import __version__
 from presence_actors.actors.local import local_ray
 from tests.project_files import ROOT, text_of
 
@@ -43,7 +43,8 @@ def test_the_image_has_the_files_that_the_package_links_to() -> None:
 def test_the_manifest_names_the_locked_ray_and_this_release() -> None:
     locked = re.search(r"^ray==(\S+)", text_of(ROOT / "requirements.lock"), re.MULTILINE)[1]
     assert f'rayVersion: "{locked}"' in MANIFEST
-    assert set(re.findall(r" presence:(\d\S+)", MANIFEST)) == {version("presence-actors")}
+    for text in (MANIFEST, text_of(DEPLOY / "README.md")):
+        assert set(re.findall(r" presence:(\d\S+)", text)) == {__version__}
 
 
 def test_the_manifest_has_a_pod_a_volume_and_a_proxied_port_for_each_node() -> None:

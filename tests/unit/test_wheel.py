@@ -1,5 +1,6 @@
 """The contents of the wheels."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -8,10 +9,12 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 
+from presence_actors import __version__
 from presence_actors.lab.bench.meters import commit_of
-from tests.project_files import ROOT
+from tests.project_files import ROOT, text_of
 
 _CLIENT = ROOT / "client-wheel"
 
@@ -20,6 +23,7 @@ def _unpack_wheel(project: Path, folder: Path) -> None:
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
     subprocess.run(build, cwd=project, check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
+    assert wheel.name.split("-")[1] == __version__
     shutil.unpack_archive(wheel, folder, "zip")
 
 
@@ -39,13 +43,21 @@ def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> Non
     assert commit_of(installed) == commit_of(ROOT)
 
 
+def test_the_copies_of_the_version_agree_with_the_package() -> None:
+    assert yaml.safe_load(text_of(ROOT / "CITATION.cff"))["version"] == __version__
+    package = json.loads(text_of(ROOT / "js/package.json"))
+    lock = json.loads(text_of(ROOT / "js/package-lock.json"))
+    for copy in (package, lock, lock["packages"][""]):
+        assert copy["version"] == __version__.replace(".dev", "-dev.")  # npm's spelling
+
+
 def _project(folder: Path) -> dict:
     return tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
 
-def test_the_client_wheel_has_the_version_and_the_bounds_of_the_whole_product() -> None:
+def test_the_client_wheel_has_the_licence_and_the_bounds_of_the_whole_product() -> None:
     whole, client = _project(ROOT), _project(_CLIENT)
-    assert all(client[key] == whole[key] for key in ("version", "license", "requires-python"))
+    assert all(client[key] == whole[key] for key in ("license", "requires-python"))
     assert set(client["dependencies"]) < set(whole["dependencies"])
 
 
