@@ -17,7 +17,7 @@ import msgspec
 from presence_actors.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from crdt.horizon import Horizon
 
@@ -32,6 +32,7 @@ __all__ = [
     "LogLevel",
     "SocketLibrary",
     "knob_spellings",
+    "load_knobs",
     "load_limits",
     "parse_address",
     "parse_duration",
@@ -568,6 +569,16 @@ def parse_duration(name: str, text: str) -> int:
     if len(text) > _DURATION_CHARACTERS_MAX or not _DURATION.fullmatch(text.strip()):
         raise ConfigError(name, text, "must be a duration such as 250ms, 10s, 5m or 1h30m")
     return round(sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text)))
+
+
+def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -> Knobs:
+    """Build `Knobs` from overrides such as ``{"PRESENCE_KNOB_CLIENT_LEASE": "60s"}``.
+
+    Raises:
+        ConfigError: A setting is unknown, is not a duration, or violates a constraint.
+    """
+    keys = [key for key in sorted(settings) if key.startswith(prefix)]
+    return Knobs(**dict(parse_knob(key, settings[key], prefix=prefix) for key in keys)).check()
 
 
 def knob_spellings() -> dict[str, str]:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from crdt import CrdtError
-from presence_actors.config import ClusterConfig, Knobs, parse_address
+from presence_actors.config import ClusterConfig, Knobs, load_knobs, parse_address
 from presence_actors.errors import ConfigError
 
 
@@ -146,3 +146,11 @@ def test_a_copy_of_the_default_settings_may_have_a_short_horizon():
 def test_records_are_kept_for_at_least_the_horizon(name: str) -> None:
     with pytest.raises(ConfigError, match=f"{name}.*at least horizon_ms"):
         Knobs(**{name: 60_000}).check()
+
+
+def test_knobs_are_loaded_from_the_variables_with_the_prefix_and_checked() -> None:
+    variables = {"PRESENCE_KNOB_CLIENT_LEASE": "70s", "APP_CLIENT_LEASE_MS": "80s", "TERM": "xterm"}
+    assert load_knobs(variables) == Knobs(client_lease_ms=70_000)
+    assert load_knobs(variables, prefix="APP_") == Knobs(client_lease_ms=80_000)
+    with pytest.raises(ConfigError, match="client_lease_ms"):
+        load_knobs({"PRESENCE_KNOB_CLIENT_LEASE": "1ms"})
