@@ -96,7 +96,11 @@ _MODULES = ("client", "core.vocabulary", "errors", "config")
 def __getattr__(name: str) -> object:
     if name in __all__:
         for submodule in _MODULES:
-            module = importlib.import_module(f"{__name__}.{submodule}")
+            try:
+                module = importlib.import_module(f"{__name__}.{submodule}")
+            except AttributeError as error:
+                # `from ... import` would take it for a missing name, and drop the cause.
+                raise ImportError(f"cannot load {__name__}.{name}: {error}") from error
             if name in vars(module):
                 found: object = getattr(module, name)
                 globals()[name] = found

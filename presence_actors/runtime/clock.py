@@ -1,13 +1,15 @@
 """Reads the clocks of this host. Other modules receive the time as an argument."""
 
 import time
+from functools import partial
 from typing import Protocol
 
 from presence_actors.core.instants import Instant, Now, WallMs
 
 #: BOOTTIME advances while the host is suspended, so that leases expire during that time. Systems
-#: without it (macOS) use the plain monotonic clock.
-_INSTANT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+#: without it (macOS) use the plain monotonic clock. Windows has neither name.
+_CLOCK_ID: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+_instant_ns = time.monotonic_ns if _CLOCK_ID is None else partial(time.clock_gettime_ns, _CLOCK_ID)
 _NS_PER_MS = 1_000_000
 _shift_ms = 0
 
@@ -32,6 +34,6 @@ class SystemClock:
     def now(self) -> Now:
         """Read both clocks. `instant` never goes back, and `wall` is Unix time."""
         return Now(
-            Instant(time.clock_gettime_ns(_INSTANT_CLOCK) // _NS_PER_MS),
+            Instant(_instant_ns() // _NS_PER_MS),
             WallMs(time.time_ns() // _NS_PER_MS + _shift_ms),
         )
