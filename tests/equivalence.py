@@ -5,9 +5,7 @@ module but the released ones, so code may move.
 """
 
 import argparse
-import enum
 import hashlib
-import importlib
 import inspect
 import json
 import os
@@ -17,7 +15,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from typer.main import get_command
 from typer.testing import CliRunner
 
 from presence_actors.actors.health.metrics import METRICS
@@ -30,32 +27,8 @@ from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import new_run
 from presence_actors.wire.peer import encode_frame
+from tests.released.surface import commands, python_objects
 
-#: {module: its released names; None for all of `__all__`}
-RELEASED = {
-    "crdt": None,
-    "presence_actors": None,
-    "presence_actors.actors.apart": "ClusterApart",
-    "presence_actors.actors.cluster": "Cluster",
-    "presence_actors.actors.cluster_process": "ClusterProcess",
-    "presence_actors.backend": None,
-    "presence_actors.cli": "main",
-    "presence_actors.client.blocking": None,
-    "presence_actors.client.events": "Status translate",
-    "presence_actors.config": "ClusterConfig Knobs",
-    "presence_actors.core.effects": "Send",
-    "presence_actors.core.epochs": "entry_epoch",
-    "presence_actors.core.events": None,
-    "presence_actors.core.ids": "NodeId NodeName ShardId Topic",
-    "presence_actors.core.instants": "Instant Now WallMs",
-    "presence_actors.core.messages": "PRESENCE Attach",
-    "presence_actors.core.replica": "ReplicaMachine",
-    "presence_actors.core.values": "EntryStatus EntryValue encode_value pack_status",
-    "presence_actors.core.vocabulary": None,
-    "presence_actors.sim.network": "Faults",
-    "presence_actors.sim.strategy": None,
-    "presence_actors.sim.world": "Client World",
-}
 #: Seeds take these scenarios in turn.
 SCENARIOS = ("swarm", "permissions", "changes", "promise", *["swarm"] * 5, "permissions")
 
@@ -71,29 +44,13 @@ def parameters(function):
 
 
 def names():
-    for path, listed in RELEASED.items():
-        module = importlib.import_module(path)
-        for name in sorted(listed.split() if listed else module.__all__):
-            value = getattr(module, name)
-            if isinstance(value, enum.EnumType):
-                yield from (f"{path}.{name}.{one.name} = {one.value!r}" for one in value)
-                continue
-            yield f"{path}.{name}{parameters(value)}"
-            for member in dir(value) if inspect.isclass(value) else ():
-                if not member.startswith("_"):
-                    yield f"{path}.{name}.{member}{parameters(getattr(value, member, None))}"
+    return (name + parameters(value) for name, value in python_objects())
 
 
 def presence(*words):
     result = CliRunner().invoke(app, words, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.output
-
-
-def helps(command, *words):
-    yield presence(*words, "--help")
-    for name, below in getattr(command, "commands", {}).items():
-        yield from helps(below, *words, name)
 
 
 def experiment():
@@ -147,7 +104,7 @@ def encoded(value):
 def main():
     parts = {
         "names": names,
-        "help": lambda: helps(get_command(app)),
+        "help": lambda: (presence(*words, "--help") for words, _ in commands()),
         "openapi": lambda: [json.dumps(document(), indent=1)],
         "metrics": lambda: map(repr, METRICS.items()),
         "experiment": experiment,
