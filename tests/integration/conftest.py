@@ -1,7 +1,7 @@
 """Groups the tests that start a Ray. One pytest worker runs a group, in order.
 
-These tests mostly wait, so three workers share two cores. More would slow each other enough to fail
-scenarios with a time bound.
+These tests mostly wait, so up to three workers share two cores. More would slow each other enough
+to fail scenarios with a time bound.
 """
 
 from pathlib import Path
@@ -9,19 +9,40 @@ from pathlib import Path
 import pytest
 
 _HERE = Path(__file__).parent
-#: Each file of these folders is a group. Any other folder is one group, because its files share a
-#: cluster or the host's network namespaces.
-_BY_FILE = (_HERE / "cli", _HERE / "ray")
+#: Each file of these folders is a group. Any other folder is one group, because its files may share
+#: a cluster.
+_BY_FILE = ("cli", "machines", "ray")
+#: These groups start first. One of them that started last would leave the other workers idle.
+_LONGEST = (
+    "test_promise",
+    "test_machines",
+    "test_stories",
+    "test_changes",
+    "test_cluster_commands",
+    "demo",
+    "monitoring",
+    "test_storage_commands",
+    "test_zone_commands",
+    "test_lifecycle",
+)
 
 
-def _starts_ray(item: pytest.Item) -> bool:
-    return item.path.is_relative_to(_HERE) and item.get_closest_marker("ray") is not None
+def _group_of(item: pytest.Item) -> str | None:
+    if not item.path.is_relative_to(_HERE) or item.get_closest_marker("ray") is None:
+        return None
+    folder = item.path.parent.name
+    return item.path.stem if folder in _BY_FILE else folder
+
+
+def _rank(item: pytest.Item) -> tuple[bool, int]:
+    group = _group_of(item)
+    return group is None, _LONGEST.index(group) if group in _LONGEST else len(_LONGEST)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Group these tests and put them first, so that short tests fill the end of a run."""
-    for item in filter(_starts_ray, items):
-        group = item.path.stem if item.path.parent in _BY_FILE else item.path.parent.name
-        item.add_marker(pytest.mark.xdist_group(group))
-    items.sort(key=lambda item: not _starts_ray(item))
+    for item in items:
+        if group := _group_of(item):
+            item.add_marker(pytest.mark.xdist_group(group))
+    items.sort(key=_rank)

@@ -63,11 +63,11 @@ def _came_or_went(person: Person, before: int) -> set[str]:
     return users | {event.user for event in statuses if event.status == "offline"}
 
 
-async def a_node_is_killed(stage: Stage) -> None:
+async def a_node_is_killed(stage: Stage, *, may_be_late: bool = False) -> None:
     """The node's clients reconnect, a watcher sees no user change, and the worker resyncs."""
     await at_home(stage)
     old = await stage.incarnation("w0")
-    await a_crowd_outlives_its_gateway(stage, _processes(stage))
+    await a_crowd_outlives_its_gateway(stage, _processes(stage), may_be_late=may_be_late)
     await until_true(stage, "w0 has restarted and synced", partial(is_back, stage, "w0", old))
     await until_true(stage, "the replicas agree", stage.replicas_agree)
 

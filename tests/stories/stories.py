@@ -209,18 +209,23 @@ async def a_restarted_worker_says_unknown(stage: Stage) -> None:
     assert not of_kind(alice, Leave)
 
 
-async def a_gateway_is_killed(stage: Stage) -> None:
+async def a_gateway_is_killed(stage: Stage, *, may_be_late: bool = False) -> None:
     """The gateway's 200 clients reconnect within the grace period, and watchers get no event.
 
     A client reconnects to the other gateway, or to its own if that has restarted in time.
     """
-    await a_crowd_outlives_its_gateway(stage, ["g0"])
+    await a_crowd_outlives_its_gateway(stage, ["g0"], may_be_late=may_be_late)
 
 
-async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None:
+async def a_crowd_outlives_its_gateway(
+    stage: Stage, victims: list[str], *, may_be_late: bool
+) -> None:
     """Kill processes, one of which hosts `g0`, and check that a watcher at `g1` gets no event.
 
     If `w0` is among them, the room may be `partial` until that worker is back.
+
+    On a real clock, clients `may_be_late`: one that is not back within `unreachable_after_ms` is
+    rightly `unreachable` for a while. Even then, nobody may leave or be `offline`.
     """
     watcher = await stage.person("watcher", gateway=1, stays=True)
     crowd = [await stage.person(f"c{n:03}", gateway=0) for n in range(200)]
@@ -245,7 +250,14 @@ async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None
     await until_true(stage, "the crowd is back", are_back, within_ms=stage.knobs.grace_gateway_ms)
     await stage.elapse(stage.knobs.unreachable_after_ms + stage.knobs.grace_gateway_ms + 1_000)
     changes = changes_since(watcher, before)
-    if "w0" in victims:
+    if may_be_late:
+        assert all_online(watcher, some), event_log(watcher, before)
+        changes = [
+            event
+            for event in changes
+            if not (isinstance(event, Status) and event.status in ("unreachable", "online"))
+        ]
+    if may_be_late or "w0" in victims:
         assert all(view.quality == "complete" for view in of_kind(watcher, View)[-1:])
         changes = [event for event in changes if not isinstance(event, View)]
     assert changes == [], event_log(watcher, before)

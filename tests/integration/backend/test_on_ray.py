@@ -19,7 +19,7 @@ from tests.integration.polling import until
 from tests.integration.ray.conftest import SHORT_KNOBS
 from tests.project_files import ROOT, text_of
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
 KEY = b"k" * 32
 USERS = ["alice", "bob"]

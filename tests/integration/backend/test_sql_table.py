@@ -24,7 +24,7 @@ from tests.integration.polling import until
 from tests.integration.ray.conftest import SHORT_KNOBS, wait_until_healthy
 from tests.project_files import ROOT
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
 KEY = "k" * 32
 USERS = [f"user,{n}😀" for n in range(12)]

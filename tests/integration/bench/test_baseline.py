@@ -14,7 +14,7 @@ from presence_actors.lab.bench.results import InvalidRun, Skipped
 from presence_actors.lab.bench.rooms_load import running_crowd
 from presence_actors.lab.bench.systems import NODE_REDIS
 
-pytestmark = [pytest.mark.sockets]
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import pytest
 
 from tests.project_files import ROOT
 
-pytestmark = [pytest.mark.sockets, pytest.mark.slow]
+pytestmark = [pytest.mark.sockets, pytest.mark.long]
 
 TINY = """
 from presence_actors.lab.bench import plan

@@ -1,8 +1,12 @@
 """A slow system is not reported as wrong."""
 
+import pytest
+
 from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.rooms_load import Crowd, ExpectedState
 from presence_actors.lab.bench.systems import OURS, Running
+
+pytestmark = pytest.mark.slow
 
 
 class SlowLoad:

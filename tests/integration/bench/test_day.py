@@ -20,7 +20,7 @@ from presence_actors.lab.bench.day_schedule import make_schedule
 from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.programs import SOURCES, build_node
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 TINY = DayPlan(
     users=20, session_s=1, change_interval_s=1, warm_up_s=0, seconds=0.2, storm_s=0.2, calm_s=0

@@ -16,7 +16,7 @@ from presence_actors.lab.bench.results import Skipped
 from presence_actors.lab.bench.rooms import Deadlines, measure_system
 from presence_actors.lab.bench.systems import Heartbeat, Running, System
 
-pytestmark = [pytest.mark.sockets]
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 #: The warm-up is a single change, so no later change repairs a fault.
 PLAN = Plan(

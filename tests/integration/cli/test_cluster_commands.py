@@ -32,6 +32,8 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.project_files import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def unused_proxy():
@@ -140,15 +142,15 @@ def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -
 @pytest.mark.parametrize(
     ("ending", "status", "moment"),
     [
-        (signal.SIGTERM, 143, "Starting"),
+        pytest.param(signal.SIGTERM, 143, "Starting", marks=pytest.mark.long),
         (signal.SIGKILL, -9, "Connecting"),
-        (signal.SIGINT, 130, "Waiting"),
-        pytest.param(signal.SIGINT, 130, "Starting", marks=pytest.mark.soak),
-        pytest.param(signal.SIGKILL, -9, "Starting", marks=pytest.mark.soak),
-        pytest.param(signal.SIGINT, 130, "Connecting", marks=pytest.mark.soak),
-        pytest.param(signal.SIGTERM, 143, "Connecting", marks=pytest.mark.soak),
-        pytest.param(signal.SIGTERM, 143, "Waiting", marks=pytest.mark.soak),
-        pytest.param(signal.SIGKILL, -9, "Waiting", marks=pytest.mark.soak),
+        pytest.param(signal.SIGINT, 130, "Waiting", marks=pytest.mark.long),
+        pytest.param(signal.SIGINT, 130, "Starting", marks=pytest.mark.long),
+        pytest.param(signal.SIGKILL, -9, "Starting", marks=pytest.mark.long),
+        pytest.param(signal.SIGINT, 130, "Connecting", marks=pytest.mark.long),
+        pytest.param(signal.SIGTERM, 143, "Connecting", marks=pytest.mark.long),
+        pytest.param(signal.SIGTERM, 143, "Waiting", marks=pytest.mark.long),
+        pytest.param(signal.SIGKILL, -9, "Waiting", marks=pytest.mark.long),
     ],
 )
 def test_an_interrupted_start_leaves_nothing_behind(
@@ -175,6 +177,7 @@ def test_an_interrupted_start_leaves_nothing_behind(
 
 
 @pytest.mark.ray
+@pytest.mark.long
 def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     operator: Operator,
 ) -> None:
@@ -275,6 +278,7 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
 
 
 @pytest.mark.ray
+@pytest.mark.long
 def test_stopping_a_cluster_leaves_an_external_ray_running(
     operator: Operator, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -12,6 +12,8 @@ import pytest
 from tests.integration.cli.conftest import UP_S, Operator
 from tests.integration.polling import until
 
+pytestmark = pytest.mark.slow
+
 #: Runs for many minutes, so an early exit can only be caused by the signal.
 LONG = ("sim", "--seeds", "4", "--jobs", "2", "--for", "24h")
 

@@ -38,7 +38,7 @@ from tests.integration.polling import until
 from tests.key_pairs import KeyPair, jwks
 from tests.unit.actors import surveys
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 SECRET, KEY = b"s" * 32, b"k" * 32
 

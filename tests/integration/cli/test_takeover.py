@@ -153,6 +153,7 @@ async def take_over(page: Page, receiver: WebhookReceiver) -> None:
 
 
 @pytest.mark.ray
+@pytest.mark.long
 def test_a_second_zone_takes_over_without_an_event_and_keeps_all_records(
     operator: Operator, tmp_path: Path
 ) -> None:

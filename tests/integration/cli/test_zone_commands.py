@@ -9,6 +9,8 @@ from tests.integration.cli.conftest import Operator, error_lines, remember
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 
+pytestmark = pytest.mark.slow
+
 SMALL = ("--shards", "4", "--gateways", "1")
 
 
@@ -25,28 +27,19 @@ def wait_until_shown(operator: Operator, zone: str, words: str) -> None:
     until(lambda: words in zones_of(operator, zone) or None, within_s=15, what=words)
 
 
-@pytest.mark.ray
-def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operator) -> None:
-    """Also covers the attempts to join that are refused."""
+def start_zone_a(operator: Operator) -> tuple[str, tuple[str, ...]]:
+    """Return the new zone's address, and the start of a command that joins it."""
     port, links = first_of_free_ports(3), first_of_free_ports(2)
     address = f"127.0.0.1:{links}"
     up = operator.run("up", "--faults", "--port", str(port), "--link-port", str(links), *SMALL)
     assert up.returncode == 0, up.stderr
     assert f"presence up --zone NAME --join {address}" in up.stdout
+    return address, ("up", "--port", str(port + 1), "--join", address, "--gateways", "1")
 
-    joining = ("up", "--port", str(port + 1), "--join", address, "--gateways", "1")
-    line = operator.is_refused(*joining, "--zone", "b", "--shards", "8")
-    assert re.search(
-        rf"cannot join {address}: a/w0/\w+: has 4 shards and b/w\d has 8; .*--shards", line
-    )
-    secret = operator.state_dir / "secret"
-    secret.write_text("not the secret of that zone at all")
-    secret.chmod(0o600)
-    line = operator.is_refused(
-        *joining, "--zone", "b", "--shards", "4", "--secret-file", str(secret)
-    )
-    assert re.search(rf"cannot join {address}: .*does not know the cluster's secret", line)
-    secret.unlink()
+
+@pytest.mark.ray
+def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operator) -> None:
+    _, joining = start_zone_a(operator)
     assert "no zone b was started on this machine" in operator.is_refused("cut", "a", "b")
 
     up = operator.run(*joining, "--zone", "b", "--shards", "4", "--faults")
@@ -75,6 +68,34 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
     assert "zone a cannot retire itself" in line
     assert "its users leave" in operator.run("retire-zone", "b").stdout
     assert "retired" in zones_of(operator, "a")
+    assert operator.run("retire-zone", "b", "--undo").returncode == 0
+    wait_until_shown(operator, "a", " 4/4 ")
+
+    for zone in "ba":
+        assert operator.run("down", "--zone", zone).returncode == 0
+    assert operator.processes() == []
+
+
+@pytest.mark.ray
+@pytest.mark.long
+def test_a_zone_is_told_why_it_cannot_join_and_that_it_is_retired(operator: Operator) -> None:
+    address, joining = start_zone_a(operator)
+    line = operator.is_refused(*joining, "--zone", "b", "--shards", "8")
+    assert re.search(
+        rf"cannot join {address}: a/w0/\w+: has 4 shards and b/w\d has 8; .*--shards", line
+    )
+    secret = operator.state_dir / "secret"
+    secret.write_text("not the secret of that zone at all")
+    secret.chmod(0o600)
+    line = operator.is_refused(
+        *joining, "--zone", "b", "--shards", "4", "--secret-file", str(secret)
+    )
+    assert re.search(rf"cannot join {address}: .*does not know the cluster's secret", line)
+    secret.unlink()
+
+    assert operator.run(*joining, "--zone", "b", "--shards", "4", "--faults").returncode == 0
+    wait_until_shown(operator, "a", " 4/4 ")
+    assert operator.run("retire-zone", "b").returncode == 0
     assert operator.run("down", "--zone", "b").returncode == 0
     up = operator.run(*joining, "--zone", "b", "--shards", "4", "--faults")
     assert up.returncode == 0, up.stderr
@@ -83,10 +104,8 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
     assert line.endswith(": presence retire-zone b --undo")
     assert operator.run("retire-zone", "b", "--undo").returncode == 0
     wait_until_shown(operator, "a", " 4/4 ")
-
     for zone in "ba":
         assert operator.run("down", "--zone", zone).returncode == 0
-    assert operator.processes() == []
 
 
 def test_each_zone_that_is_not_healed_is_named_with_what_to_do(operator: Operator) -> None:
@@ -98,6 +117,7 @@ def test_each_zone_that_is_not_healed_is_named_with_what_to_do(operator: Operato
 
 
 @pytest.mark.ray
+@pytest.mark.long
 def test_a_zone_that_cannot_reach_the_one_it_joins_warns_and_serves(operator: Operator) -> None:
     """The other zone may be down only temporarily."""
     secret = operator.state_dir / "secret"

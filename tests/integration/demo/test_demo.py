@@ -16,7 +16,7 @@ from tests.integration.demo.newcomer import START_S, Newcomer
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
-pytestmark = [pytest.mark.ray]
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 SUMMARY = re.compile(
     r"summary: \d+ users, (\d+) joins, (\d+) leaves.*, (\d+) updates, "
@@ -63,6 +63,7 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
     assert not re.search("Traceback|raylet", output)
 
 
+@pytest.mark.long
 def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
     """Ctrl-C is the usual end of a demo: a summary, status 0, no process left."""
     demo = newcomer.begin("--people", "8", "--zones", "1", "--apart")
@@ -74,6 +75,7 @@ def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
     assert not newcomer.saw("Traceback")
 
 
+@pytest.mark.long
 def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
     newcomer: Newcomer,
 ) -> None:
@@ -122,10 +124,8 @@ def tries_the_commands(newcomer: Newcomer, block: str) -> None:
     assert "gateway-1" in told.stdout
 
 
-@pytest.mark.parametrize(
-    "under_way",
-    ["ray.scripts", "NodeActor", pytest.param("spawn_main", marks=pytest.mark.soak)],
-)
+@pytest.mark.parametrize("under_way", ["ray.scripts", "NodeActor", "spawn_main"])
+@pytest.mark.long
 def test_a_demo_that_is_interrupted_at_its_start_leaves_nothing(
     newcomer: Newcomer, under_way: str
 ) -> None:
@@ -142,6 +142,7 @@ def test_a_demo_that_is_interrupted_at_its_start_leaves_nothing(
     assert not newcomer.saw("Traceback")
 
 
+@pytest.mark.long
 def test_a_terminal_shows_a_table_and_is_restored(newcomer: Newcomer) -> None:
     """The live table uses the alternate screen, and the final state is printed afterwards."""
     ours, theirs = pty.openpty()

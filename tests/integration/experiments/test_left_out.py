@@ -2,9 +2,13 @@
 
 import re
 
+import pytest
+
 from presence_actors.lab.experiments.definition import Strategy
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_list_explains_every_topology_strategy_and_target():

@@ -13,6 +13,8 @@ from presence_actors.lab.experiments.real.network import Machine, Network, why_u
 from tests.integration.machines.conftest import require
 from tests.integration.polling import until
 
+pytestmark = pytest.mark.slow
+
 PORT = 7000
 TIMEOUT_SECONDS = 20
 

@@ -14,7 +14,7 @@ from presence_actors.lab.experiments.schedule import Status
 from presence_actors.lab.experiments.workload import draw_schedule
 from tests.integration.machines.conftest import require
 
-pytestmark = [pytest.mark.ray]
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
 
 def descendants() -> set[psutil.Process]:

@@ -8,7 +8,7 @@ from presence_actors.links.faults import LinkFaults
 from presence_actors.links.link import LinkLimits
 from tests.integration.links.nodes import STEP_SECONDS, Node, Play, linked_pair
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 
 def test_a_partition_is_detected_by_silence_and_a_healed_link_reopens(play: Play) -> None:

@@ -161,6 +161,7 @@ def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
 
 
 @pytest.mark.parametrize("cutting", ["dialer", "listener"])
+@pytest.mark.slow
 def test_a_partition_by_name_blocks_a_seed_until_it_heals(play: Play, cutting: str) -> None:
     """This covers the first attempt, when the name is unknown, and attempts after a lost link."""
 

@@ -14,6 +14,8 @@ from tests.integration.machines.conftest import require_programs
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
+pytestmark = pytest.mark.slow
+
 DEPLOY = ROOT / "deploy"
 UNITS = sorted(DEPLOY.glob("systemd/*.service"))
 

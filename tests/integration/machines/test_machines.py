@@ -17,7 +17,7 @@ from tests.integration.machines.zone import User, Zone
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
-pytestmark = [pytest.mark.ray]
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 #: One user for each machine, in the order of `Zone.servers`.
 NAMES = ("ann", "ben", "cat")
@@ -122,6 +122,7 @@ def test_all_is_as_before_after_a_restart_of_the_head(
     assert {name for name in before if before[name] != after[name]} == {"worker-0", "gateway-0"}
 
 
+@pytest.mark.long
 def test_a_machine_that_ray_has_given_up_comes_back_by_itself(
     zone: Zone, users: dict[str, User]
 ) -> None:
@@ -139,7 +140,7 @@ def test_a_machine_that_ray_has_given_up_comes_back_by_itself(
     until(lambda: zone.record_files() == own, within_s=10, what="no file is left behind")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_all_nodes_return_home_after_a_loss_of_power_everywhere(zone: Zone) -> None:
     for machine in zone.servers:
         machine.power_off()
@@ -152,7 +153,8 @@ def test_all_nodes_return_home_after_a_loss_of_power_everywhere(zone: Zone) -> N
     assert zone.gateways() == {4000: ["head"], 4001: ["second"], 4002: ["third"]}
 
 
-@pytest.mark.parametrize("loss", ["machine", pytest.param("redis", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("loss", ["machine", "redis"])
+@pytest.mark.long
 def test_records_survive_the_loss_of_the_head(zone: Zone, loss: str) -> None:
     for name in ABSENT:
         with zone.user(name, zone.workers[0]) as user:

@@ -20,7 +20,7 @@ from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone
 from tests.integration.polling import until
 
-pytestmark = [pytest.mark.ray, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.ray, pytest.mark.timeout(900), pytest.mark.long]
 
 Fault = Callable[[Audience], Awaitable[None]]
 
@@ -91,17 +91,14 @@ def test_a_cut_of_ten_seconds_ends_nothing(zone: Zone) -> None:
     assert zone.incarnations() == before
 
 
-@pytest.mark.soak
 def test_a_machine_is_cut_off_for_three_minutes(zone: Zone) -> None:
     judge(zone, cuts(zone, zone.workers[-1], 180))
 
 
-@pytest.mark.soak
 def test_the_head_is_cut_off_for_a_minute(zone: Zone) -> None:
     judge(zone, cuts(zone, zone.head, 60))
 
 
-@pytest.mark.soak
 def test_a_machine_loses_power(zone: Zone) -> None:
     async def fault(audience: Audience) -> None:
         machine = zone.workers[-1]
@@ -114,7 +111,6 @@ def test_a_machine_loses_power(zone: Zone) -> None:
     judge(zone, fault)
 
 
-@pytest.mark.soak
 def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
     zone: Zone, record_property: Callable[[str, object], None]
 ) -> None:
@@ -145,7 +141,6 @@ def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
     zone.wait_until_whole(within_s=90)
 
 
-@pytest.mark.soak
 def test_an_operator_opens_the_shards_of_lost_machines_and_ends_the_doubt(zone: Zone) -> None:
     names = [f"user{number}" for number in range(60)]
 

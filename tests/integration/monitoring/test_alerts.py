@@ -34,7 +34,7 @@ from tests.integration.monitoring.prometheus import (
 )
 from tests.integration.polling import until
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 TOKEN = "a-token-for-the-metrics-of-this-test"
 
@@ -247,6 +247,7 @@ def test_the_delay_of_changes_is_measured_within_and_across_zones(zones: Zones) 
     assert routes == set(itertools.product("ab", ("a/g0", "b/g0")))
 
 
+@pytest.mark.long
 def test_a_gateway_that_refuses(zones: Zones) -> None:
     """The alert lasts 10 s longer than the fault. The last test sees it resolved."""
     with (
@@ -266,12 +267,14 @@ def test_a_worker_that_hangs(zones: Zones) -> None:
         worker.kill()
 
 
+@pytest.mark.long
 def test_a_silent_zone(zones: Zones) -> None:
     with zones.quiet_around("PresenceZoneSilent"), injected(zones, "cut", "a", "b"):
         zones.fires("PresenceZoneSilent", "Zone b is silent to zone a")
         zones.says("zone b is silent for .* unreachable: a cut is injected")
 
 
+@pytest.mark.long
 def test_a_clock_that_is_off(zones: Zones) -> None:
     with (
         zones.quiet_around("PresenceClockOff"),
@@ -283,6 +286,7 @@ def test_a_clock_that_is_off(zones: Zones) -> None:
         assert offset == pytest.approx(-30, abs=3)
 
 
+@pytest.mark.long
 def test_a_full_disk(zones: Zones) -> None:
     """A limit on the size of files fails each write like a full disk, and needs no root."""
     with (
@@ -293,6 +297,7 @@ def test_a_full_disk(zones: Zones) -> None:
         zones.says(r"worker-0 cannot save to \S+a\.w0\.sqlite: ")
 
 
+@pytest.mark.long
 def test_a_lag_that_grows(zones: Zones) -> None:
     lag = 'max(presence_replica_lag_seconds{seat="w1", peer="a/w0"})'
     with zones.quiet_around("PresenceReplicaLagging"), injected(zones, "fault", "cut", "w0", "w1"):
@@ -303,6 +308,7 @@ def test_a_lag_that_grows(zones: Zones) -> None:
         until(lambda: zones.prometheus.value(lag) > first, within_s=5, what="the lag grows")
 
 
+@pytest.mark.long
 def test_rays_control_service_gone_and_a_worker_that_stays_dead(zones: Zones) -> None:
     """With its control service, Ray restarts a dead worker before any alert."""
     worker = zones.process("worker-1")

@@ -149,6 +149,7 @@ def _is_unchanging(cluster: Cluster) -> bool:
         return False
 
 
+@pytest.mark.long
 def test_nodes_are_set_apart_and_joined_again(cluster: Cluster, crowd: Crowd) -> None:
     scale(cluster, gateways=3)
     assert {*processes(cluster)} == {"worker-0", "worker-1", *(f"gateway-{n}" for n in range(3))}
@@ -161,6 +162,7 @@ def test_nodes_are_set_apart_and_joined_again(cluster: Cluster, crowd: Crowd) ->
     assert 1 <= crowd.check() <= 2
 
 
+@pytest.mark.long
 def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
     cluster: Cluster, crowd: Crowd, states: Path, tmp_path: Path
 ) -> None:

@@ -14,7 +14,7 @@ from presence_actors.errors import ConfigError, Unavailable, UsageError
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 _MARK = "PRESENCE_TEST_OF_A_CLUSTER_APART"
 
@@ -63,6 +63,7 @@ def test_a_cluster_is_unavailable_after_the_child_process_exits() -> None:
     cluster.stop()
 
 
+@pytest.mark.long
 def test_the_cluster_stops_with_the_parent_process(tmp_path: Path) -> None:
     """Ray, the actors and the child process exit even if the parent is killed."""
     script = tmp_path / "holder.py"

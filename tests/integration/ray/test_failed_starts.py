@@ -7,7 +7,7 @@ import pytest
 from presence_actors.errors import UsageError
 from tests.integration.ray.conftest import start_cluster
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
 
 def test_a_start_reports_why_actors_cannot_start(

@@ -20,12 +20,12 @@ from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import Entry
 from tests.integration.ray.conftest import start_cluster
 from tests.integration.ray.ray_stage import RayPerson, RayStage
+from tests.long_runs import repeats
 
-pytestmark = [pytest.mark.ray]
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
-#: The number of gateway kills, normally and in `make soak`.
-_KILLS: Final = 8
-_KILLS_OF_SOAK: Final = 300
+#: The kills under one set of clients, whose tokens expire after an hour.
+_KILLS: Final = 15
 _GATEWAYS: Final = 3
 _TOKEN_KEY: Final = b"thirty-two bytes that guard none"
 _ROOM: Final = "hall"
@@ -252,7 +252,7 @@ def _is_ready(port: int) -> bool:
         connection.close()
 
 
-async def _run_scenario(cluster: Cluster, namespace: str, kills: int) -> None:
+async def _run_scenario(cluster: Cluster, namespace: str) -> None:
     async with RayStage(cluster, _TOKEN_KEY, namespace=namespace) as stage:
         watchers = [
             EventChecker(await stage.person(f"watcher{index}", gateway=index)) for index in range(2)
@@ -267,16 +267,17 @@ async def _run_scenario(cluster: Cluster, namespace: str, kills: int) -> None:
         killer = GatewayKiller(cluster, stage, activity, watchers)
         async with asyncio.TaskGroup() as group:
             group.create_task(activity.go_on())
-            for _ in range(kills):
+            for _ in range(_KILLS):
                 await killer.kill()
             activity.end()
         await killer.settle()
 
 
+@pytest.mark.parametrize("run", range(repeats(1)))
 def test_a_watcher_receives_each_change_once_when_its_gateway_is_killed(
-    three_gateways: Cluster,
+    three_gateways: Cluster, run: int
 ) -> None:
-    """The watcher's gateway is killed eight times. It resumes elsewhere from its cursor.
+    """The watcher's gateway is killed again and again. It resumes elsewhere from its cursor.
 
     ```
     ann       1 - 2 - 3 - 4 - 5 - 6 - ...
@@ -284,12 +285,4 @@ def test_a_watcher_receives_each_change_once_when_its_gateway_is_killed(
     watcher   g0 X      g1 X      g2 X      g0 ...
     ```
     """
-    asyncio.run(_run_scenario(three_gateways, "few", _KILLS))
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(10_800)
-def test_hundreds_of_gateways_are_killed_under_a_watcher(three_gateways: Cluster) -> None:
-    """Runs hundreds of kills, with new clients every hundred: tokens expire after an hour."""
-    for part in range(_KILLS_OF_SOAK // 100):
-        asyncio.run(_run_scenario(three_gateways, f"part{part}", 100))
+    asyncio.run(_run_scenario(three_gateways, f"run{run}"))

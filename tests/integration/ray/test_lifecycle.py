@@ -17,8 +17,9 @@ from presence_actors.core.ids import NodeId, NodeName, is_newer
 from presence_actors.errors import Unavailable
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
+from tests.long_runs import long_cases
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 #: Time for Ray to detect a dead process and start another, on two busy cores.
 COMES_BACK_S = 20
@@ -37,7 +38,7 @@ def newer_incarnation(cluster: Cluster, name: str, than: NodeId) -> Directory | 
     return directory if is_newer(node_at(directory, name), than=than) else None
 
 
-@pytest.mark.parametrize("hard", [False, True], ids=["through Ray", "by signal 9"])
+@pytest.mark.parametrize("hard", [False, *long_cases(True)], ids=["through Ray", "by signal 9"])
 def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
     cluster: Cluster, hard: bool
 ) -> None:
@@ -83,7 +84,7 @@ def test_a_worker_killed_without_restart_is_recreated(cluster: Cluster) -> None:
     wait_until_healthy(cluster)
 
 
-@pytest.mark.parametrize("hard", [False, True], ids=["through Ray", "by signal 9"])
+@pytest.mark.parametrize("hard", [*long_cases(False), True], ids=["through Ray", "by signal 9"])
 def test_a_killed_gateway_comes_back_on_the_same_port(cluster: Cluster, hard: bool) -> None:
     old = node_at(cluster.directory(), "a/g1")
     urls = cluster.gateway_urls

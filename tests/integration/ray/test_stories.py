@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-import msgspec
 import pytest
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.client.events import Interrupted
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
 from tests.integration.ray.exposure import Exposure
 from tests.integration.ray.ray_stage import RayStage
-from tests.stories.node_stories import NODE_STORIES
+from tests.stories.node_stories import NODE_STORIES, a_node_is_killed
 from tests.stories.stage import REAL_KNOBS
-from tests.stories.stories import STORIES
+from tests.stories.stories import STORIES, a_gateway_is_killed
 
 pytestmark = [pytest.mark.ray]
 
@@ -34,27 +33,41 @@ _SIDE_BY_SIDE: Final = (
     "silence_is_not_leaving_at_once",
     "back_within_the_grace",
 )
-_ALL: Final = {**STORIES, **NODE_STORIES}
-#: {form: the scenario in which 200 clients reconnect at once}.
-_CROWDS: Final = {"apart": "a_gateway_is_killed", "nodes": "a_node_is_killed"}
-#: Clients that are not back in this time are rightly `unreachable`, and on a busy machine 200 of
-#: them in one process need more than the usual 4 s.
-_CROWD_KNOBS: Final = msgspec.structs.replace(REAL_KNOBS, unreachable_after_ms=15_000)
-#: {form: the scenarios that run one after another}.
+_ALL: Final = {
+    **STORIES,
+    **NODE_STORIES,
+    "a_gateway_is_killed": partial(a_gateway_is_killed, may_be_late=True),
+    "a_node_is_killed": partial(a_node_is_killed, may_be_late=True),
+}
+_ALONE: Final = [name for name in STORIES if name not in _SIDE_BY_SIDE]
+#: {form: the scenarios that run one after another}. On nodes, `a_node_is_killed` contains all of
+#: `a_gateway_is_killed`.
 _ALONE_BY_FORM: Final = {
-    form: [name for name in stories if name not in (*_SIDE_BY_SIDE, *_CROWDS.values())]
-    for form, stories in (("apart", STORIES), ("nodes", _ALL))
+    "nodes": [*(name for name in _ALONE if name != "a_gateway_is_killed"), *NODE_STORIES],
+    "apart": _ALONE,
+}
+#: {(form, the first scenario of a case): its marks}. All other cases are long.
+_MARKS: Final = {
+    ("nodes", "people_meet"): (),
+    ("nodes", "a_worker_is_killed_by_signal"): (),
+    ("nodes", "a_restarted_worker_says_unknown"): (),
+    ("nodes", "two_sides_of_a_cut"): (),
+    ("nodes", "a_node_is_killed"): pytest.mark.slow,
 }
 
 
-@contextlib.contextmanager
-def _running(form: str, knobs: Knobs, state_dir: Path) -> Iterator[Cluster]:
+@pytest.fixture(scope="module")
+def scenario_cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    """Yield a cluster of the requested form that allows faults and uses short leases."""
+    state_dir = tmp_path_factory.mktemp("stories")
     config = ClusterConfig(
-        nodes=2 if form == "nodes" else 0,
+        nodes=2 if request.param == "nodes" else 0,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
-        knobs=knobs,
+        knobs=REAL_KNOBS,
     )
     cluster = Cluster.start(config, state_dir=state_dir, token_key=_TOKEN_KEY, tied=True)
     try:
@@ -63,21 +76,11 @@ def _running(form: str, knobs: Knobs, state_dir: Path) -> Iterator[Cluster]:
         cluster.stop()
 
 
-@pytest.fixture(scope="module")
-def scenario_cluster(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Cluster]:
-    """Yield a cluster of the requested form that allows faults and uses short leases."""
-    with _running(request.param, REAL_KNOBS, tmp_path_factory.mktemp("stories")) as cluster:
-        yield cluster
-
-
 def _run(cluster: Cluster, names: list[str]) -> None:
     """Run scenarios concurrently, each in its own namespace."""
 
     async def scenario(name: str) -> None:
         async with RayStage(cluster, _TOKEN_KEY, namespace=name) as stage:
-            stage.knobs = cluster.config.knobs
             await _ALL[name](stage)
 
     async def scenarios() -> None:
@@ -88,17 +91,15 @@ def _run(cluster: Cluster, names: list[str]) -> None:
     asyncio.run(scenarios())
 
 
-# A process connects to one Ray at a time, so this comes before the tests that share a cluster.
-@pytest.mark.parametrize("form", _CROWDS)
-def test_a_crowd_outlives_its_gateway(form: str, tmp_path: Path) -> None:
-    with _running(form, _CROWD_KNOBS, tmp_path) as cluster:
-        _run(cluster, [_CROWDS[form]])
-
-
 @pytest.mark.parametrize(
     ("scenario_cluster", "names"),
     [
-        pytest.param(form, names, id=f"{form}-{'-'.join(names)}")
+        pytest.param(
+            form,
+            names,
+            id=f"{form}-{'-'.join(names)}",
+            marks=_MARKS.get((form, names[0]), pytest.mark.long),
+        )
         for form, alone in _ALONE_BY_FORM.items()
         for names in [list(_SIDE_BY_SIDE), *([name] for name in alone)]
     ],
@@ -109,7 +110,8 @@ def test_the_story_holds(scenario_cluster: Cluster, names: list[str]) -> None:
     _run(scenario_cluster, names)
 
 
-@pytest.mark.parametrize("scenario_cluster", ["apart"], indirect=True)
+@pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
+@pytest.mark.slow
 def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
     scenario_cluster: Cluster,
 ) -> None:
@@ -129,9 +131,10 @@ def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
 
 
 # The threats of docs/security.md that need a real Ray share the cluster of the scenarios.
-_on_a_running_ray = pytest.mark.parametrize("scenario_cluster", ["apart"], indirect=True)
+_on_a_running_ray = pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     scenario_cluster: Cluster, tmp_path: Path
@@ -141,6 +144,7 @@ def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     assert "AuthenticationError" in exposure.connect_without_token(home=tmp_path)
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -> None:
     """There is no dashboard. An agent that speaks HTTP asks for the token."""
@@ -149,6 +153,7 @@ def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -
     assert set(statuses) <= {None, 401, 403}
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     scenario_cluster: Cluster,
@@ -159,6 +164,7 @@ def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     assert exposure.places_with(exposure.token_file.read_bytes()) == []
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: Cluster) -> None:
     settings = scenario_cluster.settings()
@@ -171,6 +177,7 @@ def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: C
     assert Exposure(scenario_cluster).places_with(*spellings) == []
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     async def scenario() -> None:
@@ -185,6 +192,7 @@ def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @_on_a_running_ray
 def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
     scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)

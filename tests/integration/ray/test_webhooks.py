@@ -17,7 +17,7 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.ray.conftest import SHORT_KNOBS, wait_until_healthy
 from tests.integration.receiver import WebhookReceiver
 
-pytestmark = pytest.mark.ray
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 KEY = b"k" * 32
 

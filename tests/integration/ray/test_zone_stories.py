@@ -14,7 +14,7 @@ from tests.integration.two_zones import TwoZones, two_zones
 from tests.stories.telling import is_back, until_true
 from tests.stories.zone_stories import ZONE_STORIES
 
-pytestmark = [pytest.mark.ray]
+pytestmark = [pytest.mark.ray, pytest.mark.long]
 
 _TOKEN_KEY = b"thirty-two bytes that guard none"
 
