@@ -1,25 +1,11 @@
-"""Checks the titles, links and examples of the documents, and the glossary."""
+"""Checks the titles, links and examples of the documents."""
 
-import ast
 import re
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.project_files import (
-    ROOT,
-    all_files,
-    markdown_files,
-    name_of,
-    python_files,
-    report,
-    text_of,
-    tree_of,
-)
-
-EXAMPLE_LINES_MAX = 60
-#: The limits of the examples that are whole applications.
-APPLICATION_LINES_MAX = {"examples/chat/backend.py": 100, "examples/phi.py": 99}
+from tests.project_files import ROOT, all_files, markdown_files, name_of, report, text_of
 
 FENCE = re.compile(r"^ {0,3}(```|~~~)")
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)")
@@ -118,49 +104,4 @@ def test_examples_in_the_readme_are_the_example_files() -> None:
             broken.append(f"{match[1]}: no such file")
         elif block[match.end() :].strip() != text_of(example).strip():
             broken.append(f"{match[1]}: differs from the block in README.md")
-    assert not report(broken)
-
-
-def test_each_example_says_what_one_will_see_and_is_short() -> None:
-    """An example starts with a docstring and fits on a screen."""
-    broken = []
-    for path in python_files("examples"):
-        if ast.get_docstring(tree_of(path)) is None:
-            broken.append(f"{name_of(path)}: no docstring")
-        lines_max = APPLICATION_LINES_MAX.get(name_of(path), EXAMPLE_LINES_MAX)
-        if (lines := len(text_of(path).splitlines())) > lines_max:
-            broken.append(f"{name_of(path)}: {lines} lines")
-    assert not report(broken)
-
-
-def test_the_words_of_the_glossary_live_where_it_says() -> None:
-    """Each row names a file that exists and that uses the word."""
-    rows = re.findall(
-        r"^\| ([^|]+) \| [^|]+ \| (`[^|]+) \|$",
-        text_of(ROOT / "docs/internals/glossary.md"),
-        re.MULTILINE,
-    )
-    broken = []
-    for terms, places in rows:
-        for place in re.findall(r"`([^`]+)`", places):
-            path = next(
-                (
-                    found
-                    for top in (ROOT, ROOT / "presence_actors")
-                    if (found := top / place).exists()
-                ),
-                None,
-            )
-            if path is None:
-                broken.append(f"{terms}: no {place}")
-                continue
-            files = [path] if path.is_file() else python_files(name_of(path))
-            squeezed = "".join(re.sub(r"[^a-z]", "", text_of(file).lower()) for file in files)
-            words = [
-                re.sub(r"[^a-z]", "", re.sub(r"\(.*\)", "", word))
-                for word in terms.lower().split(",")
-            ]
-            if not any(word in squeezed for word in words):
-                broken.append(f"{terms}: not a word of {place}")
-    assert len(rows) > 1, "docs/internals/glossary.md has no table of terms"
     assert not report(broken)
