@@ -10,10 +10,12 @@ import pytest
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.effects import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
-from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.cluster.world import Client, World
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,
+    G,
     W,
     arrive,
     asks,
@@ -40,9 +42,17 @@ def cluster(*, nodes: bool, webhook: str = "") -> ClusterConfig:
     )
 
 
-# With these seeds, a user is back at the newcomer's gateway before the replicas are ready.
-@pytest.mark.parametrize("seed", [0, 1, 2, 5])
-def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> None:
+def come_back(world: World, *clients: Client) -> None:
+    """Let frozen clients reconnect, one after the other."""
+    for client in clients:
+        client.thaw()
+        world.run(100)
+        assert client.link is not None
+
+
+@pytest.mark.parametrize("seed", seeds(0, fresh=3))
+@pytest.mark.parametrize("nodes", [True, False], ids=["nodes", "apart"])
+def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int, *, nodes: bool) -> None:
     """The first client to return finds an empty cluster, and must get no leaves for the others.
 
     ```
@@ -51,33 +61,44 @@ def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> N
     user0..7         lost ............ back, one after the other      (zoe never comes back)
     ```
     """
-    world = World(cluster(nodes=seed % 2 == 1, webhook="http://127.0.0.1:1/"), seed=seed)
+    world = World(cluster(nodes=nodes, webhook="http://127.0.0.1:1/"), seed=seed)
     notices: list[tuple[str, str]] = []
     world.notified = lambda _node, notify, _answer: notices.append((notify.user, notify.status))
     world.run(600)
-    for number, name in enumerate(USERS):
-        arrive(world, name, [number % 2, 1 - number % 2], ROOM, "room:other")
+    first, *others = (
+        arrive(world, name, [number % 2], ROOM, "room:other") for number, name in enumerate(USERS)
+    )
     zoe = arrive(world, "zoe", [0])
-    watcher = watch(world, [0, 1], users=[*USERS, "zoe"])
-    reader = watch(world, [1, 0], name="reader")
+    watcher = watch(world, [0], users=[*USERS, "zoe"])
+    reader = watch(world, [1], name="reader")
     before = len(watcher.told)
     assert joins(watcher) == [*USERS, "zoe"]
     for name in list(world.processes):
-        world.kill(name, restart_after_ms=3_000 + world.random.randrange(500))
-    world.run(1_000)
+        world.kill(name, restart_after_ms=3_000)
+    world.run(10)
     zoe.vanish()
+    # Suspended until its reconnect delay is over, a client returns as soon as it is thawed.
+    for client in (watcher, reader, first, *others):
+        client.freeze()
+    world.run(3_000)
+    # Each gateway learns of the restart from the first client that resumes there.
+    watcher.route, reader.route = G[0], G[1]
+    come_back(world, watcher, reader, first)
     lost = [Quality.PARTIAL, Quality.STARTING]
     assert world.run_until(lambda: in_view(watcher, before) == lost, 10_000)
     answer = world.query(0, topics=[ROOM], users=["zoe"])
     assert answer is not None
     assert (answer.topics[0].quality, answer.users[0].status) == ("starting", UserStatus.UNKNOWN)
-    newcomer = watch(world, [0, 1], name="newcomer")
+    newcomer = watch(world, [0], name="newcomer")
     assert world.run_until(lambda: in_room(newcomer) != [], 10_000)
     assert newcomer.machine.view(ROOM).quality == Quality.STARTING
     # A first subscription to a room does not have to wait either.
     reader.ask(Sub(topics=["room:other"]))
     assert world.run_until(lambda: in_room(reader, "room:other") != [], 10_000)
     assert reader.machine.view("room:other").quality == Quality.STARTING
+    world.run(2 * PATIENT.startup_grace_ms)
+    assert in_room(newcomer) == [first.name]
+    come_back(world, *others)
     assert world.run_until(lambda: in_view(watcher, before) != lost, 10_000)
     world.run(500)
     assert in_view(watcher, before) == [*lost, Quality.COMPLETE]
