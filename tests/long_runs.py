@@ -29,7 +29,9 @@ def repeats(count: int) -> int:
 def _seed_of_commit() -> int:
     try:
         commit = subprocess.check_output(
-            ["git", "rev-parse", "HEAD"], cwd=Path(__file__).parent, stderr=subprocess.DEVNULL
+            ["git", "rev-parse", "HEAD"],  # noqa: S607
+            cwd=Path(__file__).parent,
+            stderr=subprocess.DEVNULL,
         )
     except (OSError, subprocess.CalledProcessError):
         return _FRESH_MIN
@@ -59,4 +61,4 @@ def parts_of(examples: int) -> list[int]:
 
 
 if __name__ == "__main__":
-    print(fresh_seeds(1).start)
+    print(fresh_seeds(1).start)  # noqa: T201

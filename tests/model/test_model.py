@@ -6,9 +6,12 @@ from dataclasses import fields, replace
 
 import pytest
 
+from tests.long_runs import fresh_seeds
 from tests.model.explore import Exploration, Scope, explore, play, take, wander
 from tests.model.histories import HISTORIES, LACKING, RESTORED
 from tests.model.parts import Rules, Spans
+
+pytestmark = pytest.mark.slow
 
 ALL_RULES = Rules()
 RULES = [rule.name for rule in fields(Rules) if rule.name != "by_sender"]
@@ -81,9 +84,9 @@ def test_no_random_history_fails(drift: int) -> None:
     assert found.violations == []
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("seed", range(40))
-def test_no_random_history_fails_in_a_soak_run(seed: int) -> None:
+@pytest.mark.long
+@pytest.mark.parametrize("seed", fresh_seeds(2))
+def test_no_random_history_fails_with_a_fresh_seed(seed: int) -> None:
     """Runs a thousand random histories per seed."""
     found = wander(replace(LARGE, drift=seed % 2), ALL_RULES, seed=seed, histories=1000)
     _show(f"seed {seed}", found)

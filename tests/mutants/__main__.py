@@ -62,7 +62,8 @@ def _run_mutant(mutant: Mutant, copy: Path) -> tuple[bool, str]:
         ran = subprocess.run(
             [sys.executable, "-m", "pytest", *_OPTIONS, mutant.tests, *only],
             cwd=copy,
-            env={**os.environ, "HYPOTHESIS_PROFILE": "mutants"},
+            # SOAK=0 leaves out the fresh seeds, which might catch a mutant in one commit only.
+            env={**os.environ, "HYPOTHESIS_PROFILE": "mutants", "SOAK": "0"},
             capture_output=True,
             text=True,
             check=False,

@@ -24,6 +24,8 @@ from crdt import (
 from crdt.hlc import WALL_MS_MAX
 from tests.strategies import batches, deltas, rows, vectors, wild_rows
 
+pytestmark = pytest.mark.slow
+
 #: The content of the map before the input under test arrives.
 STORED = Delta(
     VersionVector(),

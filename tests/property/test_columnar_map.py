@@ -49,6 +49,8 @@ from tests.naive_map import NaiveMap
 from tests.strategies import delta_of, epochs, holders, statuses, values
 from tests.strategies import origins as some_origins
 
+pytestmark = pytest.mark.slow
+
 DRIFT_MS_MAX = 1_000_000
 WALL_MS = 1_000
 #: Enough keys to make tables grow and to reach the vectorised code paths.

@@ -6,10 +6,13 @@ sends each peer the rows beyond the vector that the peer last reported.
 
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import given
 
 from crdt import BaseNotSeen, Delta, HybridClock, LWWMap, Origin, Row, VersionVector
 from tests.strategies import Deliver, Lose, Report, Send, Step, Write, schedules
+
+pytestmark = pytest.mark.slow
 
 DRIFT_MS_MAX = 500
 REPLICA_COUNT = 3

@@ -152,6 +152,7 @@ def test_merge_is_idempotent(lattice: Lattice, data: DataObject) -> None:
     assert lattice.encode(lattice.merge(once, left)) == lattice.encode(once)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_merge_never_goes_down(lattice: Lattice, data: DataObject) -> None:
@@ -162,6 +163,7 @@ def test_merge_never_goes_down(lattice: Lattice, data: DataObject) -> None:
     assert lattice.is_below(right, result)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_merge_is_the_least_upper_bound(lattice: Lattice, data: DataObject) -> None:
@@ -174,6 +176,7 @@ def test_merge_is_the_least_upper_bound(lattice: Lattice, data: DataObject) -> N
         assert lattice.is_below(result, third)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lattice", [one for one in LATTICES if one.bottom], ids=str)
 @given(data=st.data())
 def test_bottom_is_neutral(lattice: Lattice, data: DataObject) -> None:
@@ -185,6 +188,7 @@ def test_bottom_is_neutral(lattice: Lattice, data: DataObject) -> None:
     assert lattice.is_below(lattice.bottom(), value)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_encoding_keeps_everything(lattice: Lattice, data: DataObject) -> None:
@@ -196,6 +200,7 @@ def test_encoding_keeps_everything(lattice: Lattice, data: DataObject) -> None:
     assert lattice.encode(decoded) == lattice.encode(value)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_equivalent_values_have_equal_bytes(lattice: Lattice, data: DataObject) -> None:
@@ -210,6 +215,7 @@ def test_equivalent_values_have_equal_bytes(lattice: Lattice, data: DataObject) 
         assert (lattice.encode(one) == lattice.encode(other)) == equal
 
 
+@pytest.mark.slow
 @given(maps=map_triples())
 def test_a_delta_does_what_the_full_state_does(maps: tuple[LWWMap, LWWMap, LWWMap]) -> None:
     """Applying what the receiver lacks equals merging all that the sender has."""
@@ -224,6 +230,7 @@ def test_a_delta_does_what_the_full_state_does(maps: tuple[LWWMap, LWWMap, LWWMa
     assert by_delta.canonical_bytes() == by_state.canonical_bytes()
 
 
+@pytest.mark.slow
 @given(maps=map_triples())
 def test_applying_again_reports_no_changes(maps: tuple[LWWMap, LWWMap, LWWMap]) -> None:
     """A second apply finds nothing to do, and nothing moves in the change log."""
@@ -235,6 +242,7 @@ def test_applying_again_reports_no_changes(maps: tuple[LWWMap, LWWMap, LWWMap]) 
     assert (receiver.log_position, receiver.digest()) == (position, digest)
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_digests_are_equal_exactly_if_the_rows_are(data: DataObject) -> None:
     """The digest depends on the rows, not on how the state was built."""
@@ -243,6 +251,7 @@ def test_digests_are_equal_exactly_if_the_rows_are(data: DataObject) -> None:
     assert merged(left, right).digest() == merged(right, left).digest()
 
 
+@pytest.mark.slow
 @given(left=vectors, right=vectors)
 def test_meet_is_the_greatest_lower_bound(left: VersionVector, right: VersionVector) -> None:
     """Both operands dominate the meet, and the absorption laws hold."""
@@ -254,6 +263,7 @@ def test_meet_is_the_greatest_lower_bound(left: VersionVector, right: VersionVec
     assert left.meet(left.merge(right)) == left
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_a_map_holds_the_greatest_of_what_it_has_seen(data: DataObject) -> None:
     """For every write that the vector covers, the map holds it or a greater one of its key."""

@@ -45,6 +45,8 @@ from crdt import (
 from tests.long_runs import parts_of
 from tests.strategies import KEYS, epochs, holders, statuses, values
 
+pytestmark = pytest.mark.slow
+
 #: The greatest difference between two clocks, so each may be off by half of it.
 DRIFT_MS_MAX = 100
 REPLICA_COUNT = 3

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import msgspec
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -31,6 +32,8 @@ from tests.unit.core.builders import (
     stamp,
 )
 from tests.unit.core.replica.replica_stage import gossip, merge
+
+pytestmark = pytest.mark.slow
 
 HALL = "default/room:hall"
 #: The watched topics and the attached gateways.

@@ -6,6 +6,7 @@ import json
 from contextlib import suppress
 from typing import Any
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import LOBBY, Line, diff, entry, frames_of, line, snap
+
+pytestmark = pytest.mark.slow
 
 _refs = st.none() | st.integers() | st.text(max_size=4) | st.just("3")
 _topics = st.sampled_from([LOBBY, "phoenix", "room:", "user:alice", "room:\u0301"]) | st.text(

@@ -20,8 +20,11 @@ from presence_actors.core.messages import GossipAck, GossipDelta, PeerMessage
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.peers import repair
 from presence_actors.wire.peer import decode_frame, encode_frame
+from tests.long_runs import seeds
 from tests.unit.core.builders import HASHER, SHARD, at, end, entry, incarnation, intent
 from tests.unit.core.replica.replica_stage import KNOBS, attach, operations
+
+pytestmark = pytest.mark.slow
 
 STEP_MS = 10
 FAULTS_MS = 4_000
@@ -133,7 +136,7 @@ def kind_of(message: PeerMessage) -> str:
             return "other"
 
 
-@pytest.mark.parametrize("seed", range(1, 9))
+@pytest.mark.parametrize("seed", seeds(1, 2, fresh=3))
 @pytest.mark.parametrize("restarts", [False, True], ids=["steady", "restart"])
 @pytest.mark.parametrize("names", ["a/w0 a/w1", "a/w0 a/w1 a/w2", "a/w0 a/w1 b/w0"])
 def test_no_vector_covers_a_missing_write_and_the_replicas_converge(

@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 from crdt import BaseNotSeen, LWWMap, VersionVector
 from tests.strategies import DRIFT_MS_MAX, WALL_MS, History, delta_of, histories, vectors
 
+pytestmark = pytest.mark.slow
+
 
 @given(history=histories().filter(lambda history: history.rows), data=st.data())
 def test_lists_of_rows_merge_and_read_like_batches(history: History, data: st.DataObject) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -24,6 +25,8 @@ from tests.unit.core.builders import (
     stamp,
 )
 from tests.unit.core.replica.replica_stage import Said, Stage, gossip, promise
+
+pytestmark = pytest.mark.slow
 
 #: The origins in the vectors, including two incarnations of w2.
 ORIGINS = (W0, W1, W2, incarnation("a/w2", 2))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,6 +10,8 @@ from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReade
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
+
+pytestmark = pytest.mark.slow
 
 _STOCK, _NATIVE = ConnectionId(1), ConnectionId(2)
 _actions = st.lists(

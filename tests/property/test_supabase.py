@@ -6,6 +6,7 @@ import json
 from contextlib import suppress
 from typing import Any
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import Line, frames_of
 from tests.supabase_wire import LOBBY, join_params, line, said
+
+pytestmark = pytest.mark.slow
 
 _refs = st.none() | st.integers() | st.text(max_size=4) | st.just("1")
 _topics = st.sampled_from([LOBBY, "phoenix", "realtime:", "realtime:user:a", "room:lobby"])

@@ -115,6 +115,7 @@ def timeless(frame: object, world: World, moment: int) -> object:
 BLOCKED = {**SITUATIONS, "she goes on": Situation(["a/g0"], after=keeps_busy)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BLOCKED)
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
@@ -160,6 +161,7 @@ def test_a_repeated_block_keeps_its_goodbye() -> None:
     assert polls(world, "a/g0").users == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("private_first", [True, False])
 def test_of_two_sides_of_a_partition_the_more_private_wins(private_first: bool) -> None:
     scene, watchers = begin(["a/g0"])

@@ -18,11 +18,12 @@ from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Broadcast, Identity, Listen
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = (1, 2, 3)
+SEEDS = seeds(1, 2, 3)
 LOBBY = "room:lobby"
 
 

@@ -47,7 +47,7 @@ from tests.simulation.healthy_run import (
     run_checker,
 )
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.verdict import Outcome
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, in_room, leaves, statuses, watch
 
@@ -110,6 +111,7 @@ class Office:
         world.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disks", [True, False])
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: int) -> None:
@@ -122,6 +124,7 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
     assert office.events() == []
 
 
+@pytest.mark.slow
 def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone() -> None:
     office = Office(nodes=3, zones=("a", "b"), deals=False)
     world, rollout = office.world, office.world.rollout()
@@ -137,6 +140,7 @@ def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone()
     assert office.events() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing(replicas) -> None:
     """An operator goes back to release 0.1.0."""
@@ -165,6 +169,7 @@ def test_changes_keep_flowing_while_shards_move() -> None:
     assert office.events("UpdateHappened") == []
 
 
+@pytest.mark.slow
 def test_one_node_becomes_three_with_two_replicas_and_one_again() -> None:
     office = Office(nodes=1, replicas=1)
     office.scale(workers=3, replicas=2)
@@ -179,6 +184,7 @@ def test_one_node_becomes_three_with_two_replicas_and_one_again() -> None:
     assert office.events() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size", [{"nodes": 2}, {"nodes": 2, "replicas": 1}, {"workers": 2, "gateways": 2}]
 )
@@ -194,6 +200,7 @@ def test_a_rolling_restart_goes_unnoticed_in_every_zone(size: dict[str, int]) ->
     assert office.events() == []
 
 
+@pytest.mark.slow
 def test_a_shard_that_returns_to_a_worker_brings_that_workers_own_writes_back() -> None:
     """A3. Under its old origin, the new replica would claim the records that it lacks."""
     office = Office(workers=2, gateways=2, replicas=1, disks=False)
@@ -205,6 +212,7 @@ def test_a_shard_that_returns_to_a_worker_brings_that_workers_own_writes_back() 
     assert any(one.node not in workers for one in office.replicas())
 
 
+@pytest.mark.slow
 def test_a_wish_that_changes_midway_leaves_nothing_behind() -> None:
     office = Office(workers=2, gateways=2)
     world, rollout = office.world, office.world.rollout()
@@ -216,6 +224,7 @@ def test_a_wish_that_changes_midway_leaves_nothing_behind() -> None:
     assert office.events() == []
 
 
+@pytest.mark.slow
 def test_an_old_replica_stays_until_the_new_one_has_saved_its_records() -> None:
     office = Office(workers=2, gateways=2, replicas=1)
     world = office.world
@@ -230,6 +239,7 @@ def test_an_old_replica_stays_until_the_new_one_has_saved_its_records() -> None:
     assert {frame.text for frame in world.query(0, topics=[], users=ABSENT).users} == {"second"}
 
 
+@pytest.mark.slow
 def test_a_new_replica_that_cannot_reach_the_old_one_does_not_serve() -> None:
     office = Office(workers=1, gateways=1, replicas=1, disks=False)
     world = office.world
@@ -244,6 +254,7 @@ def test_a_new_replica_that_cannot_reach_the_old_one_does_not_serve() -> None:
     assert leaves(office.watchers[0]) == []
 
 
+@pytest.mark.slow
 def test_the_entries_of_a_node_that_is_lost_for_good_end_after_its_removal() -> None:
     office = Office(nodes=3)
     world, lost = office.world, [PRESENT[2], PRESENT[5]]
@@ -258,6 +269,7 @@ def test_the_entries_of_a_node_that_is_lost_for_good_end_after_its_removal() -> 
     assert watcher.machine.view(ROOM).quality == "complete"
 
 
+@pytest.mark.slow
 def test_a_worker_that_was_given_up_hands_its_records_over_when_it_returns() -> None:
     office = Office(workers=2, gateways=1, replicas=1)
     world, rollout = office.world, office.world.rollout()
@@ -270,6 +282,7 @@ def test_a_worker_that_was_given_up_hands_its_records_over_when_it_returns() -> 
     office.check()
 
 
+@pytest.mark.slow
 def test_the_origins_of_removed_workers_are_forgotten_after_the_horizon() -> None:
     office = Office(workers=3, gateways=2, disks=False)
     office.scale(workers=1)
@@ -284,6 +297,7 @@ def test_the_origins_of_removed_workers_are_forgotten_after_the_horizon() -> Non
     assert office.events() == []
 
 
+@pytest.mark.slow
 def test_users_are_forgotten_during_and_after_a_move_without_the_removed_processes() -> None:
     office = Office(workers=3, gateways=3)
     world = office.world
@@ -300,6 +314,7 @@ def test_users_are_forgotten_during_and_after_a_move_without_the_removed_process
     assert {key[1] for shard in stored for key in shard.records} & {*ABSENT} == {*ABSENT[2:]}
 
 
+@pytest.mark.slow
 def test_a_zone_learns_of_a_move_after_a_partition() -> None:
     office = Office(workers=2, gateways=1, zones=("a", "b"))
     world, far = office.world, ["b/w0", "b/w1"]
@@ -313,6 +328,7 @@ def test_a_zone_learns_of_a_move_after_a_partition() -> None:
     assert office.watchers[1].machine.view(ROOM).quality == "complete"
 
 
+@pytest.mark.slow
 def test_replicas_on_one_machine_are_spread_by_themselves() -> None:
     office = Office(workers=3, gateways=1)
     world, rollout = office.world, office.world.rollout()
@@ -328,6 +344,7 @@ def test_replicas_on_one_machine_are_spread_by_themselves() -> None:
     office.check()
 
 
+@pytest.mark.slow
 def test_webhooks_report_what_happens_during_a_move_and_nothing_else() -> None:
     office = Office(workers=2, gateways=2, webhook="http://127.0.0.1:1/")
     world, notices = office.world, office.notices
@@ -343,7 +360,8 @@ def test_webhooks_report_what_happens_during_a_move_and_nothing_else() -> None:
     assert sorted(set(notices)) == [(user, "offline") for user in PRESENT[:3]]
 
 
-@pytest.mark.parametrize("seed", [26, 91])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(26, 91))
 def test_random_changes_with_faults_keep_the_invariants(seed: int) -> None:
     verdict = run_seed(seed, Options(scenario="changes"))
     assert verdict.outcome is Outcome.VALID, verdict.violation

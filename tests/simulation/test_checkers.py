@@ -28,7 +28,7 @@ from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.scene import Scene
 from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 CALM = Options(scenario="calm", people=8, app=False)
 

@@ -25,7 +25,7 @@ from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.workload import ROOMS
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 LEASE_MS = 6_000
 #: The time after which every webhook check must pass.

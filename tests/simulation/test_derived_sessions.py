@@ -10,13 +10,14 @@ from random import Random
 
 import pytest
 
+from tests.long_runs import fresh_seeds, seeds
 from tests.simulation.phoenix_clients import Guest, GuestWorld, SupabaseTab
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, in_room, joins, leaves, watch
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = (1, 2, 3)
+SEEDS = seeds(1, 2, 3)
 #: The time after which every timeout has expired.
 ALL_OVER_MS = (
     KNOBS.grace_connection_ms
@@ -138,8 +139,8 @@ def test_supabase_tabs_without_a_key_pass_a_rolling_restart_without_an_event(kin
     _restart_under_tabs(SupabaseTab, kind, seed=1)
 
 
-@pytest.mark.extra
-@pytest.mark.parametrize("seed", range(2, 12))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", fresh_seeds(3))
 @pytest.mark.parametrize("kind", TABS)
 @pytest.mark.parametrize("client", [Guest, SupabaseTab])
 def test_tabs_pass_many_rolling_restarts(client: type[Guest], kind: str, seed: int) -> None:
@@ -398,14 +399,7 @@ def _turmoil(seed: int) -> None:
         assert tab.closed == []
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(1, fresh=10))
 def test_after_any_turmoil_each_tab_is_one_meta(seed: int) -> None:
     """No tab is missing or duplicated, and no gateway has closed a connection."""
-    _turmoil(seed)
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("seed", range(100, 140))
-def test_after_much_turmoil_each_tab_is_one_meta(seed: int) -> None:
-    """The same with many seeds."""
     _turmoil(seed)

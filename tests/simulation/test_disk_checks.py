@@ -14,7 +14,7 @@ from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.swarm import replica_checks
 from presence_actors.lab.sim.swarm.scenario import Swarm
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 PLAN = draw_plan(2, Options(scenario="calm", span_ms=110_000, disks=True, app=False))
 RESTART = PlannedFault(

@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import G, W, arrive, asks, joins, leaves, statuses, watch
 
@@ -85,7 +86,7 @@ def placed_shards(world: World) -> set[tuple[str, int, int]]:
     }
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(*range(4)))
 def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -> None:
     world = started(seed)
     for number in range(3):
@@ -95,6 +96,7 @@ def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -
         assert texts(world) == {f"text {number}"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lossy", [False, True])
 def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypatch) -> None:
     monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 3)
@@ -222,6 +224,7 @@ def test_a_clock_that_was_set_back_during_the_pause_loses_nothing() -> None:
         assert texts(world) == {"kept"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [2, 3])
 def test_a_user_that_does_not_return_was_last_seen_at_the_crash(shards: int) -> None:
     """Webhooks report that user once, and nothing about the user that returns late."""

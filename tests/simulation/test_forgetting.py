@@ -22,6 +22,7 @@ from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.storage.worker_disk import WorkerDisk
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, joins, leaves, watch
 from tests.simulation.test_disks import SAVED_MS, choose, cluster, restart, shown, until_ready
@@ -172,6 +173,7 @@ def test_forgetting_ends_the_sessions_leaves_no_record_and_sends_one_last_offlin
     assert act(world, Forget("bob", only_reports=True)).at is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sender_dies", [False, True])
 def test_the_last_offline_outlasts_a_failing_receiver(sender_dies: bool) -> None:
     world = started()
@@ -187,6 +189,7 @@ def test_the_last_offline_outlasts_a_failing_receiver(sender_dies: bool) -> None
     assert world.webhooks == [(ALICE, "online"), (ALICE, "offline")]
 
 
+@pytest.mark.slow
 def test_forgetting_an_invisible_user_sends_no_webhook() -> None:
     world = started()
     alice = arrive(world, ALICE, [1])
@@ -197,7 +200,8 @@ def test_forgetting_an_invisible_user_sends_no_webhook() -> None:
     assert world.webhooks == [(ALICE, "online"), (ALICE, "offline")]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(0, 1))
 def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed: int) -> None:
     world = started(seed, zones=("a", "b"))
     live_a_life(world)
@@ -223,6 +227,7 @@ def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed:
     assert carol.machine.statuses[ALICE] == NEVER_SEEN
 
 
+@pytest.mark.slow
 def test_a_gateway_that_was_cut_off_brings_nothing_back() -> None:
     world = started(workers=2, gateways=2)
     bob, stays, goes = watch(world, [0]), arrive(world, ALICE, [1]), arrive(world, ALICE, [1])
@@ -238,6 +243,7 @@ def test_a_gateway_that_was_cut_off_brings_nothing_back() -> None:
     assert (traces(world), stays.link, joins(bob)) == (set(), None, [ALICE, ALICE])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [{}, {"nodes": 3, "shards": 5}], ids=["same", "resharded"])
 def test_no_old_file_and_no_restore_brings_the_user_back(shape) -> None:
     world = started()
@@ -262,6 +268,7 @@ def test_no_old_file_and_no_restore_brings_the_user_back(shape) -> None:
     assert (until_done(world).at, traces(world)) == (at, set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_ms", [150, 700, 2_100])
 def test_an_erasure_that_a_crash_interrupts_is_finished(after_ms: int, monkeypatch) -> None:
     monkeypatch.setattr(erasure, "_STEP_ROWS", 1)
@@ -275,6 +282,7 @@ def test_an_erasure_that_a_crash_interrupts_is_finished(after_ms: int, monkeypat
     assert traces(world) == set()
 
 
+@pytest.mark.slow
 def test_an_erasure_is_not_done_while_a_disk_fails() -> None:
     world = started()
     live_a_life(world)
@@ -288,6 +296,7 @@ def test_an_erasure_is_not_done_while_a_disk_fails() -> None:
     assert traces(world) == set()
 
 
+@pytest.mark.slow
 def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again(issued) -> None:
     """Zone b has an old intent with a greater turn, and a later time."""
     world = started(zones=("a", "b"))
@@ -317,9 +326,8 @@ def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again(issue
     assert (forget(world).at > first, traces(world)) == (True, set())
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 40))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(0, fresh=10))
 def test_random_faults_leave_no_trace_of_a_forgotten_user(seed: int, issued) -> None:
     """ALICE never returns. Bob returns at random, and the replicas must agree on his records."""
     world, random = started(seed, zones=("a", "b")), Random(seed)
@@ -357,6 +365,7 @@ def test_random_faults_leave_no_trace_of_a_forgotten_user(seed: int, issued) -> 
         assert len({tuple(one.topic_rows("default/user:bob")) for one in maps}) == 1
 
 
+@pytest.mark.slow
 def test_rules_are_dropped_after_their_end_and_refused_when_they_arrive_again() -> None:
     world = started(knobs=HORIZON_KNOBS)
     act(world, RevokeToken("token-1", expires=world.now.wall - 55_000))
@@ -370,6 +379,7 @@ def test_rules_are_dropped_after_their_end_and_refused_when_they_arrive_again() 
     assert {row.key[2] for row in in_memory(world) if is_revocation(row)} == {"revoked"}
 
 
+@pytest.mark.slow
 def test_a_marker_ends_after_its_retention_and_the_returned_user_goes_on() -> None:
     world = started(webhook="")
     forget(world)
@@ -382,6 +392,7 @@ def test_a_marker_ends_after_its_retention_and_the_returned_user_goes_on() -> No
     assert shown(world, [ALICE])[0].text == "newer"
 
 
+@pytest.mark.slow
 def test_s_pii_no_byte_of_a_file_has_the_id_of_a_forgotten_user(
     tmp_path: Path, monkeypatch
 ) -> None:

@@ -61,6 +61,7 @@ def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere(
     assert agree(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts_of", [2, 5_000])
 @pytest.mark.parametrize("times", [0.9, 1.1, 10.0])
 def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
@@ -102,6 +103,7 @@ def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
     assert agree(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [1.1, 3.0])
 def test_a_partitioned_third_replica_does_not_resurrect_removed_rows(
     times: float,
@@ -134,6 +136,7 @@ def test_a_partitioned_third_replica_does_not_resurrect_removed_rows(
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_old_incarnations_are_forgotten_with_all_their_rows() -> None:
     """Restarts of workers and gateways do not grow the set of origins.
 
@@ -156,6 +159,7 @@ def test_old_incarnations_are_forgotten_with_all_their_rows() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_forwarded_rows_are_not_resent_when_an_incarnation_is_forgotten() -> None:
     """Gateways forwarded the rows to empty replicas, so no vector covers them.
 
@@ -183,6 +187,7 @@ def test_forwarded_rows_are_not_resent_when_an_incarnation_is_forgotten() -> Non
     assert meter.sent_bytes == {}
 
 
+@pytest.mark.slow
 def test_a_worker_paused_for_longer_than_the_horizon_loses_no_rows() -> None:
     """Any rows of the worker that its peers have dropped are sent again when it resumes.
 
@@ -203,6 +208,7 @@ def test_a_worker_paused_for_longer_than_the_horizon_loses_no_rows() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_gateway_that_was_away_for_longer_than_the_horizon_drops_what_ended_meanwhile() -> None:
     """The cursor is too old for a diff. After a full resync the clients get the net change.
 
@@ -227,6 +233,7 @@ def test_a_gateway_that_was_away_for_longer_than_the_horizon_drops_what_ended_me
     assert in_room(watcher) == ["dora"]
 
 
+@pytest.mark.slow
 def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgotten() -> None:
     """No replica will send a tombstone for these rows, and no vector covers them.
 
@@ -255,6 +262,7 @@ def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgot
     assert in_room(watcher) == []
 
 
+@pytest.mark.slow
 def test_memory_returns_to_its_baseline_after_many_sessions() -> None:
     """Ten generations of sessions leave no state behind.
 

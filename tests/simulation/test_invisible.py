@@ -226,6 +226,7 @@ def bursts(frames: list[tuple[int, PresenceFrame]]) -> list[tuple[int, dict[str,
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
@@ -254,6 +255,7 @@ def sightings_since(watchers: dict[str, Watcher], moment: int) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("again", [False, True], ids=["chosen before", "chosen in the cut"])
 def test_devices_behind_a_cut_are_in_no_view(again: bool) -> None:
     """Their gateway may not receive the intent, and so cannot end their entries."""
@@ -278,6 +280,7 @@ def test_devices_behind_a_cut_are_in_no_view(again: bool) -> None:
     assert sightings_since(mine, moment) == []
 
 
+@pytest.mark.slow
 def test_an_intent_that_loses_to_invisible_never_reveals_the_user() -> None:
     """The losing intent is set across a partition, at a gateway that lacks the `invisible` one."""
     scene, watchers = begin(["a/g0", "b/g0"])

@@ -12,7 +12,7 @@ from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 OPTIONS = Options(span_ms=90_000)
 

@@ -66,6 +66,7 @@ pytestmark = pytest.mark.simulation
 PART: int = 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left", [PART - 1, PART, PART + 1])
 @pytest.mark.parametrize("right", [PART - 1, PART, PART + 1])
 def test_two_replicas_exchange_all_rows_at_first_contact(
@@ -180,6 +181,7 @@ def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("goes", ["first", "after the row"])
 def test_rows_in_flight_from_a_retired_zone_do_not_stay(goes: str) -> None:
     """The last row of a retired replica arrives late through a third one, and must end too (P4).
@@ -250,6 +252,7 @@ def test_rows_that_a_lagging_replica_omitted_come_from_the_next_replica() -> Non
 _DOUBLED: Final = (Beat, BeatAck, Segment, GossipDelta, GossipPromise, GossipAck)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", [*_DOUBLED, None], ids=lambda kind: getattr(kind, "__name__", "all")
 )

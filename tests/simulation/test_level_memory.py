@@ -24,7 +24,7 @@ from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import watch
 from tests.simulation.test_forgetting import started
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 #: As with the defaults, tombstones are kept for about one and a half horizons.
 KNOBS = msgspec.structs.replace(

@@ -16,7 +16,7 @@ from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 ROOM = "room:lobby"
 KEY = typing_message(ROOM, is_typing=True)

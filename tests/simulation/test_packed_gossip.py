@@ -8,8 +8,9 @@ from crdt.table import entries
 from presence_actors.core.replica.peers import repair
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
+from tests.long_runs import seeds
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 @pytest.fixture
@@ -27,7 +28,7 @@ def _keys_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_columnar_gossip")
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(0, fresh=2))
 def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
     """The columnar merge is correct under partitions, restarts, and lost or duplicated frames.
 
@@ -41,7 +42,7 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
 
 
 @pytest.mark.usefixtures("_keys_left_out")
-@pytest.mark.parametrize("seed", range(3, 5))
+@pytest.mark.parametrize("seed", seeds(3, fresh=1))
 def test_invariants_hold_with_omitted_keys(seed: int) -> None:
     """A key may have arrived in a list. A replica that lacks a key requests it."""
     verdict = run_seed(seed, Options(pulse=False))

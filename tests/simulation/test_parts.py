@@ -9,6 +9,7 @@ from presence_actors.core.replica.gateways import attachments
 from presence_actors.core.vocabulary import Sub, Unset
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -78,7 +79,8 @@ def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None
     assert statuses(watcher, "ann") == ["unknown"]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(0, fresh=3))
 def test_invariants_hold_when_everything_is_sent_in_parts(seed: int) -> None:
     """Faults can strike between any two parts."""
     verdict = run_seed(seed, Options(people=12))

@@ -22,6 +22,7 @@ OPTIONS = Options(scenario="permissions", span_ms=SPAN_MS_MIN, pulse=False)
 SEEDS = (3, 5, 48)
 
 
+@pytest.mark.slow
 def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
     coverage: Counter[str] = Counter()
     for seed in SEEDS:
@@ -49,12 +50,14 @@ def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_gateway_drops_a_forwarded_entry_that_all_replicas_have_lost() -> None:
     """Rolling restarts leave the entry at one gateway only, too old to be forwarded again."""
     verdict = run_seed(1881, OPTIONS)
     assert verdict.outcome is Outcome.VALID, verdict.violation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "method", "result", "invariant"),
     [

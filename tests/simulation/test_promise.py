@@ -17,6 +17,7 @@ from presence_actors.lab.sim.promise.judge import Cut, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import PROMISE, draw_promise
 from presence_actors.lab.sim.run import run_seed
+from tests.long_runs import long_cases
 from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses, watch
 
@@ -92,6 +93,7 @@ def test_users_who_sign_off_behind_a_cut_have_a_mark_within_five_seconds(nodes: 
 # --- silence makes nobody leave
 
 
+@pytest.mark.slow
 def test_nobody_leaves_during_a_long_cut_of_one_of_four_nodes() -> None:
     world = cluster()
     sign_in(world, [0])
@@ -119,6 +121,7 @@ def test_a_doubt_without_evidence_ends_in_an_offline_that_keeps_its_mark() -> No
     assert looks(alice) == {Look.ABSENT}
 
 
+@pytest.mark.slow
 def test_clients_of_a_machine_without_power_need_a_lease_to_notice_and_nobody_leaves() -> None:
     world = cluster()
     for user in USERS:
@@ -132,6 +135,7 @@ def test_clients_of_a_machine_without_power_need_a_lease_to_notice_and_nobody_le
     assert [user for user in USERS if "offline" in statuses(alice, user)] == leaves(alice) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["restart", "return", "removal"])
 def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str) -> None:
     """A successor on another machine is none."""
@@ -226,6 +230,7 @@ def test_a_repeated_invisible_does_not_undo_a_later_intent() -> None:
     assert statuses(alice, USERS[0]) == ["online", "offline", "online"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("opener", ["file", "operator"])
 def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str) -> None:
     """After a loss of power, one of four machines is back and runs all nodes."""
@@ -279,8 +284,12 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 # --- random plans
 
+REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
 
-@pytest.mark.parametrize("seed", read_seeds(ROOT / "tests/simulation/promise_regressions.txt"))
+
+# Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [10, 11, *long_cases(*REGRESSIONS)])
 def test_the_judge_finds_no_breach(seed: int) -> None:
     verdict = run_seed(seed, Options(PROMISE, pulse=False))
     assert verdict.violation is None, f"presence sim --scenario promise --no-pulse --seed {seed}"

@@ -153,6 +153,7 @@ def test_slow_readers_and_count_subscribers_get_a_complete_view_after_a_heal(
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
 
 
+@pytest.mark.slow
 def test_a_tab_that_moves_on_takes_no_rooms_of_another_tab_along() -> None:
     """The tab adopted the other tab's session, but never joined that session's second room."""
     world = GuestWorld()

@@ -19,7 +19,7 @@ from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import statuses
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 B, C = ([NodeName(f"{zone}/w{index}") for index in (0, 1)] for zone in "bc")
 

@@ -15,6 +15,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Intent, Ok, Patch, ServerMessage, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
 from presence_actors.lab.sim.cluster.world import Client
+from tests.long_runs import fresh_seeds, long_cases
 from tests.simulation import resuming
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import (
@@ -35,30 +36,16 @@ pytestmark = pytest.mark.simulation
 
 #: The time for all changes to arrive: replicas reconnect, and idle ones send a promise.
 _QUIET_MS: Final = 2 * KNOBS.drift_ms_max + 1_500
-#: The number of worlds in the short test. Each has about 120 trials.
-_WORLDS: Final = 24
-#: The soak test is split into parts that can run in parallel.
-_PARTS: Final = 10
-_TRIALS: Final = 100_000
 
 
-@pytest.mark.parametrize("seed", range(1, 1 + _WORLDS))
+# Each of the fixed seeds catches a mutant.
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [2, 18, *long_cases(*fresh_seeds(20))])
 def test_a_subscriber_that_resumes_anywhere_misses_nothing_and_gets_no_duplicates(
     seed: int,
 ) -> None:
-    """A few thousand resumes, each at a random gateway with the same or another replica."""
+    """About 120 resumes, each at a random gateway with the same or another replica."""
     assert resuming.run(seed).count > 0
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(7_200)
-@pytest.mark.parametrize("part", range(_PARTS))
-def test_a_hundred_thousand_returns_miss_nothing_and_double_nothing(part: int) -> None:
-    """Runs as many worlds as it takes to reach that number of trials."""
-    count, seed = 0, 1_000 + 10_000 * part
-    while count < _TRIALS // _PARTS:
-        count += resuming.run(seed).count
-        seed += 1
 
 
 def test_a_cursor_from_an_unknown_zone_is_answered_by_a_snapshot() -> None:

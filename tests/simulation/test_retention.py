@@ -50,6 +50,7 @@ def pay_a_visit(world: World, user: str) -> None:
     asks(world, client, Bye(), within_ms=SAVED_MS)
 
 
+@pytest.mark.slow
 def test_expired_records_leave_all_zones_and_no_file_or_backup_brings_them_back() -> None:
     world = started(zones=("a", "b"))
     pay_a_visit(world, "alice")
@@ -69,6 +70,7 @@ def test_expired_records_leave_all_zones_and_no_file_or_backup_brings_them_back(
     assert world.webhooks == []
 
 
+@pytest.mark.slow
 def test_by_default_records_are_kept_and_a_later_limit_drops_them_in_steps(monkeypatch) -> None:
     monkeypatch.setattr(retention, "_STEP_ROWS", 1)
     world = started(UNLIMITED)
@@ -100,6 +102,7 @@ def test_s_invis_last_seen_expires_alike_for_absent_invisible_and_blocking_users
     assert shown(world, users[:2]) == [*map(never_seen, users[:2])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("apart", [W[1], G[0]])
 def test_a_server_that_was_cut_off_for_longer_than_the_limit_revives_no_intent(apart) -> None:
     world = started(workers=2, gateways=2)
@@ -117,6 +120,7 @@ def test_a_server_that_was_cut_off_for_longer_than_the_limit_revives_no_intent(a
     assert traces(world, "alice") == set()
 
 
+@pytest.mark.slow
 def test_an_ended_intent_is_kept_for_a_peer_that_is_in_contact_but_lacks_it(monkeypatch) -> None:
     world = started()
     choose(world, ["alice"], "old")
@@ -134,6 +138,7 @@ def test_an_ended_intent_is_kept_for_a_peer_that_is_in_contact_but_lacks_it(monk
     assert traces(world, "alice") == set()
 
 
+@pytest.mark.slow
 def test_no_old_file_backup_or_device_revives_an_intent_or_reveals_a_user() -> None:
     world, users = started(), ["alice", "carol", "dave"]
     phone = arrive(world, "alice", [0])
@@ -162,6 +167,7 @@ def test_no_old_file_backup_or_device_revives_an_intent_or_reveals_a_user() -> N
         assert (("bob", "intent") in kinds, ("alice", "intent") in kinds) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_webhook_record_stays_until_its_offline_is_accepted() -> None:
     world = started()
     alice, accept = arrive(world, "alice", [0]), world.notified
@@ -194,6 +200,7 @@ def test_an_ephemeral_user_leaves_no_record(end: str) -> None:
     assert [status for user, status in world.webhooks if user == "guest"] == ["online", "offline"]
 
 
+@pytest.mark.slow
 def test_s_invis_a_hidden_ephemeral_user_looks_like_one_that_left() -> None:
     world, users = started(UNLIMITED), ["guest0", "guest1", "guest2"]
     bob = watch(world, [0], name="bob", users=users)
@@ -204,6 +211,7 @@ def test_s_invis_a_hidden_ephemeral_user_looks_like_one_that_left() -> None:
     assert [bob.machine.statuses[user] for user in users] == [*map(never_seen, users)]
 
 
+@pytest.mark.slow
 def test_the_newest_token_decides_whether_a_session_leaves_a_record() -> None:
     world = started(UNLIMITED, webhook="")
     guest = arrive(world, "guest", [1])
@@ -219,6 +227,7 @@ def test_the_newest_token_decides_whether_a_session_leaves_a_record() -> None:
     assert (traces(world, "guest"), traces(world, "tv")) == ({"last_seen"}, set())
 
 
+@pytest.mark.slow
 def test_an_ephemeral_user_gets_no_new_quota_by_reconnecting() -> None:
     world = started(UNLIMITED, limits=AbuseLimits(user_watched=2))
     asks(world, watch(world, [0], name="guest", users=["a", "b"]), Bye())

@@ -405,6 +405,7 @@ def test_a_worker_that_wakes_up_reads_its_input_before_marking_peers_silent() ->
     assert [event.unreachable for _, event in watcher.told[count:]] == [[], []]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beats", range(8))
 def test_a_brief_stall_of_the_whole_host_causes_no_event(beats: int) -> None:
     """All processes stall together, and each must count its unread messages as signs of life.

@@ -83,6 +83,7 @@ SLOW = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "amount"), SLOW)
 def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
     """A replica's links deliver everything late. No false leave occurs, and all changes arrive.
@@ -238,6 +239,7 @@ def test_a_large_room_gets_only_the_net_change_after_a_heal() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [0.9, 1.1, 10])
 def test_replicas_converge_after_a_partition_of_any_number_of_horizons(times: float) -> None:
     """Users that stayed are present, users that left are gone, and lapsed rows are sent again.

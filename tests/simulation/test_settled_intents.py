@@ -20,7 +20,7 @@ from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, in_room, joins, watch
 from tests.simulation.test_disks import until_ready
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 KNOBS: Final = msgspec.structs.replace(
     HORIZON_KNOBS,

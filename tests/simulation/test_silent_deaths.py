@@ -12,6 +12,7 @@ from presence_actors.core.effects import (
     UpdateHappened,
 )
 from presence_actors.lab.sim.cluster.world import Client
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, arrive, in_room, place, small_world, watch
 
@@ -23,7 +24,7 @@ def _changes(client: Client, since: int) -> list[Presence]:
     return [event for _, event in client.told[since:] if isinstance(event, kinds)]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", seeds(*range(5)))
 def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
     """The worker's gateways attach elsewhere before its silence is reported.
 
@@ -47,7 +48,7 @@ def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
         assert in_room(watcher) == sorted(person.name for person in people)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", seeds(*range(5)))
 def test_the_death_of_a_gateway_causes_no_event(seed: int) -> None:
     """The gateway's clients reconnect to another one within the grace period.
 

@@ -38,12 +38,12 @@ from presence_actors.lab.sim.verdict import Outcome
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions.session import Session
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 REGRESSIONS = Path(__file__).with_name("regressions.txt")
 
 
-# `make sim` runs more seeds, including the regression seeds.
+# One seed runs apart and one as nodes. `make sim` adds fresh seeds and the regression seeds.
 @pytest.mark.parametrize("seed", range(2))
 def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
     """No checker reports a violation under the drawn faults."""
@@ -87,7 +87,7 @@ def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("gateways_without_grace")
-@pytest.mark.parametrize("nodes", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("nodes", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks(*, nodes: bool) -> None:
     """A failure is found, reproduced and minimised.
 
@@ -257,7 +257,7 @@ def test_disks_only_add_restarts_to_a_plan() -> None:
 
 def test_regression_seeds_of_plan_version_2_have_no_app_server() -> None:
     """Version 3 of plans differs from version 2 by the app server alone."""
-    before = [48, 2018, 2095, 2110, 2174, 6391, 2652, 2662, 43]
+    before = [2018, 2652, 2662]
     assert set(before) <= set(read_seeds(REGRESSIONS))
     assert not any(map(has_app_server, before))
 
@@ -328,7 +328,6 @@ def test_twins_write_at_different_gateways() -> None:
     )
 
 
-@pytest.mark.slow
 def test_a_visit_too_short_to_be_announced_need_not_move_last_seen() -> None:
     """The last device of user4 sends `bye` 9 ms after it arrives."""
     verdict = run_seed(932, Options(scenario="moves", pulse=False))

@@ -20,7 +20,7 @@ from presence_actors.lab.sim.plan import PLAN_VERSION
 from presence_actors.lab.sim.plan_generator import Options
 from tests.command_line import run_here
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 
@@ -37,7 +37,6 @@ def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]
     )
 
 
-@pytest.mark.slow
 def test_a_seed_gives_one_trace_in_every_process() -> None:
     """I22: the time line and the hash of all frames do not depend on `PYTHONHASHSEED`."""
     first, second = (
@@ -161,7 +160,6 @@ def test_progress_fits_into_a_narrow_terminal() -> None:
     assert len(words) <= 80
 
 
-@pytest.mark.slow
 def test_an_interrupted_run_resumes_from_its_journal(tmp_path: Path) -> None:
     """Seeds in the journal do not run again, but count towards the results."""
     journal, file = str(tmp_path / "journal"), tmp_path / "sim.json"
@@ -179,7 +177,6 @@ def test_an_interrupted_run_resumes_from_its_journal(tmp_path: Path) -> None:
     assert json.loads(file.read_text(encoding="utf-8")) == second
 
 
-@pytest.mark.slow
 def test_a_run_leaves_nothing_in_memory() -> None:
     """Worlds are reference cycles that automatic collection never frees during 10,000 seeds."""
     gc.collect()

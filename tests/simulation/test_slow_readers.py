@@ -189,6 +189,7 @@ def test_counts_are_sent_at_most_once_a_second() -> None:
     assert in_room(counter) == []
 
 
+@pytest.mark.slow
 def test_a_stock_client_gets_states_in_place_of_what_it_cannot_read() -> None:
     """A stock client supports no counts or lag frames, and computes its own diff from a state.
 

@@ -11,7 +11,9 @@ from tests.stories.zone_stories import ZONE_STORIES
 
 pytestmark = [
     pytest.mark.simulation,
-    pytest.mark.parametrize(("form", "seed"), [("nodes", 1), ("apart", 2)]),
+    pytest.mark.parametrize(
+        ("form", "seed"), [("nodes", 1), pytest.param("apart", 2, marks=pytest.mark.slow)]
+    ),
 ]
 
 _IN_ONE_ZONE = {**STORIES, **NODE_STORIES}

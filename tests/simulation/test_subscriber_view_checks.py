@@ -25,7 +25,7 @@ from presence_actors.lab.sim.swarm.scenario import Swarm
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member, run_checker
 from tests.simulation.test_command_checks import app, kick
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 @pytest.fixture

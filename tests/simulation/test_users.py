@@ -275,6 +275,7 @@ def test_a_zone_retired_in_only_one_other_zone_does_not_flap() -> None:
     assert (joins(watcher), leaves(watcher)) == (["bert"], [])
 
 
+@pytest.mark.slow
 def test_users_of_a_retired_zone_were_last_seen_at_its_last_contact() -> None:
     """The time of the retirement is not used, and does not override a later goodbye."""
     world = World(ClusterConfig(shards=1, knobs=Knobs()), zones=("a", "b"), seed=1, check_every=500)
@@ -298,6 +299,7 @@ def test_users_of_a_retired_zone_were_last_seen_at_its_last_contact() -> None:
     assert abs(frame.last_seen - went) < 1_000
 
 
+@pytest.mark.slow
 def test_activity_during_the_handshake_clears_away(world: World) -> None:
     """The hello, sent before the activity, reported a long idle time."""
     watcher = watch(world, [0], users=["alice"])
@@ -317,6 +319,7 @@ def test_activity_during_the_handshake_clears_away(world: World) -> None:
     assert statuses(watcher, "alice")[-1] == "online"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wish",
     [Unset(topic=ROOM), Set(status="online"), Intent(text="on my way")],

@@ -10,6 +10,7 @@ import pytest
 from presence_actors.client.events import Status, View
 from presence_actors.core.ids import NodeName
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
+from tests.long_runs import seeds
 from tests.simulation.world_stage import WorldStage
 from tests.stories.stage import Person
 from tests.stories.telling import (
@@ -30,7 +31,7 @@ def inside(person: Person) -> set[str]:
     return set(person.who("lobby"))
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: int) -> None:
     """The zone is alive, so its gateways refute the tombstones. Its own users see no leave.
 
@@ -70,7 +71,7 @@ def homes(stage: WorldStage) -> set[NodeName | None]:
     return {one.worker for one in stage.world.gateway(0, "b").inspect().attachments}
 
 
-@pytest.mark.parametrize("seed", [1, 2, 4])
+@pytest.mark.parametrize("seed", seeds(1, 2, 4))
 def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
     seed: int,
 ) -> None:
@@ -112,7 +113,8 @@ def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
         story().__await__().__next__()
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silent(
     seed: int,
 ) -> None:
@@ -149,7 +151,8 @@ def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silen
         story().__await__().__next__()
 
 
-@pytest.mark.parametrize("seed", [2, 4])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, 4))
 def test_a_partition_names_the_whole_zone_whenever_it_begins(seed: int) -> None:
     """Its processes may fall silent a moment earlier, one after another.
 
@@ -189,6 +192,7 @@ def test_a_partition_names_the_whole_zone_whenever_it_begins(seed: int) -> None:
 LINKS = [(left, right) for left in ("a/w0", "a/w1") for right in ("b/w0", "b/w1")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left", LINKS)
 def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None:
     """No user is unreachable while any worker of one zone reaches any worker of the other.
@@ -221,6 +225,7 @@ def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None
         story().__await__().__next__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unheard", LINKS)
 def test_a_worker_that_cannot_reach_its_bridge_finds_another_route(
     unheard: tuple[str, str],
@@ -262,6 +267,7 @@ def test_a_worker_that_cannot_reach_its_bridge_finds_another_route(
         story().__await__().__next__()
 
 
+@pytest.mark.slow
 def test_a_gateway_stays_reachable_if_its_new_worker_is_reached_only_indirectly() -> None:
     """Workers do not forward gateway reports, so a missing report must not count as silence.
 
@@ -292,7 +298,7 @@ def test_a_gateway_stays_reachable_if_its_new_worker_is_reached_only_indirectly(
         story().__await__().__next__()
 
 
-@pytest.mark.parametrize("seed", [1, 2, 4])
+@pytest.mark.parametrize("seed", seeds(1, 2, 4))
 def test_a_lost_gateway_of_another_zone_is_unreachable_at_all_workers(seed: int) -> None:
     """The bridge to that zone informs the other workers.
 

@@ -17,7 +17,7 @@ from tests.command_line import run_here
 from tests.project_files import ROOT
 from tests.reports import GOLDEN, GOLDEN_V2
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 SHORT = ["--users", "20", "--warm-up", "2s", "--for", "15s", "--cool-down", "10s"]
 
@@ -68,7 +68,6 @@ def test_a_comparison_prints_no_count_that_version_1_lacks(printed):
     assert CAVEAT in output
 
 
-@pytest.mark.slow
 def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_compare(tmp_path):
     (tmp_path / "mine.toml").write_text(
         'topology = "halves"\nrepeat = 2\nstrategies = ["ours", "ttl"]\nttl = "5s"\nusers = 999\n'
@@ -96,7 +95,6 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
     assert (tmp_path / "report-compare/compare.html").exists()
 
 
-@pytest.mark.slow
 def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, monkeypatch):
     two = {name: TOPOLOGIES[name] for name in ("bridge", "lossy")}
     # First, or the command would import this module with two topologies for all later tests.

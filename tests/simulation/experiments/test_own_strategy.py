@@ -14,7 +14,7 @@ from presence_actors.lab.experiments.strategies import lww
 from tests.command_line import run_here
 from tests.project_files import ROOT
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 SHORT = "--users 20 --warm-up 2s --for 15s --cool-down 10s"
 TEMPLATE = """\

@@ -26,7 +26,7 @@ from presence_actors.lab.experiments.simulated import play
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from presence_actors.lab.experiments.workload import draw_schedule
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 FAULT_MS, HEAL_MS = 1_000, 11_000
 

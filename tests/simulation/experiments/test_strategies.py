@@ -23,9 +23,10 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.experiments.strategies import Variant, variants
 from presence_actors.lab.experiments.workload import draw_schedule
+from tests.long_runs import seeds
 from tests.project_files import ROOT
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 VARIANTS = {variant.label: variant for variant in variants(Experiment(topology="halves"))}
 #: One of each strategy.
@@ -183,7 +184,7 @@ def test_lww_shows_the_old_sites_end_from_the_heal_until_the_next_heartbeat():
     assert new[-1][1] is Status.ONLINE
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(0, 1, 2))
 def test_lww_keeps_doubting_a_site_that_no_returning_link_leads_to(seed):
     experiment = Experiment(topology="staged-heal", actions=0)
     beliefs = play(
@@ -220,7 +221,7 @@ def test_bulk_users_cost_their_bytes_and_can_be_lost(
     assert bytes_between(history, 70_000, 71_000) / copy == pytest.approx(copies_at_heal, abs=0.05)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(*range(6)))
 def test_ttl_reads_the_store_once_and_promptly_after_the_heal(seed):
     experiment = Experiment(topology="halves", actions=10, duration_ms=9_000, cool_down_ms=10_000)
     schedule = replace(draw_schedule(experiment, seed), bulk_users=10_000)
