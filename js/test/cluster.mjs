@@ -1,7 +1,10 @@
-// Two real gateways on loopback, in a process of their own, and clients of them.
+// Two nodes of `presence serve`, and clients of them.
 
 import { spawn } from "node:child_process"
 import { once } from "node:events"
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs"
+import { tmpdir } from "node:os"
+import { join } from "node:path"
 import { fileURLToPath } from "node:url"
 import readline from "node:readline"
 
@@ -11,24 +14,33 @@ import { connect } from "../presence.js"
 
 const ROOT = fileURLToPath(new URL("../..", import.meta.url))
 const PYTHON = process.env.PRESENCE_PYTHON ?? ".venv/bin/python"
+const KNOBS = ["heartbeat=1s", "client_lease=3s", "grace_connection=3s", "grace_gateway=4s", "reconnect_jitter=500ms", "reconnect_max=2s"]
 
 export class Cluster {
   #clients = []
 
   /** Start the gateways. With a key they accept only tokens that it has signed. */
-  static async start(...key) {
+  static async start(key) {
     const cluster = new Cluster()
+    const flags = ["--port=0", "--nodes=2", "--json", "--stdin", "--log-level=error", ...KNOBS.map((one) => `--knob=${one}`)]
+    const folder = mkdtempSync(join(tmpdir(), "presence-"))
+    if (key) {
+      writeFileSync(join(folder, "key"), key, { mode: 0o600 })
+      flags.push("--jwt-key-file", join(folder, "key"))
+    }
     const options = { cwd: ROOT, stdio: ["pipe", "pipe", "inherit"] }
-    cluster.process = spawn(PYTHON, ["-m", "tests.integration.small_cluster", ...key], options)
+    cluster.process = spawn(PYTHON, ["-m", "presence_actors.cli", "serve", ...flags], options)
     cluster.lines = readline.createInterface({ input: cluster.process.stdout })[Symbol.asyncIterator]()
-    cluster.urls = JSON.parse((await cluster.lines.next()).value)
+    cluster.urls = JSON.parse((await cluster.lines.next()).value).urls
+    rmSync(folder, { recursive: true })
     return cluster
   }
 
-  /** Run a command such as `kill 0`, `drain 0` or `cut`, and return its reply. */
+  /** Run a command such as `kill 0` or `cut`. */
   async order(line) {
     this.process.stdin.write(`${line}\n`)
-    return (await this.lines.next()).value
+    const { value } = await this.lines.next()
+    if (value !== "ok") throw new Error(value)
   }
 
   connect(name, urls, options = {}) {

@@ -59,7 +59,11 @@ const witness = async (name) => {
   return (...expected) => eventually(() => assert.deepEqual(changes(), expected))
 }
 
-const subscriptions = async () => Number(await cluster.order("subscriptions 0"))
+const subscriptions = async () => {
+  const headers = { Authorization: `Bearer ${sign("operator")}` }
+  const answer = await fetch(`${cluster.urls[0].replace("ws", "http")}/v1/stats`, { headers })
+  return (await answer.json()).machine.subscriptions
+}
 
 function Members({ room, id = room, onRender, ...options }) {
   const state = useRoom(room, options)

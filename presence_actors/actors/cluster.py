@@ -289,6 +289,10 @@ class Cluster:
         require_ray()
         folder = StateFolder(state_dir)
         state = folder.read()
+        if state is not None and state.server is not None:
+            if state.is_alive():
+                raise preconditions.needs_cluster(zone)
+            state = None
         if state is None and address is None:
             raise not_running(zone)
         if state is None or (address is not None and address != state.address):
@@ -1076,6 +1080,8 @@ def _prepare_ray(
     A start without all machines would lack the records on the missing ones.
     """
     state = folder.read()
+    if state is not None and state.server is not None and not state.is_alive():
+        state = replace(state, address=address)  # As good as a cluster that this Ray has lost.
     if state is not None and state.address != address:
         return  # The start reports that the zone runs elsewhere, or cleans up after it.
     deadline = time.monotonic() + timeout_s

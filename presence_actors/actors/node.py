@@ -6,6 +6,7 @@ It also copies their metrics to `ray.util.metrics`, which Ray exports as `ray_pr
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from importlib.util import find_spec
 from inspect import isawaitable
 from typing import Final
@@ -25,12 +26,12 @@ from presence_actors.actors.ray.context import (
     token_file,
 )
 from presence_actors.actors.seats.gateway import HostedGateway
+from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
 from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
-from presence_actors.runtime.timers import Ticker
 
 _log = logging.getLogger(__name__)
 
@@ -61,16 +62,15 @@ class NodeActor:
         self._home = home
         #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
         self._is_stopped = False
-        self._hosted = _host(seats, settings, first=first and not is_restarted())
+        runtime = partial(SeatRuntime, ray_node=ray_node(), link_host=link_host(settings.config))
+        self._hosted = host_seats(seats, settings, runtime, first=first and not is_restarted())
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
         self._ray = RayContact(control_address(), has_token=has_token())
         self._watching = [loop.create_task(self._ray.run()), loop.create_task(collect_in_slices())]
         for one in self._hosted.values():
             one.process.health.ray = self._ray
-            one.process.health.key_files = [*settings.key_files.values(), token_file()]
-            if log_folder := settings.config.logs or settings.default_log_folder:
-                one.process.health.folders["log"] = log_folder
+            one.process.health.key_files.append(token_file())
             self._watching.append(loop.create_task(one.process.health.run()))
         if settings.config.metrics_port is not None and ray_exports_metrics():
             self._watching.append(loop.create_task(RayExport(self._readings).run()))
@@ -134,27 +134,6 @@ class NodeActor:
             msgspec.structs.replace(one, home=self._home, generation=generation)
             for one in described
         ]
-
-
-def _host(
-    seats: Sequence[Seat], settings: Settings, *, first: bool
-) -> dict[Seat, HostedWorker | HostedGateway]:
-    """Create the machines of one process with their hosts, and connect them by reference."""
-    hosted: dict[Seat, HostedWorker | HostedGateway] = {}
-    ticker = Ticker(settings.config.knobs)
-    own_worker = next((seat.node_name for seat in seats if seat.role == "worker"), None)
-    for seat in seats:
-        process = SeatRuntime(
-            seat=seat, settings=settings, ray_node=ray_node(), link_host=link_host(settings.config)
-        )
-        for other in hosted.values():
-            process.pair_with(other.process)
-            other.process.pair_with(process)
-        if seat.role == "worker":
-            hosted[seat] = HostedWorker(process, settings, ticker, first=first)
-        else:
-            hosted[seat] = HostedGateway(process, seat, settings, ticker, own_worker)
-    return hosted
 
 
 def ray_exports_metrics() -> bool:

@@ -11,6 +11,7 @@ from presence_actors.config import check_zone
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.server_process import ServerProcess
     from presence_actors.actors.local.state_folder import StateFolder
 
 
@@ -36,6 +37,12 @@ def state_folder_of(zone: str) -> "StateFolder":
     from presence_actors.actors.local.state_folder import StateFolder, states_folder
 
     return StateFolder(states_folder() / check_zone(zone))
+
+
+def server_of(zone: str, address: str | None) -> "ServerProcess | None":
+    """Return the process of the `presence serve` that these options select, which may be dead."""
+    state = state_folder_of(zone).read() if address is None else None
+    return None if state is None else state.server
 
 
 def attach(zone: str, address: str | None) -> "Cluster":

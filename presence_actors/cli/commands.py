@@ -7,7 +7,15 @@ from typer.core import TyperGroup
 
 from presence_actors.cli.act import client_commands, explain, tokens
 from presence_actors.cli.examine import logs, status
-from presence_actors.cli.run import changes, configuration, faults, lifecycle, link_keys, recovery
+from presence_actors.cli.run import (
+    changes,
+    configuration,
+    faults,
+    lifecycle,
+    link_keys,
+    recovery,
+    serve,
+)
 from presence_actors.lab.bench import command as bench
 from presence_actors.lab.capacity import command as plan
 from presence_actors.lab.demo import command as demo
@@ -16,7 +24,7 @@ from presence_actors.lab.sim import command as sim
 
 #: The commands under each heading of `presence --help`, in order.
 _SECTIONS: Final = {
-    "Get started": ("demo", "up", "status", "down"),
+    "Get started": ("serve", "demo", "up", "status", "down"),
     "Act as a user": ("watch", "who", "join", "set"),
     "Diagnose": ("doctor", "explain", "logs", "webhooks", "pseudonym"),
     "Change a cluster": ("config", "scale", "restart", "drain", "drain-zone", "retire-zone"),
@@ -45,6 +53,7 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
 )
+serve.register(app)
 lifecycle.register(app)
 changes.register(app)
 status.register(app)

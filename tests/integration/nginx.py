@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 
 from tests.integration.free_ports import first_of_free_ports
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 __all__ = ["below_prefix", "run_nginx", "self_signed"]
 
@@ -41,7 +41,7 @@ http {{
 
 
 @asynccontextmanager
-async def below_prefix(folder: Path, cluster: SmallCluster) -> AsyncIterator[str]:
+async def below_prefix(folder: Path, cluster: QuickZone) -> AsyncIterator[str]:
     """Yield ``http://localhost:PORT/presence``, which becomes the cluster's public URL.
 
     Outside the prefix, nginx serves the files in ``folder / "www"``.

@@ -28,6 +28,15 @@ def already_running(zone: str) -> UsageError:
     )
 
 
+def needs_cluster(zone: str) -> UsageError:
+    """Return the error for a use of Ray in a zone that `presence serve` runs."""
+    return UsageError(
+        f"presence serve runs zone {zone} in one process, and this needs a cluster",
+        remedy=f"stop it with: {command_for(zone, 'down')}, and then run with the same options: "
+        f"{command_for(zone, 'up')}",
+    )
+
+
 def older_release_error(zone: str) -> UsageError:
     """Return the error for a cluster that is too old to have the requested actor method."""
     return UsageError(
@@ -45,10 +54,11 @@ def require_none_running(folder: StateFolder) -> None:
     state = folder.read()
     if state is None:
         return
-    if state.local_ray is None or local_ray.is_running(state.local_ray):
+    if state.is_alive():
         raise already_running(state.config.zone)
     # The local Ray is gone, for example after a reboot. Remove its remaining processes and files.
-    local_ray.stop(state.local_ray)
+    if state.local_ray is not None:
+        local_ray.stop(state.local_ray)
 
 
 def require_free_ports(config: ClusterConfig, *, besides: Collection[int] = ()) -> None:
@@ -58,25 +68,25 @@ def require_free_ports(config: ClusterConfig, *, besides: Collection[int] = ()) 
         ConfigError: A port cannot be bound.
     """
     for setting, host, port in _ports(config):
-        if port in besides:
-            continue
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        with socket.socket(family) as probe:
-            # Bind like the actors do, so that connections in TIME_WAIT do not count.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                option = f"--{setting.replace('_', '-')}"
-                # The gateways of a running cluster cannot change their ports.
-                choice = (
-                    "" if besides and setting == "port" else f" or choose another with {option}"
-                )
-                raise ConfigError(
-                    setting,
-                    port,
-                    f"cannot be listened on at {host} ({error.strerror}); free it{choice}",
-                ) from error
+        if port not in besides:
+            # The gateways of a running cluster cannot change their ports.
+            require_free_port(setting, host, port, is_fixed=bool(besides) and setting == "port")
+
+
+def require_free_port(setting: str, host: str, port: int, *, is_fixed: bool = False) -> None:
+    """Raise `ConfigError` unless a port can be bound."""
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+        # Bind like the actors do, so that connections in TIME_WAIT do not count.
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((host, port))
+        except OSError as error:
+            choice = "" if is_fixed else f" or choose another with --{setting.replace('_', '-')}"
+            raise ConfigError(
+                setting,
+                port,
+                f"cannot be listened on at {host} ({error.strerror}); free it{choice}",
+            ) from error
 
 
 def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Directory) -> set[int]:
@@ -94,7 +104,7 @@ def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Director
 
 
 def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
-    for index in range(config.gateways):
+    for index in range(config.gateways if config.port else 0):
         yield "port", config.host, config.port + index
     # A link host other than loopback may be on another machine, so only the workers can check it.
     if config.link_port and is_loopback(config.link_host):
@@ -109,10 +119,16 @@ def require_valid(settings: Settings, folder: StateFolder) -> None:
         PresenceError: The settings are invalid or unsafe, or the data folder cannot be used.
     """
     config = settings.config.check()
+    require_valid_services(settings)
+    require_usable_data(folder.data_folder(config), config.zone)
+
+
+def require_valid_services(settings: Settings) -> None:
+    """Raise `ConfigError` unless clients, webhooks, metrics and the log can be served safely."""
+    config = settings.config
     require_valid_edge(settings)
     require_valid_webhook(config, [key.value for key in settings.webhook_keys])
     _require_guarded_metrics(settings)
-    require_usable_data(folder.data_folder(config), config.zone)
     if os.path.isfile(config.logs):  # noqa: PTH113  # as for the data folder
         raise ConfigError("logs", config.logs, "must be a folder")
 

@@ -9,9 +9,17 @@ from typing import Final
 
 import psutil
 
+from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.errors import UsageError
 
-__all__ = ["bracketed", "external_address", "free_ports", "is_wildcard", "local_host"]
+__all__ = [
+    "bracketed",
+    "external_address",
+    "free_ports",
+    "is_wildcard",
+    "local_host",
+    "public_host",
+]
 
 #: {wildcard host: the loopback address of the same family}.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # compared, not bound
@@ -42,6 +50,16 @@ def bracketed(host: str) -> str:
     ('[::1]', '10.0.0.4')
     """
     return f"[{host}]" if ":" in host else host
+
+
+def public_host(host: str, machine: str) -> str:
+    """Return the host at which others reach a server that binds `host` on the machine `machine`."""
+    if not is_wildcard(host):
+        return host
+    # `machine` is IPv4. Without an external Ray it is loopback, which others cannot reach.
+    if host == "::" or is_loopback(machine):
+        return external_address(host) or local_host(host)
+    return machine
 
 
 def external_address(host: str, routes: Path = _ROUTES) -> str | None:

@@ -18,6 +18,7 @@ from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.addresses import bracketed, local_host
 from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.actors.local.secret_files import write_secret
+from presence_actors.actors.local.server_process import ServerProcess
 from presence_actors.config import NO_DATA, ClusterConfig, parse_address
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, UsageError
@@ -70,26 +71,36 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     config: ClusterConfig
     #: The address of the cluster's Ray.
     address: str
-    #: None if the cluster runs on an external Ray.
+    #: None if the cluster runs on an external Ray, or on none.
     local_ray: LocalRay | None
     #: The generation of the settings that the folder has the secrets of.
     generation: str = ""
+    #: Set if `presence serve` runs the zone, without Ray.
+    server: ServerProcess | None = None
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the cluster runs on an external Ray, and so perhaps on other machines."""
+        return self.local_ray is None and self.server is None
 
     def is_alive(self) -> bool:
-        """Return whether the local Ray is running. An external Ray is assumed to be."""
+        """Return whether the local Ray or server is running. An external Ray is assumed to be."""
+        if self.server is not None:
+            return self.server.is_running()
         return self.local_ray is None or local_ray.is_running(self.local_ray)
 
     def require_alive(self) -> None:
-        """Raise `UsageError` if the local Ray is gone."""
+        """Raise `UsageError` if the local Ray or server is gone."""
         if not self.is_alive():
+            gone = "Ray" if self.server is None else "process"
             raise UsageError(
-                f"cluster {self.config.zone} was started here, but its Ray is gone",
+                f"cluster {self.config.zone} was started here, but its {gone} is gone",
                 remedy=f"clean up with: {command_for(self.config.zone, 'down')}",
             )
 
     def gateway_urls(self) -> list[str]:
         """Return the gateways' URLs for local programs; empty if the Ray is external."""
-        if self.local_ray is None:
+        if self.is_external:
             return []
         host = bracketed(local_host(self.config.host))
         ports = range(self.config.port, self.config.port + self.config.gateways)
@@ -195,7 +206,7 @@ class StateFolder:
 
     def gateway_urls(self, state: ClusterState) -> list[str]:
         """Return the gateways' URLs without asking Ray. Those on an external Ray may have moved."""
-        if state.local_ray is None:
+        if state.is_external:
             with contextlib.suppress(OSError, ValueError):
                 return (self.path / _GATEWAYS_FILE).read_text().split()
         return state.gateway_urls()
@@ -207,16 +218,7 @@ class StateFolder:
             ended: When the clients lost the cluster; 0 if unknown, None if there were no clients.
         """
         self._make()
-        path = self.path / _END_FILE
-        if ended is None:
-            path.unlink(missing_ok=True)
-            return
-        try:
-            write_secret(path, str(ended).encode())
-        except OSError:
-            # A full disk must not keep a cluster from stopping. An empty file needs no room.
-            with contextlib.suppress(OSError):
-                path.write_bytes(b"")
+        write_end(self.path / _END_FILE, ended)
 
     def read_end(self) -> WallMs | None:
         """Return when the previous cluster stopped, or None if no clients may reconnect."""
@@ -224,9 +226,7 @@ class StateFolder:
             if (self.path / STATE_FILE).exists():
                 # The cluster crashed or its machine went down, so the time is unknown.
                 return WallMs(0)
-            with contextlib.suppress(FileNotFoundError, ValueError):
-                return WallMs(int((self.path / _END_FILE).read_bytes() or 0))
-        return None
+            return read_end(self.path / _END_FILE)
 
     def data_folder(self, config: ClusterConfig) -> Path | None:
         """Return the absolute path of the folder for users' records, or None if there is none."""
@@ -314,6 +314,26 @@ class StateFolder:
         with self._translated_errors():
             self.path.mkdir(parents=True, exist_ok=True)
             self.path.chmod(0o700)
+
+
+def write_end(path: Path, ended: WallMs | None) -> None:
+    """Record the end of a run in a file; see `StateFolder.note_end`."""
+    if ended is None:
+        path.unlink(missing_ok=True)
+        return
+    try:
+        write_secret(path, str(ended).encode())
+    except OSError:
+        # A full disk must not keep a cluster from stopping. An empty file needs no room.
+        with contextlib.suppress(OSError):
+            path.write_bytes(b"")
+
+
+def read_end(path: Path) -> WallMs | None:
+    """Return what `write_end` has recorded."""
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        return WallMs(int(path.read_bytes() or 0))
+    return None
 
 
 def zones_of(states: Path) -> list[StateFolder]:

@@ -6,9 +6,7 @@ from typing import Any, Final
 
 import ray
 
-from presence_actors.actors.local.addresses import external_address, is_wildcard, local_host
 from presence_actors.config import ClusterConfig
-from presence_actors.edge.auth.headers import is_loopback
 
 #: A placeholder host that stands for the address of the Ray node that the actor runs on.
 NODE_HOST: Final = "node"
@@ -46,14 +44,3 @@ def is_restarted() -> bool:
 def link_host(config: ClusterConfig) -> str:
     """Return the host on which this process's peer links listen and are dialled."""
     return ray_node() if config.link_host == NODE_HOST else config.link_host
-
-
-def public_host(host: str) -> str:
-    """Return the host at which other machines reach a server of this process that binds `host`."""
-    if not is_wildcard(host):
-        return host
-    node = ray_node()
-    # Ray's node address is IPv4. For a local Ray it is loopback, which other machines cannot reach.
-    if host == "::" or is_loopback(node):
-        return external_address(host) or local_host(host)
-    return node

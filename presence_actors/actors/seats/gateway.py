@@ -1,5 +1,6 @@
 """Hosts a gateway: the server that clients connect to."""
 
+import asyncio
 import secrets
 from collections.abc import Iterator, Sequence
 
@@ -9,9 +10,8 @@ from presence_actors.actors.directory import Inspection, Seat
 from presence_actors.actors.health import metrics
 from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
-from presence_actors.actors.local.addresses import bracketed
-from presence_actors.actors.ray.context import public_host
-from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime, end_process
+from presence_actors.actors.local.addresses import bracketed, public_host
+from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
@@ -20,6 +20,7 @@ from presence_actors.core.ids import NodeName, name_of
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
 from presence_actors.edge.server import EdgeServer
 from presence_actors.links.cluster_secret import ClusterSecret
@@ -39,11 +40,11 @@ class HostedGateway(HostedSeat):
         settings: Settings,
         ticker: Ticker,
         own_worker: NodeName | None,
+        limits: EdgeLimits | None = None,
     ) -> None:
         super().__init__(process)
         config = settings.config
-        port = config.port + seat.index
-        self._url = f"ws://{bracketed(public_host(config.host))}:{port}"
+        self._public_host = public_host(config.host, process.ray_node)
         machine = GatewayMachine(
             process.node,
             shards=config.shards,
@@ -60,20 +61,21 @@ class HostedGateway(HostedSeat):
             machine,
             verifier=TokenVerifier.of(config, *settings.token_keys),
             send_peer=process.send,
-            on_broken=end_process,
+            on_broken=process.on_broken,
+            limits=limits,
             abuse=AbuseGuard(config.limits, Pseudonyms(secret.hashing)),
             ticker=ticker,
             name=process.node,
             rings=config.io_uring,
         )
         process.drive(driver.host, machine.inspect)
-        self.serve_inquiries(machine, self._seat_state)
+        self.serve_inquiries(machine, self.seat_state)
         process.health.counters = self._refusals
         process.health.zones = machine.zones
         self._server = EdgeServer(
             driver,
             host=config.host,
-            port=port,
+            port=config.port and config.port + seat.index,
             allowed_origins=settings.allowed_origins,
             reads_need_scope=config.reads_need_scope,
             proxies=config.proxies,
@@ -113,6 +115,22 @@ class HostedGateway(HostedSeat):
         if self._metrics is not None:
             await self._metrics.stop()
 
+    async def kill(self) -> None:
+        """End as in a crash, but leave the process alive."""
+        self._driver.abort()
+        await asyncio.gather(self.stop(), self.close())
+
+    def seat_state(self) -> SeatState:
+        """Return whether the seat is ready, and what it holds."""
+        view = self._machine.inspect()
+        return SeatState(
+            is_ready=view.ready,
+            is_draining=view.draining is not None,
+            connections=view.connections,
+            sessions=view.sessions,
+            http_sessions=self._machine.awaited_sessions(SystemClock().now()),
+        )
+
     def inspect(self) -> Inspection:
         """Return the inspection, with the gateway's capacity."""
         inspection, driver = super().inspect(), self._driver
@@ -135,8 +153,9 @@ class HostedGateway(HostedSeat):
         if first is None:
             return None
         is_default = first == ClusterConfig().metrics_port
+        public = public_host(host, self.process.ray_node)
         return MetricsServer(
-            Address(host, first and first + seat.index, public_host(host), gives_way=is_default),
+            Address(host, first and first + seat.index, public, gives_way=is_default),
             token=None if settings.metrics_token is None else settings.metrics_token.value,
             read=self._scrape,
             directory=self.process.directory,
@@ -157,16 +176,6 @@ class HostedGateway(HostedSeat):
         inquiries = self.process.inquiries
         return await inquiries.ask(worker, SLICE_SUBJECT, question, timeout_s=SEATS_SECONDS)
 
-    def _seat_state(self) -> SeatState:
-        view = self._machine.inspect()
-        return SeatState(
-            is_ready=view.ready,
-            is_draining=view.draining is not None,
-            connections=view.connections,
-            sessions=view.sessions,
-            http_sessions=self._machine.awaited_sessions(SystemClock().now()),
-        )
-
     def _refusals(self) -> dict[str, int]:
         counts, tokens = self._driver.counts, self._driver.verifier.counts
         return {
@@ -177,8 +186,8 @@ class HostedGateway(HostedSeat):
         }
 
     async def _open(self) -> str:
-        await self._server.start()
+        port = await self._server.start()
         # Metrics go second. Otherwise their port could give way to the previous incarnation.
         if self._metrics is not None:
             self.process.metrics_url = await self.process.retry(self._metrics.start)
-        return self._url
+        return f"ws://{bracketed(self._public_host)}:{port}"

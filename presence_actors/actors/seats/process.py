@@ -104,6 +104,8 @@ class SeatRuntime:
         link_host: The host that peer links listen on.
         limits: Timeouts and size limits of the links.
         versions: The versions of peer frames that this process speaks.
+        on_broken: Called if the machine fails. By default the process exits, and Ray restarts it.
+        retries: Whether a failed step of the start is repeated. Otherwise its error is raised.
     """
 
     def __init__(
@@ -115,14 +117,18 @@ class SeatRuntime:
         link_host: str,
         limits: LinkLimits | None = None,
         versions: range = VERSIONS,
+        on_broken: Callable[[BaseException], None] | None = None,
+        retries: bool = True,
     ) -> None:
+        self.on_broken = on_broken or end_process
+        self._retries = retries
         clock = SystemClock()
         self.born = clock.now()
         self.node = mint_node_id(
             seat.node_name, start_wall_ms=self.born.wall, random_64=secrets.randbits(64)
         )
         self._seat = seat
-        self._ray_node = ray_node
+        self.ray_node = ray_node
         self._link_host = link_host
         self._host: Host | None = None
         self._inspect: Callable[[], object] = lambda: None
@@ -176,6 +182,9 @@ class SeatRuntime:
             clock=clock,
             config=config,
         )
+        self.health.key_files = [*settings.key_files.values()]
+        if log_folder := config.logs or settings.default_log_folder:
+            self.health.folders["log"] = log_folder
 
     def drive(self, host: Host, inspect: Callable[[], object]) -> None:
         """Set the machine's host, and the function that inspects the machine."""
@@ -256,7 +265,7 @@ class SeatRuntime:
             name=self._seat.node_name,
             node=self.node,
             role=self._seat.role,
-            host=self._ray_node,
+            host=self.ray_node,
             process_id=os.getpid(),
             directory_version=self._directory.version,
             link_address=self._link_address,
@@ -314,6 +323,8 @@ class SeatRuntime:
             try:
                 result = await attempt()
             except PresenceError as error:
+                if not self._retries:
+                    raise
                 if self._start_error != str(error):
                     _log.error("StartFailed node=%s reason=%r", self.node, str(error))
                 self._start_error = str(error)
@@ -422,6 +433,10 @@ class HostedSeat:
     async def start(self) -> None:
         """Listen for peers."""
         await self.process.start()
+
+    async def close(self) -> None:
+        """Release what `stop` has left, in a process that outlives the seat."""
+        await self.process.close()
 
     def describe(self) -> Description:
         """Return this seat's identity, addresses and health."""

@@ -8,7 +8,7 @@ import msgspec
 
 from crdt import KeyHasher, Row
 from presence_actors.actors.directory import Description, Directory, Inspection
-from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime, end_process
+from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import (
     SEAT_SUBJECT,
@@ -80,7 +80,7 @@ class HostedWorker(HostedSeat):
             machine,
             carry_out=self._carry_out,
             deadline_reached=DeadlineReached(),
-            on_broken=end_process,
+            on_broken=process.on_broken,
             timer=ticker.timer_for("worker"),
             name=process.node,
         )
@@ -88,7 +88,7 @@ class HostedWorker(HostedSeat):
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)
         process.health.counters = lambda: {"deltas_refused": machine.refusals}
-        self.serve_inquiries(machine, self._seat_state)
+        self.serve_inquiries(machine, self.seat_state)
         process.inquiries.serve(ZONE_SUBJECT, self._tell_zone_state, other_zones=True)
         process.inquiries.serve(SLICE_SUBJECT, self._tell_slice)
         self._settings = settings
@@ -98,7 +98,7 @@ class HostedWorker(HostedSeat):
         if settings.data_folder is not None:
             files = WorkerDisk(Path(settings.data_folder), name_of(process.node))
             process.health.folders["data"] = settings.data_folder
-            self._disk = DiskDriver(files, post=host.post, on_broken=end_process)
+            self._disk = DiskDriver(files, post=host.post, on_broken=process.on_broken)
         #: Set by the first directory that lists workers.
         self._has_read = False
         #: Set by `stop`, until the last save has been answered.
@@ -124,6 +124,12 @@ class HostedWorker(HostedSeat):
                 break
             await asyncio.sleep(_FLUSH_POLL_SECONDS)
         await self._disk.close()
+
+    async def close(self) -> None:
+        """Close the links, and give up the webhooks that are under way."""
+        await super().close()
+        if self._webhooks is not None:
+            await self._webhooks.close()
 
     def set_directory(self, directory: Directory) -> int:
         """Apply a directory. The first one tells which files belong to other workers here."""
@@ -151,6 +157,12 @@ class HostedWorker(HostedSeat):
         return msgspec.structs.replace(
             self.process.describe(), zones=reports, progress=self._machine.progress()
         )
+
+    def seat_state(self) -> SeatState:
+        """Return whether the seat is ready, and what it holds."""
+        view = self._machine.inspect(digests=False)
+        is_ready = view.ready and not view.handing_over
+        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
 
     def inspect(self) -> Inspection:
         """Return the inspection, with the state of the worker's file."""
@@ -217,11 +229,6 @@ class HostedWorker(HostedSeat):
 
     def _tell_slice(self, question: bytes) -> bytes:
         return answer_slice_question(self._machine.online, question, SystemClock().now())
-
-    def _seat_state(self) -> SeatState:
-        view = self._machine.inspect(digests=False)
-        is_ready = view.ready and not view.handing_over
-        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
 
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:

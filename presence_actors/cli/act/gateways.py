@@ -280,5 +280,6 @@ def _http_error(url: str, status: int, body: bytes) -> PresenceError:
 
 def _no_gateway(urls: list[str], reason: str) -> PresenceError:
     return PresenceError(
-        f"no gateway answers at {', '.join(urls)} ({reason}); start one with: presence up"
+        f"no gateway answers at {', '.join(urls)} ({reason}); start one with: presence up, "
+        "or presence serve"
     )

@@ -156,7 +156,7 @@ def _log_folder(state: "StateFolder", given: Path | None, config: Path | None) -
 
 def _say_what_is_missing(state: "StateFolder", path: Path, *, follow: bool) -> None:
     with contextlib.suppress(UsageError):
-        if (running := state.read()) is not None and running.local_ray is None:
+        if (running := state.read()) is not None and running.is_external:
             warn(f"this is the log of this machine; for all, add: --address {running.address}")
     if os.path.isdir(path.parent):  # noqa: PTH112  # `Path.is_dir` raises without permission
         if not follow and not any(path.parent.glob(f"{path.name}*")):

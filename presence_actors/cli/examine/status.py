@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
+from presence_actors.cli.cluster_access import Address, Zone, attach, server_of, state_folder_of
 from presence_actors.cli.output import AsJson, clean, console, print_json
 from presence_actors.cli.quantities import parse_or_warn
 from presence_actors.errors import ConfigError, Unavailable
@@ -122,9 +122,13 @@ def doctor(
 
 def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
     """Show how many webhooks are waiting, delivered, failed and abandoned."""
+    from presence_actors.cli.examine.survey_client import find_survey
     from presence_actors.cli.examine.tables import webhook_counts, webhook_tables_of
 
-    inspections = attach(zone, address).inspect()
+    if server_of(zone, address) is None:
+        inspections = attach(zone, address).inspect()
+    else:
+        inspections = find_survey(zone, timeout_s=3).by_long_name()
     if as_json:
         print_json(webhook_counts(inspections))
         return

@@ -101,6 +101,10 @@ def find_survey(
     state.require_alive()
     known = folder.gateway_urls(state)
     bypass_proxy(known)
+    if state.server is not None:  # No Ray could answer instead.
+        return find_survey(
+            zone, urls=known, secret_file=secret_file, digests=digests, timeout_s=timeout_s
+        )
     surveys, reasons = [], "none is known"
     if known and (secret_file or (folder.path / LINK_SECRET_FILE).exists()):
         token, wait_s = _token(folder, secret_file), timeout_s + _MARGIN_SECONDS
@@ -110,7 +114,7 @@ def find_survey(
             warn(f"waiting for Ray, because no gateway answers ({reasons})")
         _require_ray(state, reasons)
     survey = merge(surveys) if surveys else _ask_ray(zone, address)
-    if state.local_ray is None:
+    if state.is_external:
         urls = [url for one in survey.answers().values() if (url := one.description.url)]
         folder.note_gateways(urls if all(survey.seats.values()) else [*urls, *known])
     return survey

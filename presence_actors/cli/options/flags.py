@@ -2,7 +2,8 @@
 
 import inspect
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any, Final
@@ -41,17 +42,22 @@ _DEFAULTS: Final = SimpleNamespace(config=ClusterConfig())
 Command = Callable[..., None]
 
 
-def with_cluster_options(command: Command, *, changes: bool = False) -> Command:
+def with_cluster_options(
+    command: Command, *, changes: bool = False, helps: Mapping[str, str | None] | None = None
+) -> Command:
     """Return a command for typer that has the cluster's flags before its own.
 
     Args:
         command: Takes `GivenOptions` as its first argument, then keyword arguments for typer.
         changes: Whether it changes a running cluster. It then has `--unset`, and shows no defaults.
+        helps: {option: another help text, or None to leave the flag out of the help}.
     """
+    texts = {option.name: option.help for option in OPTIONS} | dict(helps or {})
+    options = [replace(option, help=texts[option.name] or "") for option in OPTIONS]
     own = list(inspect.signature(command).parameters.values())[1:]
     added = [
         _parameter("config", ConfigFile, None),
-        *(_flag(option, shows_default=not changes) for option in OPTIONS),
+        *(_flag(option, shows_default=not changes) for option in options),
         _parameter("knob", _Knob, None),
         _parameter("limit", _Limit, None),
         *([_parameter("unset", _Unset, None)] if changes else []),
@@ -101,6 +107,7 @@ def flag_of(option: Option, flags: Iterable[str], default: object = None) -> ins
     info = typer.Option(
         *flags,
         help=option.help,
+        hidden=not option.help,
         metavar=option.kind.metavar,
         rich_help_panel=option.panel,
         case_sensitive=False,

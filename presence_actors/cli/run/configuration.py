@@ -39,7 +39,7 @@ def show(
     if running:
         settings = attach(given.zone, address).settings()
         state = state_folder_of(given.zone).read()
-        if address is None and state is not None and state.local_ray is None:
+        if address is None and state is not None and state.is_external:
             address = state.address
     else:
         settings = given.settings(read_secrets=False)

@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attached_to, state_folder_of
+from presence_actors.cli.cluster_access import (
+    Address,
+    Zone,
+    attached_to,
+    server_of,
+    state_folder_of,
+)
 from presence_actors.cli.examine.logs import echoed_log
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, require_same
@@ -25,6 +31,7 @@ from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
+    from presence_actors.actors.local.server_process import ServerProcess
     from presence_actors.actors.settings import Settings
 
 #: How often `--foreground` checks that the cluster is alive.
@@ -87,10 +94,13 @@ def down(
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Stop a cluster, and the Ray that was started for it.
+    """Stop a cluster and the Ray that was started for it, or `presence serve`.
 
     Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
     """
+    if (server := server_of(zone, address)) is not None:
+        _report_down(zone, _stop_server(server, zone, force=force))
+        return
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.local.state_folder import command_for
 
@@ -109,6 +119,31 @@ def down(
             )
         lost = cluster.stop()
     _report_down(zone, lost)
+
+
+def _stop_server(server: "ServerProcess", zone: str, *, force: bool) -> str | None:
+    """Stop `presence serve`, or clean up after its crash. Describe the records that are lost."""
+    from presence_actors.actors.health.diagnosis import unsaved_records
+    from presence_actors.actors.local.state_folder import command_for
+    from presence_actors.cli.examine.survey_client import find_survey
+
+    folder, unsaved = state_folder_of(zone), None
+    with contextlib.suppress(PresenceError):
+        if (state := folder.read()) is not None:
+            unsaved = unsaved_records(find_survey(zone, timeout_s=1).seats.values(), state.config)
+    if unsaved and not force:
+        raise PresenceError(
+            f"the server keeps running, as stopping would lose {unsaved}; free or mend the disk, "
+            f"or run: {command_for(zone, 'down --force')}"
+        )
+    if server.is_running():
+        server.stop()
+        return unsaved
+    with folder.locked():
+        if server_of(zone, None) == server:
+            folder.note_end(folder.read_end())
+            folder.forget()
+    return None
 
 
 def _start(

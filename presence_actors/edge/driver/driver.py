@@ -292,6 +292,12 @@ class GatewayDriver:
         self.host.close()
         self.requests.stop(reason)
 
+    def abort(self) -> None:
+        """Stop the machine and drop all connections without a frame, as a crash does."""
+        self.host.close()
+        for client in list(self._clients.values()):
+            client.conn.abort()
+
     # --- called by the connections ---------------------------------------------------------------
 
     def opened(

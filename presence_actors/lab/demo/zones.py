@@ -17,7 +17,6 @@ import msgspec
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection, Seat, actor_of, actors_of
-from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import NO_DATA, ClusterConfig, Knobs
 from presence_actors.core.ids import ZoneId
@@ -176,9 +175,7 @@ def _is_taken(folder: StateFolder) -> bool:
     except UsageError:
         # The state file exists but is unreadable, so its cluster may still be running.
         return True
-    if state is None:
-        return False
-    return state.local_ray is None or local_ray.is_running(state.local_ray)
+    return state is not None and state.is_alive()
 
 
 def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | None]) -> ZoneSummary:

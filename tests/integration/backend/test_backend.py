@@ -15,10 +15,11 @@ from presence_actors.backend import AsyncBackend, Backend, RequestRefused
 from presence_actors.core.grants import Scope
 from presence_actors.errors import UsageError
 from presence_actors.signing.tokens import mint
-from tests.integration.small_cluster import SmallCluster
+from presence_actors.wire.peer import SLICE_SUBJECT
+from tests.integration.quick_zone import QuickZone
 from tests.project_files import ROOT
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 KEY = b"k" * 32
 ODD = ["a,b", "😀,%2C", "a/b?c#d", "..", "a+b c", "%41", "{x}", "&ids=y", "Zoe\u0308"]
@@ -47,7 +48,7 @@ async def eventually(holds):
 
 @contextlib.asynccontextmanager
 async def running(kind):
-    async with SmallCluster(token_key=KEY) as cluster, contextlib.AsyncExitStack() as stack:
+    async with QuickZone(token_key=KEY) as cluster, contextlib.AsyncExitStack() as stack:
         backend = kind(cluster.urls, key=KEY)
         if kind is Backend:
             stack.enter_context(backend)
@@ -151,7 +152,7 @@ def test_changes_and_calls_go_on_when_their_gateway_dies(kind):
                 room = await ann.join("x")
                 await first(Join)
                 assert await call(backend.absent, ["ann"]) == []
-                await cluster.kill(0)
+                await cluster.kill_gateway(0)
                 await first(Interrupted)
                 await room.leave()
                 await first(Connected, gateway=backend.urls[1], resumed=True)
@@ -195,11 +196,12 @@ def test_pages_of_the_online_users_continue_at_any_gateway_and_replica(monkeypat
             assert [len(page["users"]) for page in pages] == [*7 * [4], 2]
             assert len((await backend.room("x")).entries) == 30
 
-            cluster.older = {"a/w0"}
+            # The worker of an earlier release answers no question for a slice.
+            del cluster.workers[0].process.inquiries._handlers[SLICE_SUBJECT]
             online = backend.online()
             statuses = {one.user: one async for one in online}
             assert (statuses, online.complete) == (await backend.statuses(users), True)
-            cluster.older = {"a/w0", "a/w1"}
+            del cluster.workers[1].process.inquiries._handlers[SLICE_SUBJECT]
             assert (await listed(online), online.complete) == ([], False)
             assert (await get(0))["missing"] == [0, 1, 2, 3]
 
@@ -234,7 +236,7 @@ assert not child or os.wait()[1] == 0
 
 def test_threads_and_a_forked_child_share_one_backend():
     async def story():
-        async with SmallCluster(gateways=1) as cluster:
+        async with QuickZone(gateways=1) as cluster:
             command = [sys.executable, "-W", "error", "-c", FORKING, cluster.urls[0]]
             return await call(subprocess.run, command, cwd=ROOT, capture_output=True, timeout=60)
 

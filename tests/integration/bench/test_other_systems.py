@@ -1,10 +1,8 @@
 """Socket.IO and Phoenix.Presence do the work of `presence bench`, or are left out with a remedy."""
 
 import contextlib
-import json
 import os
 import shutil
-import sys
 from urllib.parse import urlsplit
 
 import msgspec
@@ -12,12 +10,12 @@ import psutil
 import pytest
 
 from presence_actors.lab.bench.plan import Plan
-from presence_actors.lab.bench.programs import build_c, child_process, wait_for_line
+from presence_actors.lab.bench.programs import build_c
 from presence_actors.lab.bench.rooms import measure_system
 from presence_actors.lab.bench.systems import PHOENIX, PHOENIX_TUNED, SOCKET_IO, Running
-from tests.project_files import ROOT
+from tests.integration.serving import serving
 
-pytestmark = [pytest.mark.sockets]
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 PLAN = Plan(
     clients=8,
@@ -68,7 +66,6 @@ def measured(system, generator):
     return outcome
 
 
-@pytest.mark.slow
 def test_socket_io_delivers_every_change_across_its_two_servers(generator):
     require("node", "npm", "redis-server")
     assert measured(SOCKET_IO, generator).versions["socket.io"].startswith("4.")
@@ -84,19 +81,17 @@ def test_socket_io_is_left_out_with_a_redis_that_is_too_old(tmp_path, monkeypatc
     assert outcome.reason == "Redis 6.2.14 has no sharded Pub/Sub; install 7 or newer"
 
 
-def test_the_phoenix_dialect_follows_rooms_at_our_own_gateways(generator, monkeypatch):
+def test_the_phoenix_dialect_follows_rooms_at_our_own_gateways(generator):
     @contextlib.contextmanager
     def run(_setup):
-        with child_process([sys.executable, "-m", "tests.integration.small_cluster"]) as cluster:
-            urls = json.loads(wait_for_line(cluster, "python"))
-            yield Running(ports=[urlsplit(url).port for url in urls], process_ids=[cluster.pid])
+        with serving("--nodes=2") as served:
+            ports = [urlsplit(url).port for url in served.urls]
+            yield Running(ports=ports, process_ids=[served.process.pid])
 
-    monkeypatch.chdir(ROOT)
     measured(msgspec.structs.replace(PHOENIX, run=run), generator)
 
 
 @needs_phoenix
-@pytest.mark.slow
 @pytest.mark.parametrize("system", [PHOENIX, PHOENIX_TUNED], ids=lambda one: one.name)
 def test_phoenix_delivers_every_change_across_its_two_nodes(generator, system):
     assert {"Elixir", "phoenix"} <= measured(system, generator).versions.keys()

@@ -15,7 +15,7 @@ import pytest
 from tests.integration.browser.chromium import Chromium
 from tests.integration.edge.scripted import KEY
 from tests.integration.free_ports import first_of_free_ports
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.browser
@@ -70,7 +70,7 @@ async def chat_app(folder: Path) -> AsyncIterator[str]:
     port = first_of_free_ports(1)
     url, key_file = f"http://127.0.0.1:{port}", folder / "token.key"
     key_file.write_bytes(KEY + b"\n")
-    async with SmallCluster(gateways=1, token_key=KEY, allowed_origins=[url]) as cluster:
+    async with QuickZone(gateways=1, token_key=KEY, allowed_origins=[url]) as cluster:
         arguments = [BACKEND, key_file, cluster.urls[0].replace("ws", "http"), str(port)]
         backend = await asyncio.create_subprocess_exec(
             sys.executable, "-u", *arguments, stdout=asyncio.subprocess.PIPE

@@ -13,7 +13,7 @@ import pytest
 
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.real_texts import TEXTS, text_at
 
 pytestmark = pytest.mark.browser
@@ -48,7 +48,7 @@ _BUSY: Final = """[...document.querySelectorAll("#people tr[data-status=dnd]")].
 def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) -> None:
     async def look() -> None:
         async with AsyncExitStack() as stack:
-            cluster = await stack.enter_async_context(SmallCluster())
+            cluster = await stack.enter_async_context(QuickZone())
             page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
             await page.show(width=1280, height=900)
             await page.open(f"http{cluster.urls[0].removeprefix('ws')}/?rooms=Room%2C+large,lobby")
@@ -77,7 +77,7 @@ def test_the_page_shows_names_and_texts_unchanged(browser_program, tmp_path):
 
     async def look():
         async with AsyncExitStack() as stack:
-            cluster = await stack.enter_async_context(SmallCluster())
+            cluster = await stack.enter_async_context(QuickZone())
             page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
             for index, (given, _) in enumerate(names):
                 client = await stack.enter_async_context(connect(cluster.urls, f"dev:{given}"))

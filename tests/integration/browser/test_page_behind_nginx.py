@@ -9,7 +9,7 @@ import pytest
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
 from tests.integration.nginx import below_prefix
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.browser
 
@@ -20,7 +20,7 @@ _SHARDS = "document.querySelector('#tile-shards').textContent"
 def test_the_page_and_the_client_work_below_a_prefix(browser_program, tmp_path):
     async def look():
         async with (
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             below_prefix(tmp_path, cluster) as url,
             connect(url, "dev:ann") as ann,
             Chromium(browser_program, tmp_path / "profile") as page,

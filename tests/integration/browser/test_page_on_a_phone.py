@@ -10,7 +10,7 @@ import pytest
 
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.browser
 
@@ -28,7 +28,7 @@ _DOUBTED = "document.querySelector('#people [data-status=unreachable]')"
 def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_program, tmp_path):
     async def look():
         async with AsyncExitStack() as stack:
-            cluster = await stack.enter_async_context(SmallCluster(workers=1))
+            cluster = await stack.enter_async_context(QuickZone(workers=1))
             page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
             http = await stack.enter_async_context(aiohttp.ClientSession(raise_for_status=True))
             dying = cluster.urls[0].replace("ws://127.0.0.1", "http://localhost")
@@ -50,7 +50,7 @@ def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_progr
             await page.screenshot(tmp_path / "before.png")
             assert await page.look(_BROKEN) == []
 
-            await cluster.kill(0)
+            await cluster.kill_gateway(0)
             sessions = "document.querySelector('#tile-sessions').textContent"
             await page.until("the other gateway counts the page too", f"{sessions} === '14'")
             await page.until("zoe is in doubt", f"{_DOUBTED}?.textContent.includes('zoe')")

@@ -2,68 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from presence_actors import Connected, Join, Leave, Unavailable, Update, UsageError
 from presence_actors.client import blocking
+from presence_actors.embedded import Server
 from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QUICK
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets]
 
 
-class Served:
-    """Runs a small cluster in a background thread, so that a test may block."""
-
-    def __init__(self, **options: Any) -> None:
-        self._options = options
-        self.urls: list[str] = []
-        self.loop = asyncio.new_event_loop()
-        self._started = threading.Event()
-        self._end = asyncio.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-        assert self._started.wait(30)
-
-    def _run(self) -> None:
-        self.loop.run_until_complete(self._serve())
-        self.loop.close()
-
-    async def _serve(self) -> None:
-        async with SmallCluster(**self._options) as self.cluster:
-            self.urls = self.cluster.urls
-            self._started.set()
-            await self._end.wait()
-
-    def kill(self, index: int) -> None:
-        """Kill a gateway without a graceful shutdown."""
-        asyncio.run_coroutine_threadsafe(self.cluster.kill(index), self.loop).result(20)
-
-    def stop(self) -> None:
-        """Stop the cluster."""
-        self.loop.call_soon_threadsafe(self._end.set)
-        self._thread.join()
-
-
 @pytest.fixture
-def served() -> Iterator[Served]:
-    """Two gateways."""
-    found = Served()
-    yield found
-    found.stop()
+def served() -> Iterator[Server]:
+    """Two open gateways."""
+    with Server(nodes=2, token_key=None, knobs=QUICK) as server:
+        yield server
 
 
-def test_two_programs_see_each_other_come_change_and_leave(served: Served) -> None:
+def test_two_programs_see_each_other_come_change_and_leave(served: Server) -> None:
     """Every call blocks until it has taken effect, and the stream yields the changes."""
     with blocking.connect(served.urls[0], "dev:alice") as alice:
         room = alice.join("lobby", meta={"mood": "curious"})
@@ -85,7 +50,7 @@ def test_two_programs_see_each_other_come_change_and_leave(served: Served) -> No
             room.stream.get(timeout_s=0.05)
 
 
-def test_a_watch_reports_status_changes(served: Served) -> None:
+def test_a_watch_reports_status_changes(served: Server) -> None:
     """The watched user is connected to another gateway."""
     with (
         blocking.connect(served.urls[0], "dev:alice") as alice,
@@ -101,13 +66,13 @@ def test_a_watch_reports_status_changes(served: Served) -> None:
         assert watch.stream.get(timeout_s=20).text == "in a meeting"
 
 
-def test_the_client_reconnects_in_the_background(served: Served) -> None:
+def test_the_client_reconnects_in_the_background(served: Server) -> None:
     """The gateway is killed; the next one continues the session."""
     with blocking.connect(served.urls, "dev:alice") as alice:
         alice.join("lobby")
         session = alice.session
         events = alice.events()
-        served.kill(0)
+        served.kill_gateway(0)
         while not isinstance(event := events.get(timeout_s=20), Connected):
             pass
         assert event.gateway == "a/g1"
@@ -115,7 +80,7 @@ def test_the_client_reconnects_in_the_background(served: Served) -> None:
         assert alice.session == session
 
 
-def test_a_reader_in_another_thread_ends_when_the_client_closes(served: Served) -> None:
+def test_a_reader_in_another_thread_ends_when_the_client_closes(served: Server) -> None:
     """Closing wakes the blocked reader, and its loop over the room ends normally."""
     received: list[object] = []
     with blocking.connect(served.urls[0], "dev:alice") as alice:
@@ -129,7 +94,7 @@ def test_a_reader_in_another_thread_ends_when_the_client_closes(served: Served) 
 
 
 def test_a_busy_reader_gets_the_buffered_events_after_close(
-    served: Served,
+    served: Server,
 ) -> None:
     """The buffered events are returned, then the loop over the room ends."""
     received: list[object] = []
@@ -160,7 +125,7 @@ def test_a_busy_reader_gets_the_buffered_events_after_close(
     assert [type(event) for event in received] == [Join, Update]
 
 
-def test_a_call_raises_when_another_thread_closes_the_client(served: Served) -> None:
+def test_a_call_raises_when_another_thread_closes_the_client(served: Server) -> None:
     """Whatever the timing, no thread blocks on a response that cannot arrive."""
     ends: list[str] = []
 
@@ -215,7 +180,7 @@ def test_a_token_function_keeps_the_connection_open_past_token_expiry() -> None:
         # A renewal has a tenth of this time to arrive.
         return mint("alice", key=key, ttl_ms=8_000)
 
-    served = Served(token_key=key)
+    served = Server(nodes=2, token_key=key, knobs=QUICK).start()
     try:
         with (
             blocking.connect(served.urls[1], mint("bob", key=key)) as bob,
@@ -249,7 +214,7 @@ for encoding in ("json", "msgpack"):
 """
 
 
-def test_a_client_needs_no_crdt_numpy_or_ray(served: Served) -> None:
+def test_a_client_needs_no_crdt_numpy_or_ray(served: Server) -> None:
     """The blocking client runs the asyncio one, so this covers both."""
     with blocking.connect(served.urls[0], "dev:alice") as alice:
         room = alice.join("lobby")

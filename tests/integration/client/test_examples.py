@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 Cluster = Callable[[int], AbstractAsyncContextManager[list[Any]]]
 ROOT = Path(__file__).parents[3]

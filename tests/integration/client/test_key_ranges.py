@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from presence_actors import Connected, Update, UsageError, connect
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -17,7 +17,7 @@ def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
 
     async def scenario() -> None:
         async with (
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             connect(cluster.urls, "dev:alice") as alice,
             connect(cluster.urls, "dev:bob", encoding="msgpack") as bob,
             connect(cluster.urls, "dev:zoe") as zoe,

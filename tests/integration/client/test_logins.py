@@ -10,7 +10,7 @@ from presence_actors import Ended, LoggedOut, UsageError, connect
 from presence_actors.core.commands import Revoke
 from presence_actors.signing.tokens import mint
 from tests.integration.client.test_permits import ALICE, DEFAULT, KEY, first
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 
 @pytest.mark.parametrize(("user", "namespace"), [("ben", "default"), ("ann", "other")])
@@ -19,7 +19,7 @@ def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
         next_login = mint(user, key=KEY, namespace=namespace)
         token = mint("ann", key=KEY)
         async with (
-            SmallCluster(workers=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, token_key=KEY) as cluster,
             connect(cluster.urls, lambda: token) as ann,
             connect(cluster.urls[1], next_login) as other,
         ):
@@ -36,10 +36,11 @@ def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
 
 
 @pytest.mark.parametrize("gateway", [0, 1])
+@pytest.mark.slow
 def test_a_login_in_the_second_of_a_logout_gets_in(gateway):
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, token_key=KEY) as cluster,
             connect(cluster.urls, same_second := mint(ALICE, key=KEY)) as before,
         ):
             events, tokens = before.events(), [same_second]
@@ -53,12 +54,13 @@ def test_a_login_in_the_second_of_a_logout_gets_in(gateway):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_a_first_connection_fails_with_the_cause():
     def logged_out() -> str:
         raise LoggedOut
 
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
             with pytest.raises(LoggedOut, match="logged out"):
                 await connect(cluster.urls, logged_out).open()
             with pytest.raises(UsageError, match="refused the token"):

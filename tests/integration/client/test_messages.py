@@ -24,7 +24,7 @@ from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.client.conftest import Cluster
 from tests.integration.client.test_permits import KEY, first
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -41,7 +41,7 @@ def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(enco
 
     async def story() -> None:
         async with (
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             connect(cluster.urls[0], "dev:alice", encoding=encoding) as alice,
             connect(cluster.urls[1], "dev:bob") as bobs_phone,
             aiohttp.ClientSession() as http,
@@ -75,7 +75,7 @@ def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(enco
 def test_a_throttle_ends_with_the_latest_message_and_listening_survives_a_reconnect() -> None:
     async def story() -> None:
         async with (
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             connect(cluster.urls[0], "dev:alice") as alice,
             connect(cluster.urls[1], "dev:bob") as bob,
         ):
@@ -108,7 +108,7 @@ def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
 
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
             connect(cluster.urls, token) as alice,
             aiohttp.ClientSession() as http,
             http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as raw,
@@ -127,10 +127,11 @@ def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
     run(story())
 
 
+@pytest.mark.slow
 def test_a_room_can_be_counted_and_joined_without_its_members() -> None:
     async def story() -> None:
         async with (
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             connect(cluster.urls[0], "dev:alice") as alice,
             connect(cluster.urls[1], "dev:bob") as bob,
         ):
@@ -166,7 +167,7 @@ def test_the_blocking_client_has_messages_typing_and_counts() -> None:
             hers.unlisten()
 
     async def story() -> None:
-        async with SmallCluster() as cluster:
+        async with QuickZone() as cluster:
             await asyncio.to_thread(program, cluster.urls)
 
     run(story())

@@ -15,7 +15,7 @@ from presence_actors.core.commands import Revoke
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 KEY = b"thirty-two bytes that guard none"
 DEFAULT = Namespace("default")
@@ -42,7 +42,7 @@ async def first(events: AsyncIterator[Any], kind: type, **fields: object) -> Any
 def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(encoding: str) -> None:
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, token_key=KEY) as cluster,
             connect(cluster.urls, login(), encoding=encoding) as alice,
         ):
             for bad, reason in [(None, "room:team"), (login(), "aud"), (permit("eve"), "sub")]:
@@ -84,7 +84,7 @@ def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
             assert len(permits) == 2
 
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
             await asyncio.to_thread(program, cluster.urls[0])
 
     asyncio.run(story())
@@ -109,7 +109,7 @@ def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
             assert alice.inspect().users == 2
 
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
             await asyncio.to_thread(program, cluster.urls[0])
 
     asyncio.run(story())
@@ -118,7 +118,7 @@ def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
 def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder() -> None:
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
             aiohttp.ClientSession() as http,
             http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as socket,
         ):
@@ -146,7 +146,7 @@ def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder()
 def test_a_broadcast_over_http_needs_the_permission_to_say() -> None:
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
             aiohttp.ClientSession() as http,
         ):
             url = f"{cluster.urls[0].replace('ws', 'http')}/realtime/v1/api/broadcast"

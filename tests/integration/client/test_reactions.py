@@ -24,7 +24,7 @@ from presence_actors import Ended, LoggedOut, SessionLost, connect
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.project_files import ROOT, text_of
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 BACK = 4499
 PAGE = "<h1>502 Bad Gateway</h1>"

@@ -22,7 +22,7 @@ from presence_actors.core.vocabulary import Entry, Intent
 from presence_actors.edge.auth.tokens import TokenVerifier
 from tests.command_line import run_here
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 Cluster = Callable[[int], AbstractAsyncContextManager[list[Any]]]
 KEY = "k" * 32

@@ -1,7 +1,7 @@
 """Runs the edge's tests with both socket libraries and both event loops.
 
-`make test` uses what actors use by default: picows on uvloop. CI adds the other variants where they
-matter, and `make integration` runs all four everywhere.
+`make test` uses what actors use by default: picows on uvloop. The gate adds the other variants
+where they matter, and the long run has the rest.
 """
 
 import asyncio
@@ -24,15 +24,15 @@ _ON_BOTH_LOOPS = ("conformance", "connections", "upgrades")
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark each variant but the default one as slow where it matters, and as extra elsewhere."""
+    """Mark each variant but the default one as slow where it matters, and as long elsewhere."""
     for item in items:
         if item.path.parent != _HERE or not hasattr(item, "callspec"):
             continue
         subject = item.path.stem.removeprefix("test_")
         if item.callspec.params.get("sockets") is SocketLibrary.AIOHTTP:
-            item.add_marker("extra" if subject in _ONLY_HTTP else "slow")
+            item.add_marker("long" if subject in _ONLY_HTTP else "slow")
         if item.callspec.params.get("play") == "asyncio":
-            item.add_marker("slow" if subject in _ON_BOTH_LOOPS else "extra")
+            item.add_marker("slow" if subject in _ON_BOTH_LOOPS else "long")
 
 
 @pytest.fixture(params=list(SocketLibrary))

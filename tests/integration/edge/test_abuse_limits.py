@@ -18,7 +18,7 @@ from presence_actors.errors import PresenceError
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("no_refill")]
 
@@ -29,7 +29,7 @@ SERVER = mint("shop", key=KEY, scopes=["presence:read"])
 class Visitor:
     """Sends requests to one gateway from any address."""
 
-    def __init__(self, cluster: SmallCluster, http: aiohttp.ClientSession) -> None:
+    def __init__(self, cluster: QuickZone, http: aiohttp.ClientSession) -> None:
         self.cluster = cluster
         self.sockets: list[aiohttp.ClientWebSocketResponse] = []
         self._http = http
@@ -64,7 +64,7 @@ class Visitor:
 def play(story: Callable[[Visitor], Awaitable[None]], **limits: int) -> None:
     async def run() -> None:
         async with (
-            SmallCluster(
+            QuickZone(
                 workers=1,
                 gateways=1,
                 token_key=KEY,

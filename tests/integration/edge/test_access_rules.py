@@ -19,7 +19,7 @@ from presence_actors.edge.routes import ROUTES
 from presence_actors.signing.tokens import mint, mint_permit
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway
 from tests.integration.edge.test_openapi import FINE
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -35,7 +35,7 @@ TEAM = mint_permit("bob", key=KEY, join=["team"])
 class Api:
     """Sends requests to a cluster: commands to its first gateway, and reads to its second."""
 
-    def __init__(self, cluster: SmallCluster, http: aiohttp.ClientSession) -> None:
+    def __init__(self, cluster: QuickZone, http: aiohttp.ClientSession) -> None:
         self._urls = [url.replace("ws:", "http:") for url in cluster.urls]
         self._http = http
 
@@ -78,7 +78,7 @@ class Api:
 
 @asynccontextmanager
 async def cluster_api() -> AsyncIterator[Api]:
-    async with SmallCluster(token_key=KEY) as cluster, aiohttp.ClientSession() as http:
+    async with QuickZone(token_key=KEY) as cluster, aiohttp.ClientSession() as http:
         yield Api(cluster, http)
 
 

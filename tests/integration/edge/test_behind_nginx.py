@@ -23,7 +23,7 @@ from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway
 from tests.integration.nginx import below_prefix, run_nginx, self_signed
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -123,7 +123,7 @@ async def _join_and_ask(url: str, room: str, capsys: pytest.CaptureFixture[str])
 
 def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
     async def story():
-        async with SmallCluster(workers=1) as cluster, below_prefix(tmp_path, cluster) as url:
+        async with QuickZone(workers=1) as cluster, below_prefix(tmp_path, cluster) as url:
             for ending in ("", "/", "/ws", "?via=a"):
                 await _join_and_ask(url + ending, "a//b? 100%", capsys)
 
@@ -142,7 +142,7 @@ def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
 def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
     async def story():
         async with (
-            SmallCluster(workers=1) as cluster,
+            QuickZone(workers=1) as cluster,
             run_nginx(tmp_path, cluster.urls, edits=edits) as url,
         ):
             await _join_and_ask(f"{url}/live", "lobby", capsys)
@@ -155,7 +155,7 @@ def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path
         headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
         door = {"session": "door", "rooms": {"lobby": {}}}
         async with (
-            SmallCluster(workers=1) as cluster,
+            QuickZone(workers=1) as cluster,
             run_nginx(tmp_path, cluster.urls) as url,
             aiohttp.ClientSession(headers=headers, raise_for_status=True) as http,
             asyncio.timeout(STEP_SECONDS),
@@ -183,7 +183,7 @@ def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path
 def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
     async def story():
         async with (
-            SmallCluster(workers=1) as cluster,
+            QuickZone(workers=1) as cluster,
             run_nginx(tmp_path, cluster.urls, edits={"least_conn": "ip_hash"}) as url,
             aiohttp.ClientSession(url) as http,
         ):

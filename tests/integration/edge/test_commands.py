@@ -20,7 +20,7 @@ from presence_actors.errors import SessionLost
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway, Play
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.sockets
@@ -31,7 +31,7 @@ SERVER = "dev-server:shop"
 class Shop:
     """An app server that sends requests to both gateways of a cluster."""
 
-    def __init__(self, cluster: SmallCluster) -> None:
+    def __init__(self, cluster: QuickZone) -> None:
         self.cluster = cluster
         self._session: aiohttp.ClientSession | None = None
 
@@ -99,7 +99,7 @@ def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
     """Native clients get the reason and a final close code; Phoenix channels are closed."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             desk = await shop.client("alice", gateway=0)
             tablet = await shop.phoenix("alice", gateway=1)
             bob = await shop.client("bob", gateway=1)
@@ -123,7 +123,7 @@ def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
     """The application gets `SessionLost`."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             client = connect(cluster.urls, "dev:alice")
             await client.open()
             await client.join("lobby", {})
@@ -141,7 +141,7 @@ def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
     """The user's other sessions stay."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             first = await shop.client("alice", gateway=0)
             await shop.until_room(["alice"])
             (entry,) = await shop.room()
@@ -162,7 +162,7 @@ def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
     """The intent applies to all devices until it expires or is cleared."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             watcher = await shop.client("bob", gateway=1)
             await shop.client("alice", gateway=1)
             await watcher.say(Sub(users=["alice"]))
@@ -189,7 +189,7 @@ def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     """The session lasts as long as it is renewed, at any gateway."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             path = "/v1/users/alice/presence/calendar"
             body = {"rooms": {"lobby": {"until": "5pm"}}, "status": "dnd", "lease": "5s"}
             status, carried = await shop.ask("PUT", path, body)
@@ -208,11 +208,12 @@ def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     play(story)
 
 
+@pytest.mark.slow
 def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Play) -> None:
     """The token identifies the user."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             body = {"session": "door", "rooms": {"lobby": {}}, "lease": "5s"}
 
             async def beat(gateway: int) -> dict[str, Any]:
@@ -242,7 +243,7 @@ def test_a_kicked_http_session_gets_409_for_its_next_heartbeat(play: Play) -> No
     """It cannot continue under the same name."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             body = {"session": "door", "rooms": {"lobby": {}}}
             await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice")
             await shop.until_room(["alice"])
@@ -296,7 +297,7 @@ def test_a_command_requires_a_token_at_an_open_gateway(play: Play) -> None:
     """A cross-origin page can send requests there, but not the Authorization header."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             for method, path, body, _scope in ACTS:
                 assert (await shop.ask(method, path, body, token=None))[0] == 401
                 assert (await shop.ask(method, path, body, token="dev:bob"))[0] == 403
@@ -356,7 +357,7 @@ def test_http_heartbeats_are_rate_limited(play: Play) -> None:
     """All devices of a user share the limit. Other users are unaffected."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             body = {"session": "door"}
             found = [
                 await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice") for _ in range(30)
@@ -374,7 +375,7 @@ def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
     """It still accepts kicks."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, Shop(cluster) as shop:
+        async with QuickZone() as cluster, Shop(cluster) as shop:
             cluster.drivers[0].drain("an operator empties it")
             path = "/v1/users/alice/presence/door"
             status, refused = await shop.ask("PUT", path, {})
@@ -389,7 +390,7 @@ def test_the_app_server_example_prints_its_documented_output() -> None:
     """The example runs as a script, against a cluster without Ray."""
 
     async def story() -> tuple[int | None, str, str]:
-        async with SmallCluster(gateways=1) as cluster:
+        async with QuickZone(gateways=1) as cluster:
             process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 str(ROOT / "examples/app_server.py"),

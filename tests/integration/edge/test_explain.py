@@ -13,7 +13,7 @@ from presence_actors.core.grants import Scope
 from presence_actors.signing.tokens import mint
 from tests.integration.client.test_user_commands import presence, run
 from tests.integration.edge.scripted import KEY, Gateway
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -40,7 +40,7 @@ async def explained(url: str, rule: str, token: str = OPERATOR) -> dict:
 def test_s_invis_only_the_scope_explain_reveals_a_user_and_only_in_its_namespace():
     async def scenario() -> None:
         async with (
-            SmallCluster(token_key=KEY) as cluster,
+            QuickZone(token_key=KEY) as cluster,
             connect(cluster.urls[0], mint("alice", key=KEY)) as alice,
         ):
             url, path = cluster.urls[1], "/v1/explain?user=alice"
@@ -93,16 +93,17 @@ def test_a_fifth_explanation_at_once_is_refused():
     run(scenario)
 
 
+@pytest.mark.slow
 def test_the_command_tells_the_story_and_skips_a_dead_gateway():
     async def scenario() -> None:
         async with (
-            SmallCluster(gateways=3) as cluster,
+            QuickZone(gateways=3) as cluster,
             connect(cluster.urls[1], "dev:alice", device="phone") as alice,
         ):
             await alice.join("lobby")
             await alice.set_intent("dnd", until=4_000_000_000_000)
             await explained(cluster.urls[2], "intent", "dev-server:x")
-            await cluster.kill(0)
+            await cluster.kill_gateway(0)
             urls = ("--url", cluster.urls[0], "--url", cluster.urls[2])
             text, data = await asyncio.gather(
                 presence("explain", "alice", "--as", "bob", *urls, TZ="UTC"),

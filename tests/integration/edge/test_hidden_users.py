@@ -12,9 +12,9 @@ import pytest
 
 from presence_actors import connect
 from tests.integration.edge.readers import connect as connect_raw
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 #: Users are named by their kind and a number, and each is alone with `sam` in a room of that name.
 KINDS = ("gone", "hide", "bloc")
@@ -107,7 +107,7 @@ def test_s_invis_a_thousand_answers_of_each_kind_are_equal_in_fields_and_size() 
         everyone, until = [user for kind in KINDS for user in names(kind)], asyncio.Event()
         async with (
             asyncio.timeout(120),
-            SmallCluster() as cluster,
+            QuickZone() as cluster,
             aiohttp.ClientSession() as http,
             connect(cluster.urls[0], "dev:sam") as sam,
             asyncio.TaskGroup() as group,

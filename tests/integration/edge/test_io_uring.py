@@ -16,9 +16,9 @@ from presence_actors.edge.driver.io_uring import find_ring
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import encode_client
 from tests.integration.edge.readers import connect, hear, small_socket
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
-pytestmark = [pytest.mark.sockets]
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 _READERS = 40
 #: The number of changes made while the slow reader's socket is full.
@@ -35,7 +35,7 @@ def test_all_readers_get_all_changes_in_order_despite_a_stalled_reader(
     async def story() -> None:
         async with AsyncExitStack() as stack:
             cluster = await stack.enter_async_context(
-                SmallCluster(gateways=1, limits=_LIMITS, knobs=Knobs())
+                QuickZone(gateways=1, limits=_LIMITS, knobs=Knobs())
             )
             (url,) = cluster.urls
             http = await stack.enter_async_context(aiohttp.ClientSession())
@@ -77,7 +77,7 @@ def _number(diff: dict[str, Any]) -> int:
     return number
 
 
-def _most_unsent(cluster: SmallCluster) -> int:
+def _most_unsent(cluster: QuickZone) -> int:
     return max(client.conn.unsent_bytes for client in cluster.drivers[0]._clients.values())
 
 

@@ -23,7 +23,7 @@ from presence_actors.edge.routes import ROUTES, document
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -281,7 +281,7 @@ def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
     """Covers real entries, diffs, pages, and the statistics of a real machine."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, aiohttp.ClientSession() as session:
+        async with QuickZone() as cluster, aiohttp.ClientSession() as session:
             client = Client(
                 await session.ws_connect(cluster.urls[0] + "/ws", protocols=(SUBPROTOCOL,))
             )

@@ -23,8 +23,8 @@ from presence_actors.errors import PresenceError
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY
 from tests.integration.nginx import self_signed
+from tests.integration.quick_zone import QuickZone
 from tests.integration.receiver import WebhookReceiver
-from tests.integration.small_cluster import SmallCluster
 from tests.key_pairs import KeyPair, KeyServer, jwks
 
 pytestmark = pytest.mark.sockets
@@ -100,7 +100,7 @@ def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
         async with (
             proxy(scheme),
             WebhookReceiver(KEY) as receiver,
-            SmallCluster(
+            QuickZone(
                 workers=1,
                 gateways=1,
                 knobs=Knobs(webhook_debounce_ms=100),

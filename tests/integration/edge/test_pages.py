@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from tests.integration.edge.scripted import Gateway, Play
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.sockets
@@ -38,7 +38,7 @@ def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(play: Pla
 
 def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones() -> None:
     async def story() -> None:
-        async with SmallCluster(workers=1) as cluster, aiohttp.ClientSession() as http:
+        async with QuickZone(workers=1) as cluster, aiohttp.ClientSession() as http:
             cluster.advertise(["wss://G0.example:443/presence", "ws://g1.example:none"])
             url = cluster.urls[1].replace("ws", "http")
             policy = (await http.head(url)).headers["Content-Security-Policy"]

@@ -196,6 +196,7 @@ def test_refusals_that_wait_have_a_limit(play: Play) -> None:
     play(story)
 
 
+@pytest.mark.slow
 def test_a_foreign_page_may_not_connect(play: Play) -> None:
     """The origin is checked before the version and the token."""
 

@@ -22,11 +22,11 @@ from presence_actors import connect
 from presence_actors.cli.act.rendering import entries_table
 from presence_actors.cli.output import console
 from presence_actors.errors import PresenceError, UsageError
+from tests.integration.quick_zone import QuickZone
 from tests.integration.receiver import WebhookReceiver
-from tests.integration.small_cluster import SmallCluster
 from tests.real_texts import TEXTS, text_at
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 KEY = b"0123456789abcdef0123456789abcdef"
 STEP_SECONDS = 20
@@ -78,7 +78,7 @@ async def service():
     """Start the service, and close it with all its connections on exit."""
     async with (
         WebhookReceiver(KEY) as receiver,
-        SmallCluster(token_key=KEY, webhook=(receiver.url, KEY)) as cluster,
+        QuickZone(token_key=KEY, webhook=(receiver.url, KEY)) as cluster,
         aiohttp.ClientSession() as http,
         AsyncExitStack() as stack,
     ):

@@ -14,7 +14,7 @@ from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -23,7 +23,7 @@ FORGED = mint("alice", key=b"x" * 32)
 
 
 class Visitor:
-    def __init__(self, cluster: SmallCluster, http: aiohttp.ClientSession) -> None:
+    def __init__(self, cluster: QuickZone, http: aiohttp.ClientSession) -> None:
         self.driver, self.http = cluster.drivers[0], http
 
     async def get(self, path: str, token: str = TOKEN, **headers: str) -> None:
@@ -88,7 +88,7 @@ STORIES: list[tuple[str, Callable[[Visitor], Awaitable[None]]]] = [
 def test_a_refusal_is_logged_once(line, story, caplog: pytest.LogCaptureFixture) -> None:
     async def run() -> None:
         async with (
-            SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
             aiohttp.ClientSession(cluster.urls[0].replace("ws", "http", 1)) as http,
         ):
             for _ in range(2):

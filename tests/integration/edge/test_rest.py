@@ -20,7 +20,7 @@ from presence_actors.errors import ConfigError, UsageError
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.raw_socket import RawSocket
 from tests.integration.edge.scripted import KEY, Gateway, Play, ScriptedMachine
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -328,7 +328,7 @@ def test_a_max_staleness_below_the_minimum_is_refused(play: Play) -> None:
     """Until a silent peer is detected, a response would claim to be fresher than it is."""
 
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1) as cluster, ClientSession() as http:
+        async with QuickZone(workers=1, gateways=1) as cluster, ClientSession() as http:
             url = cluster.urls[0].replace("ws:", "http:", 1)
             for path in ("/v1/topics/lobby?", "/v1/users?ids=bob&"):
                 async with http.get(f"{url}{path}max_staleness=200ms") as answer:

@@ -12,9 +12,9 @@ from presence_actors.core.vocabulary import Patch, Set, Sub
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import encode_client
 from tests.integration.edge.readers import connect, hear, small_socket
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
-pytestmark = [pytest.mark.sockets]
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 #: Small enough that a stalled reader lags after a few frames.
 LIMITS = EdgeLimits(lag_bytes_max=8_000, lag_look_ms=20)
@@ -24,7 +24,7 @@ def test_a_reader_that_stalls_gets_one_snapshot_in_place_of_its_backlog() -> Non
     """Its backlog is bounded, and the other reader receives every change meanwhile."""
 
     async def story() -> None:
-        async with SmallCluster(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
+        async with QuickZone(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
             connector = aiohttp.TCPConnector(socket_factory=small_socket)
             async with (
                 aiohttp.ClientSession(connector=connector) as small,

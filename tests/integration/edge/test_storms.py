@@ -15,7 +15,7 @@ from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import Gateway, Play
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 
 def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:

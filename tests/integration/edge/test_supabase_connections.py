@@ -25,7 +25,7 @@ from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, O
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, expired_token, witness
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.phoenix_wire import diff, entry
 from tests.supabase_wire import LOBBY, join_params, said
 
@@ -102,7 +102,7 @@ def test_a_later_sign_in_changes_the_user(play: Play) -> None:
     """The key in the URL is the app's. The channel stays open, and the old identity leaves."""
 
     async def story() -> None:
-        async with SmallCluster() as cluster, aiohttp.ClientSession() as http:
+        async with QuickZone() as cluster, aiohttp.ClientSession() as http:
 
             async def enter(user: str) -> Any:
                 url = f"{cluster.urls[0]}/realtime/v1/websocket?apikey=dev:{user}&vsn=2.0.0"
@@ -168,7 +168,7 @@ def test_a_broadcast_without_a_payload_reaches_another_gateway_whole(play: Play)
     sent = {"x": 3, "y": 4, "type": "broadcast", "event": "cursor"}
 
     async def story() -> None:
-        async with SmallCluster() as cluster, aiohttp.ClientSession() as http:
+        async with QuickZone() as cluster, aiohttp.ClientSession() as http:
             path = f"/realtime/v1/websocket?apikey={ALICE}&vsn=2.0.0"
             sender, listener = [await http.ws_connect(url + path) for url in cluster.urls]
             for socket in (sender, listener):

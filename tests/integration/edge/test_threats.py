@@ -15,7 +15,7 @@ from presence_actors.signing.tokens import mint
 from presence_actors.wire import native_msgpack
 from tests.integration.edge.raw_socket import FINAL, TEXT, RawSocket, frame, text, upgrade
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.sockets
 
@@ -109,7 +109,7 @@ def test_s_topic_no_name_reaches_into_another_namespace() -> None:
     tricks = ["{}", "one/{}", "/one/{}", "../one/{}", "one/room:{}", "one/user:{}", "one%2F{}"]
 
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
             alice, bob = (mint(name, key=KEY, namespace="one") for name in ("alice", "bob"))
             async with connect(cluster.urls, alice) as client:
                 await client.join("lobby")
@@ -117,7 +117,7 @@ def test_s_topic_no_name_reaches_into_another_namespace() -> None:
                 for namespace in ("on", "one.", "One", "default"):
                     assert await visible(cluster, mint("bob", key=KEY, namespace=namespace)) == []
 
-    async def visible(cluster: SmallCluster, token: str) -> list[str]:
+    async def visible(cluster: QuickZone, token: str) -> list[str]:
         async with connect(cluster.urls, token) as client:
             rooms = await asyncio.gather(*(client.observe(one.format("lobby")) for one in tricks))
             watch = await client.watch([one.format("alice") for one in tricks])
@@ -136,7 +136,7 @@ def test_s_pii_s_secrets_logs_and_statistics_name_no_user_and_no_token(
 
     async def story() -> None:
         async with (
-            SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
             aiohttp.ClientSession(cluster.urls[0].replace("ws", "http", 1)) as http,
         ):
             async with connect(cluster.urls, token) as client:
@@ -146,7 +146,7 @@ def test_s_pii_s_secrets_logs_and_statistics_name_no_user_and_no_token(
                 for path in (f"/v1/events?token={token}", "/v1/stats", "/readyz"):
                     async with http.get(path, headers=bearer(token)) as response:
                         outputs.append(await response.text())
-            for _node, host in cluster._posts.values():
+            for host in (seat.process._host for seat in cluster.seats.values()):
                 assert "canary-user" in repr(host.record())
                 assert token not in repr(host.record())
                 host._on_broken = lambda _error: None

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.backend import backend_of
-from tests.integration.ray.conftest import start_cluster
+from tests.integration.serving import serving
 from tests.project_files import ROOT, name_of, python_files
+
+pytestmark = pytest.mark.slow
 
 #: Expected output lines of the examples that need no cluster.
 ALONE = {
@@ -80,31 +81,15 @@ def test_an_example_without_a_cluster_prints_the_expected_lines(example: str) ->
 
 
 @pytest.fixture(scope="module")
-def gateway_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A gateway of a cluster on Ray."""
-    cluster = start_cluster(tmp_path_factory.mktemp("examples"), gateways=1)
-    try:
-        cluster.wait_ready()
-        yield cluster.gateway_urls[0]
-    finally:
-        cluster.stop()
+def gateway_url() -> Iterator[str]:
+    with serving() as served:
+        yield served.url
 
 
-@pytest.mark.ray
 @pytest.mark.parametrize("example", CLIENTS)
 def test_an_example_prints_the_expected_lines_on_a_cluster(example: str, gateway_url: str) -> None:
     """The example prints what its docstring describes, and exits."""
     assert missing(CLIENTS[example], run(example, gateway_url)) == []
-
-
-@pytest.mark.ray
-def test_a_backend_finds_the_cluster_through_ray_and_lists_its_users(gateway_url: str) -> None:
-    with backend_of(zone="a") as backend:
-        assert backend.urls == [gateway_url.replace("ws:", "http:")]
-        backend.publish("porter", "gate")
-        online = backend.online()
-        assert ("porter" in [one.user for one in online], online.complete) == (True, True)
-        backend.withdraw("porter", "gate")
 
 
 def test_the_parts_that_need_no_cluster_can_be_used_without_ray() -> None:

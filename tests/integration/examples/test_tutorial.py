@@ -6,30 +6,28 @@ import asyncio
 import re
 import sys
 import time
+import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import aiohttp
-import msgspec
 import pytest
 
 from presence_actors.client import connect
-from presence_actors.signing.webhooks import webhook_keys
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
 from tests.integration.free_ports import first_of_free_ports
-from tests.integration.nginx import below_prefix
-from tests.integration.small_cluster import QUICK, SmallCluster
+from tests.integration.nginx import run_nginx
+from tests.integration.serving import Served, serving
 from tests.project_files import ROOT, text_of
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 _PAGE = ROOT / "docs" / "tutorial.md"
 _FILE = re.compile(r"Save this as `([\w.]+)`.*?```\w+\n(.*?)```", re.DOTALL)
 _KEYS = re.compile(r"^\$ (\(umask .*\))$", re.MULTILINE)
-_OPTION = re.compile(r"--([a-z-]+) (\S+)")
 _BACKEND, _GATEWAY = "127.0.0.1:8000", "127.0.0.1:4000"
 
 
@@ -37,7 +35,7 @@ class Tutorial(NamedTuple):
     """The running services after step 3 of the tutorial."""
 
     url: str
-    cluster: SmallCluster
+    cluster: Served
     backend: asyncio.subprocess.Process
 
     async def prints(self, line: str) -> None:
@@ -57,21 +55,15 @@ class Tutorial(NamedTuple):
 
 
 @asynccontextmanager
-async def followed(folder: Path) -> AsyncIterator[Tutorial]:
+async def followed(folder: Path, *more: str) -> AsyncIterator[Tutorial]:
     """Follow the tutorial's steps, using free ports."""
     page = text_of(_PAGE)
     (make_keys,) = _KEYS.findall(page)
     await (await asyncio.create_subprocess_shell(make_keys, cwd=folder)).wait()
-    options = dict(_OPTION.findall(page.partition("$ presence up ")[2].partition("\n")[0]))
-    assert options.keys() == {"jwt-key-file", "origin", "webhook", "webhook-key-file"}
     backend = f"127.0.0.1:{first_of_free_ports(1)}"
-    (hook_key,) = webhook_keys((folder / options["webhook-key-file"]).read_bytes())
-    async with SmallCluster(
-        knobs=msgspec.structs.replace(QUICK, webhook_debounce_ms=200),
-        token_key=(folder / options["jwt-key-file"]).read_bytes().strip(),
-        allowed_origins=[options["origin"].replace(_BACKEND, backend)],
-        webhook=(options["webhook"].replace(_BACKEND, backend), hook_key),
-    ) as cluster:
+    (line,) = re.findall(r"(?m)^\$ presence serve (.*)", page)
+    flags = (*line.replace(_BACKEND, backend).split(), "--knob=webhook_debounce=200ms", *more)
+    with serving(*flags, folder=folder) as cluster:
         gateway = cluster.urls[0].removeprefix("ws://")
         for name, text in _FILE.findall(page):
             ours = text.replace(_GATEWAY, gateway).replace("port=8000", f"port={backend[10:]}")
@@ -138,8 +130,7 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
             await page.until("ben goes", _shows("ben is offline", "cho is offline"))
             # Network errors are expected: /friends before the login, and the missing favicon.
             assert [one for one in page.complaints if "'source': 'network'" not in one] == []
-            for index in range(len(tutorial.cluster.urls)):
-                await tutorial.cluster.kill(index)
+            tutorial.cluster.process.terminate()
             await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
 
     asyncio.run(scenario())
@@ -152,8 +143,9 @@ def test_the_page_survives_back_and_reloads_behind_nginx(
 ) -> None:
     async def scenario() -> None:
         async with AsyncExitStack() as stack:
-            tutorial = await stack.enter_async_context(followed(tmp_path))
-            proxy = await stack.enter_async_context(below_prefix(tmp_path, tutorial.cluster))
+            tutorial = await stack.enter_async_context(followed(tmp_path, "--nodes=2"))
+            nginx = run_nginx(tmp_path, tutorial.cluster.urls, prefix=True)
+            proxy = await stack.enter_async_context(nginx)
             html = tmp_path / "index.html"
             html.write_text(re.sub(r"\w+://127.0.0.1:\d+", proxy, html.read_text()))
             http = await stack.enter_async_context(_browser())
@@ -184,7 +176,7 @@ def test_the_page_survives_back_and_reloads_behind_nginx(
                     if time.monotonic() - began < 1.8:
                         quick += 1
                         assert watch.stream.take() is None
-                        assert len(_sessions(tutorial.cluster, "ann")) == 1
+                        assert _sessions(tutorial.cluster) == 2  # Ann's and Ben's
                     else:  # On a busy machine a reload may outlast the session.
                         await asyncio.sleep(2)
                         watch.stream.clear()
@@ -203,9 +195,11 @@ async def _log_in(page: Chromium, tutorial: Tutorial) -> None:
     await page.until("friends are shown", _shows("ben is offline", "cho is offline"))
 
 
-def _sessions(cluster: SmallCluster, user: str) -> set[str]:
-    held = (session for gateway in cluster.machines for session in gateway._gateway.sessions)
-    return {session.session for session in held if session.user == user}
+def _sessions(cluster: Served) -> int:
+    """Return the number of sessions at all gateways."""
+    with urllib.request.urlopen(cluster.metrics_urls[0]) as answer:  # noqa: S310  # our own
+        counts = re.findall(r"(?m)^presence_sessions\S* (\S+)", answer.read().decode())
+    return round(sum(map(float, counts)))
 
 
 def _shows(*lines: str) -> str:

@@ -15,6 +15,8 @@ from tests.stories.node_stories import NODE_STORIES
 from tests.stories.stories import STORIES
 from tests.stories.zone_stories import ZONE_STORIES
 
+pytestmark = pytest.mark.slow
+
 NAMED_TEST = re.compile(r"`(tests/[\w/]+\.py)(?:::|`\s*\()[`(]*(test_\w+)`")
 NAMED_STORY = re.compile(r"`story (\w+)`")
 TABLE_ROW = re.compile(r"^\|(.+)\|$", re.MULTILINE)

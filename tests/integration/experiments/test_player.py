@@ -6,12 +6,12 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
 
 from presence_actors.actors.directory import LinkSample
+from presence_actors.embedded import Server
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.real.zones import Zones
@@ -28,37 +28,23 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 from presence_actors.runtime.clock import SystemClock
-from tests.integration.small_cluster import QUICK, SmallCluster
+from tests.integration.quick_zone import QUICK
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 KEY = secrets.token_hex(32).encode()
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[SmallCluster]:
-    """Yield a cluster that runs in a thread, because the player has an event loop of its own."""
-
-    async def start() -> SmallCluster:
-        return await SmallCluster(token_key=KEY).__aenter__()
-
-    async def serve() -> None:
-        await ended.wait()
-        await cluster.__aexit__()
-
-    ended = asyncio.Event()
-    with asyncio.Runner() as runner, ThreadPoolExecutor(1) as thread:
-        cluster = runner.run(start())
-        serving = thread.submit(runner.run, serve())
-        yield cluster
-        runner.get_loop().call_soon_threadsafe(ended.set)
-        serving.result()
+def cluster() -> Iterator[Server]:
+    with Server(nodes=2, shards=4, token_key=KEY, knobs=QUICK) as server:
+        yield server
 
 
 class Bed:
     """Stands for a testbed, and for the process that controls its zone."""
 
-    def __init__(self, cluster: SmallCluster, schedule: Schedule) -> None:
+    def __init__(self, cluster: Server, schedule: Schedule) -> None:
         self.urls = cluster.urls
         self.incarnation = "01"
         self.schedule = schedule
@@ -97,7 +83,7 @@ def schedule_of(*actions: Action, initial=(), end_ms=60_000, clocks_ms=(0, 0)) -
 
 
 def test_each_verb_has_its_effect_and_a_client_cut_holds_back_a_change(
-    cluster: SmallCluster,
+    cluster: Server,
 ) -> None:
     schedule = schedule_of(
         Action(0, 0, Verb.CRASH, 0, Status.OFFLINE),
@@ -113,7 +99,7 @@ def test_each_verb_has_its_effect_and_a_client_cut_holds_back_a_change(
 
     def count_sessions(step: str, share: float) -> None:
         if step == "playing" and share == 1:
-            sessions.extend(len(driver._clients) for driver in cluster.drivers)
+            sessions.extend(one._driver.connections for one in cluster._zone.gateways)
 
     history = Bed(cluster, schedule).play(count_sessions)
     for site in (0, 1):
@@ -133,31 +119,31 @@ def test_each_verb_has_its_effect_and_a_client_cut_holds_back_a_change(
     assert (history.traffic[0], history.traffic[-1]) == ((0, 0), (4_500, 0))
 
 
-def test_a_stalled_player_fails_the_run(cluster: SmallCluster) -> None:
+def test_a_stalled_player_fails_the_run(cluster: Server) -> None:
     with pytest.raises(Unavailable, match=r"no result: it fell .* s behind its schedule"):
         Bed(cluster, schedule_of()).play(lambda _step, _share: time.sleep(1.2))
 
 
-def test_a_late_fault_fails_the_run(cluster: SmallCluster) -> None:
+def test_a_late_fault_fails_the_run(cluster: Server) -> None:
     bed = Bed(cluster, schedule_of())
     bed.set_faults = lambda _faults: time.sleep(1.1)
     with pytest.raises(Unavailable, match=r"behind its schedule at 0\.1 s"):
         bed.play()
 
 
-def test_a_restarted_process_fails_the_run(cluster: SmallCluster) -> None:
+def test_a_restarted_process_fails_the_run(cluster: Server) -> None:
     bed = Bed(cluster, schedule_of())
     with pytest.raises(Unavailable, match="no result: the process of a/g1 died"):
         bed.play(lambda _step, _share: setattr(bed, "incarnation", "02"))
 
 
-def test_a_clock_without_its_skew_fails_the_run(cluster: SmallCluster) -> None:
+def test_a_clock_without_its_skew_fails_the_run(cluster: Server) -> None:
     with pytest.raises(Unavailable, match="the clock of a/g1 could not be shifted by -1000 ms"):
         Bed(cluster, schedule_of(clocks_ms=(1_000, -1_000))).play()
 
 
 def test_sigterm_ends_the_run_and_reaches_its_handler_outside_the_event_loop(
-    cluster: SmallCluster,
+    cluster: Server,
 ) -> None:
     def exit_like_the_command(_number: int, _frame: object) -> None:
         with pytest.raises(RuntimeError, match="no running event loop"):

@@ -14,7 +14,7 @@ from presence_actors.client.events import Event, Join, Leave, Update
 from presence_actors.signing.tokens import mint
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.stock_client import STEP_SECONDS, Balancer, StockClient
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.stories.stage import REAL_KNOBS
 
 __all__ = ["LOBBY", "PACKAGES", "SUPABASE", "Native", "Party"]
@@ -77,7 +77,7 @@ class Native:
 class Party:
     """The clients of one test; each test has a namespace of its own."""
 
-    def __init__(self, cluster: Cluster | ClusterProcess | SmallCluster, name: str) -> None:
+    def __init__(self, cluster: Cluster | ClusterProcess | QuickZone, name: str) -> None:
         self._cluster = cluster
         self._name = name
         self._stack = AsyncExitStack()

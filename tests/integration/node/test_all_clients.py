@@ -14,11 +14,11 @@ from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.crowd import ALL_USERS, BEHIND, Crowd
 from tests.integration.node.party import LOBBY, Party
 from tests.integration.ray.ray_stage import RayStage
+from tests.integration.serving import serving
 from tests.stories.stage import REAL_KNOBS
 
 pytestmark = [
     pytest.mark.node,
-    pytest.mark.ray,
     # `realtime` warns when it loses its connection. As an error, that would end its task.
     pytest.mark.filterwarnings("ignore:ConnectionClosed.(code|reason) is deprecated"),
 ]
@@ -72,11 +72,11 @@ async def _change_metas(crowd: Crowd) -> None:
     await crowd.until_updated("nick", 31)
 
 
-def test_clients_of_every_kind_meet_in_one_room(cluster: Cluster) -> None:
+def test_clients_of_every_kind_meet_in_one_room(node: None, tmp_path) -> None:
     """They see each other join, change and leave, and the Supabase clients exchange broadcasts."""
 
     async def scenario() -> None:
-        async with Party(cluster, "all-users") as party:
+        async with Party(served, "all-users") as party:
             crowd = await Crowd(party).join_all()
             await _change_metas(crowd)
             await _broadcast(crowd, party)
@@ -88,7 +88,10 @@ def test_clients_of_every_kind_meet_in_one_room(cluster: Cluster) -> None:
             stay = [name for name in ALL_USERS if name not in (*left, "piet")]
             await crowd.until_there(*stay)
 
-    asyncio.run(scenario())
+    (key := tmp_path / "key").touch(0o600)
+    key.write_bytes(TOKEN_KEY)
+    with serving("--nodes=2", "--jwt-key-file", key) as served:
+        asyncio.run(scenario())
 
 
 async def _partition(crowd: Crowd, stage: RayStage) -> None:
@@ -149,6 +152,7 @@ def _only_changed(crowd: Crowd, keys: set[str]) -> None:
             assert all(crowd.never_missed(name, key) for key in keys), name
 
 
+@pytest.mark.ray
 def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     cluster: Cluster,
 ) -> None:

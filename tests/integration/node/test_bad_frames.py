@@ -13,7 +13,7 @@ import pytest
 from presence_actors.core.limits import BAD_FRAMES_MAX
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.party import LOBBY, PACKAGES, Party
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.usefixtures("node")]
 
@@ -81,7 +81,7 @@ def test_a_misbehaving_client_affects_no_other_client(package: str) -> None:
 
     async def scenario() -> None:
         async with (
-            SmallCluster(token_key=TOKEN_KEY) as cluster,
+            QuickZone(token_key=TOKEN_KEY) as cluster,
             Party(cluster, f"bad-{package}") as party,
             aiohttp.ClientSession() as http,
         ):

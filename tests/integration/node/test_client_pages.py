@@ -1,4 +1,4 @@
-"""Runs the first example of each JavaScript client's page against the demo, all in one room."""
+"""Runs the first example of each JavaScript client's page against `presence serve`, in one room."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from tests.integration.demo.newcomer import Newcomer
 from tests.integration.node.conftest import JS_FOLDER
 from tests.integration.node.stock_client import FOLDER, STEP_SECONDS
 from tests.integration.polling import until
+from tests.integration.serving import serving
 from tests.project_files import ROOT, text_of
 
-pytestmark = [pytest.mark.node, pytest.mark.ray]
+pytestmark = [pytest.mark.node]
 
 _BLOCK = re.compile(r"```js\n(.*?)```", re.DOTALL)
 _PACKAGES = {
@@ -37,12 +38,11 @@ def test_the_documented_clients_see_each_other(node: None, tmp_path: Path) -> No
         link.symlink_to(folder)
     (tmp_path / "websocket.mjs").write_text(_WEBSOCKET)
     blocks = [_BLOCK.findall(text_of(ROOT / page))[0] for page in _PAGES]
-    with Newcomer(tmp_path) as newcomer:
-        demo = newcomer.begin_with_people()
+    with Newcomer(tmp_path) as newcomer, serving() as served:
 
         def starts(number: int, block: str) -> AbstractContextManager[Path]:
             program = tmp_path / f"{number}.mjs"
-            program.write_text(re.sub(r"ws://(127\.0\.0\.1|localhost):4000", newcomer.url, block))
+            program.write_text(re.sub(r"ws://(127\.0\.0\.1|localhost):4000", served.url, block))
             command = ("node", "--import", "./websocket.mjs", program.name)
             return newcomer.runs_on(*command, folder=tmp_path)
 
@@ -54,7 +54,6 @@ def test_the_documented_clients_see_each_other(node: None, tmp_path: Path) -> No
                     for name in ("dave", "carol", "erin"):
                         prints(output, pattern.replace("dave", name))
             prints(outputs[1], r"^- dave$")
-        newcomer.ends(demo)
 
 
 def prints(output: Path, pattern: str) -> None:

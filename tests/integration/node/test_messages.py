@@ -13,9 +13,14 @@ from presence_actors.client.events import Message, Typing
 from tests.integration.node.conftest import JS_FOLDER, TOKEN_KEY
 from tests.integration.node.party import LOBBY, Party
 from tests.integration.node.stock_client import STEP_SECONDS
-from tests.integration.small_cluster import QUICK, SmallCluster
+from tests.integration.quick_zone import QUICK, QuickZone
 
-pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.usefixtures("node", "js_package")]
+pytestmark = [
+    pytest.mark.node,
+    pytest.mark.sockets,
+    pytest.mark.usefixtures("node", "js_package"),
+    pytest.mark.long,
+]
 
 
 @contextlib.asynccontextmanager
@@ -40,7 +45,7 @@ def test_three_kinds_of_clients_hear_each_other_and_forget_a_killed_typist() -> 
 
     async def scenario() -> None:
         async with (
-            SmallCluster(token_key=TOKEN_KEY, knobs=knobs) as cluster,
+            QuickZone(token_key=TOKEN_KEY, knobs=knobs) as cluster,
             Party(cluster, "messages") as party,
         ):
             near, far = party.urls

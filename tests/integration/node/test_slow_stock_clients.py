@@ -13,7 +13,7 @@ from presence_actors.config import Knobs
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.node.party import LOBBY, PACKAGES
 from tests.integration.node.stock_client import STEP_SECONDS, StockClient
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
@@ -26,9 +26,7 @@ STOCK = (*PACKAGES, "realtime-2-99", "realtime-2-119")
 class Scene:
     """A gateway, an author of many changes, and a stock client that watches them."""
 
-    def __init__(
-        self, cluster: SmallCluster, stock: StockClient, say: Callable[[int], None]
-    ) -> None:
+    def __init__(self, cluster: QuickZone, stock: StockClient, say: Callable[[int], None]) -> None:
         self.cluster = cluster
         self.stock = stock
         self._say = say
@@ -61,7 +59,7 @@ class Scene:
 @asynccontextmanager
 async def scene(package: str) -> AsyncIterator[Scene]:
     """Set up a scene with both clients in the lobby."""
-    async with SmallCluster(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
+    async with QuickZone(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
         (url,) = cluster.urls
         mount = "realtime/v1" if package.startswith("realtime") else "socket"
         author = connect([url], "dev:author", knobs=Knobs())

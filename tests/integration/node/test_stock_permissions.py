@@ -11,7 +11,7 @@ from presence_actors.core.commands import Hide, Revoke
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.signing.tokens import mint, mint_permit
 from tests.integration.node.stock_client import StockClient
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = pytest.mark.node
 
@@ -26,7 +26,7 @@ def login(user: str) -> str:
 
 def test_stock_clients_in_one_private_room_each_see_what_they_may(node: None) -> None:
     async def story() -> None:
-        async with SmallCluster(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
             (url,), (driver,) = cluster.urls, cluster.drivers
             async with (
                 connect(url, mint("alice", key=KEY)) as alice,

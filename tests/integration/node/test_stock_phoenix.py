@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.party import LOBBY, PACKAGES, Party
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 from tests.stories.stage import REAL_KNOBS
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.usefixtures("node")]
@@ -22,7 +22,7 @@ def run(name: str, scenario: Callable[[Party], Coroutine[Any, Any, None]]) -> No
 
     async def play() -> None:
         async with (
-            SmallCluster(token_key=TOKEN_KEY, knobs=REAL_KNOBS) as cluster,
+            QuickZone(token_key=TOKEN_KEY, knobs=REAL_KNOBS) as cluster,
             Party(cluster, name) as party,
         ):
             await scenario(party)

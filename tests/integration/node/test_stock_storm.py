@@ -10,7 +10,7 @@ import pytest
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.node.party import LOBBY
 from tests.integration.node.stock_client import StockClient
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
@@ -23,7 +23,7 @@ def test_stock_clients_that_come_all_at_once_are_let_in_one_after_the_other(node
     """No connection attempt fails, although each client would retry within a second."""
 
     async def scenario() -> None:
-        async with SmallCluster(gateways=1, limits=LIMITS) as cluster, AsyncExitStack() as stack:
+        async with QuickZone(gateways=1, limits=LIMITS) as cluster, AsyncExitStack() as stack:
             (url,) = cluster.urls
             clients = [
                 await stack.enter_async_context(

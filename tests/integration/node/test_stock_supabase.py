@@ -9,7 +9,7 @@ import pytest
 from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.party import SUPABASE, Party
 from tests.integration.node.stock_client import StockClient
-from tests.integration.small_cluster import SmallCluster
+from tests.integration.quick_zone import QuickZone
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.usefixtures("node")]
 
@@ -21,7 +21,7 @@ def test_a_broadcast_is_delivered_in_a_channel_of_any_name(package: str) -> None
     """Older clients garble names that are not ASCII in their binary frames."""
 
     async def scenario() -> None:
-        async with SmallCluster(token_key=TOKEN_KEY) as cluster, Party(cluster, "names") as party:
+        async with QuickZone(token_key=TOKEN_KEY) as cluster, Party(cluster, "names") as party:
             ann, ben = [
                 await party.stock(package, user, f"{url}/realtime/v1")
                 for user, url in zip(("ann", "ben"), party.urls, strict=True)
@@ -45,7 +45,7 @@ def test_a_user_who_signs_out_leaves_and_the_next_gets_no_meta(package: str) -> 
 
     async def scenario() -> None:
         async with (
-            SmallCluster(token_key=TOKEN_KEY) as cluster,
+            QuickZone(token_key=TOKEN_KEY) as cluster,
             Party(cluster, "accounts") as party,
             StockClient(package, f"{party.urls[0]}/realtime/v1", token=key) as tab,
         ):

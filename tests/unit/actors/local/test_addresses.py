@@ -7,8 +7,10 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from presence_actors.actors.local import addresses
 from presence_actors.actors.local.addresses import external_address
 
+WILDCARD = "0.0.0.0"  # noqa: S104  # never bound
 ROUTES = """\
 Iface	Destination	Gateway 	Flags	RefCnt	Use	Metric	Mask		MTU	Window	IRTT
 wlan0	00000000	0100000A	0003	0	0	600	00000000	0	0	0
@@ -44,3 +46,22 @@ def test_the_external_address_is_that_of_the_default_route(
     (tmp_path / "ipv6_route").write_text(ROUTES_6)
     assert external_address("0.0.0.0", tmp_path) == "10.0.0.4"  # noqa: S104
     assert external_address("::", tmp_path) == "fd00::4"
+
+
+@pytest.mark.parametrize(
+    ("host", "in_ray", "outer", "expected"),
+    [
+        ("127.0.0.1", "10.0.0.1", "10.0.0.4", "127.0.0.1"),
+        (WILDCARD, "10.0.0.1", "10.0.0.4", "10.0.0.1"),
+        (WILDCARD, "127.0.0.1", "10.0.0.4", "10.0.0.4"),
+        (WILDCARD, "127.0.0.1", None, "127.0.0.1"),
+        ("::", "10.0.0.1", "fd00::4", "fd00::4"),
+        ("::", "10.0.0.1", None, "::1"),
+    ],
+)
+def test_clients_receive_an_address_that_other_machines_can_reach(
+    monkeypatch: pytest.MonkeyPatch, host: str, in_ray: str, outer: str | None, expected: str
+) -> None:
+    """A local Ray has a loopback address, which would point remote clients at themselves."""
+    monkeypatch.setattr(addresses, "external_address", lambda _host: outer)
+    assert addresses.public_host(host, in_ray) == expected

@@ -1,0 +1,273 @@
+"""The real service inside your own process, without Ray, for tests and scripts.
+
+::
+
+    with Server() as server, server.connect("bob"):
+        assert server.backend.absent(["bob", "carol"]) == ["carol"]
+
+Each `Server` is a world of its own. An app with several web workers therefore runs one
+`presence serve` beside them, and no `Server` in each.
+"""
+
+import asyncio
+import contextlib
+import os
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Self
+
+import msgspec
+import uvloop
+
+from presence_actors.actors.one_process import OneProcessZone
+from presence_actors.actors.settings import Secret, Settings
+from presence_actors.backend import Backend
+from presence_actors.client import Status, blocking
+from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.errors import PresenceError, UsageError
+from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.signing.webhooks import webhook_keys
+
+__all__ = ["Server"]
+
+#: The default of a key, for which each server draws its own.
+_RANDOM: Final[Any] = msgspec.UNSET
+_POLL_SECONDS: Final = 0.02
+
+
+class Server:
+    """Runs the service for the length of a `with` or an `async with`, or from `start` to `stop`.
+
+    It has a thread and an event loop of its own, so a caller that blocks cannot stall it.
+
+    Args:
+        nodes: The number of nodes. Each has a URL, and `cut` needs two.
+        port: The first of their consecutive ports; 0 for any free ones.
+        data: A folder that keeps intents and last-seen times. By default no file is written.
+        token_key: The secret that signs tokens, by default a random one. With None, the server
+            accepts `dev:NAME`.
+        webhook_key: The secret that signs the requests to `webhook`, by default a random one.
+        allowed_origins: Web origins that may connect, in addition to the server's own.
+        options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`.
+    """
+
+    def __init__(
+        self,
+        *,
+        nodes: int = 1,
+        port: int = 0,
+        data: str | os.PathLike[str] | None = None,
+        token_key: str | bytes | None = _RANDOM,
+        webhook_key: str | bytes = _RANDOM,
+        allowed_origins: Sequence[str] = (),
+        **options: Any,  # noqa: ANN401  # by field
+    ) -> None:
+        if nodes < 1:
+            raise UsageError(f"nodes = {nodes}: must be at least 1")
+        folder = None if data in (None, NO_DATA) else str(Path(data).expanduser().absolute())
+        options = {"metrics_port": 0, **options, "faults": True}
+        self._config = ClusterConfig(nodes=nodes, port=port, data=folder or NO_DATA, **options)
+        #: The secrets, for the backend of the app under test.
+        self.token_key = None if token_key is None else _key(token_key)
+        self.webhook_key = _key(webhook_key)
+        signing = webhook_keys(self.webhook_key) if self._config.webhook else []
+        origins = [allowed_origins] if isinstance(allowed_origins, str) else allowed_origins
+        settings = Settings(
+            config=self._config,
+            link_secret=Secret(secrets.token_bytes(32)),
+            token_key=None if self.token_key is None else Secret(self.token_key),
+            webhook_keys=tuple(map(Secret, signing)),
+            allowed_origins=tuple(origins),
+            data_folder=folder,
+        )
+        #: The failures in the thread, and whether `check` has raised one.
+        self._errors: list[BaseException] = []
+        self._is_reported = False
+        self._zone = OneProcessZone(settings, on_broken=self._errors.append)
+        self._thread = threading.Thread(target=self._run, name="presence-server", daemon=True)
+        self._started: Future[asyncio.AbstractEventLoop] = Future()
+        self._stopping: Future[None] = Future()
+        self._urls: list[str] = []
+        self._metrics_urls: list[str] = []
+        self._backend: Backend | None = None
+        self._clients = contextlib.ExitStack()
+
+    def start(self) -> Self:
+        """Start the server, and wait until it is ready.
+
+        Raises:
+            PresenceError: An argument is invalid, or a port or the data folder is taken.
+        """
+        if self._thread.ident is not None or self._stopping.done():
+            raise UsageError("a server runs only once", remedy="create a new Server")
+        self._thread.start()
+        try:
+            self._started.result()
+            bypass_proxy(self._urls)
+            backend = Backend(self._urls, key=self.token_key, webhook_key=self.webhook_key)
+            self._backend = self._clients.enter_context(backend)
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def stop(self) -> None:
+        """Close the clients of `connect`, save the records, and free all ports. Idempotent.
+
+        Raises:
+            RuntimeError: As in `check`, unless that has been raised before.
+            PresenceError: The disk has not taken the latest records.
+        """
+        if self._stopping.done():
+            return
+        try:
+            self._clients.close()
+        finally:
+            self._backend = None
+            self._stopping.set_result(None)
+            if self._thread.is_alive():
+                self._thread.join()
+        if not self._is_reported:
+            self.check()
+        if self._zone.lost is not None:
+            raise PresenceError(f"the server has stopped, and has lost {self._zone.lost}")
+
+    def check(self) -> None:
+        """Raise `RuntimeError` if a bug has broken a part of the server."""
+        if self._errors:
+            self._is_reported, first = True, self._errors[0]
+            raise RuntimeError(f"a bug has broken the presence server: {first!r}") from first
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    async def __aenter__(self) -> Self:
+        starting = asyncio.get_running_loop().run_in_executor(None, self.start)
+        try:
+            return await asyncio.shield(starting)
+        except asyncio.CancelledError:
+            await asyncio.wait([starting])  # A thread cannot be cancelled.
+            await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.stop)
+
+    @property
+    def urls(self) -> list[str]:
+        """The WebSocket URL of each node."""
+        self._require_running()
+        return list(self._urls)
+
+    @property
+    def url(self) -> str:
+        """The WebSocket URL of node 0."""
+        return self.urls[0]
+
+    @property
+    def http_url(self) -> str:
+        """The URL of node 0's HTTP API and web page."""
+        return "http" + self.url.removeprefix("ws")
+
+    @property
+    def metrics_urls(self) -> list[str]:
+        """The URL of each node's metrics."""
+        self._require_running()
+        return list(self._metrics_urls)
+
+    @property
+    def backend(self) -> Backend:
+        """The backend kit with this server's keys. It asks node 0 as long as that answers."""
+        return self._require_running()
+
+    def token(self, user: str, **claims: Any) -> str:  # noqa: ANN401  # by claim
+        """Return a token for a user. Takes the arguments of `Backend.token`."""
+        return self.backend.token(user, **claims)
+
+    def connect(self, user: str, *, node: int = 0, **options: Any) -> blocking.PresenceClient:  # noqa: ANN401
+        """Return a user's blocking client of one node, for a `with` block. It may see everything.
+
+        Takes the options of `presence_actors.client.blocking.connect`, such as `device`.
+        """
+        url = self.urls[self._zone.require_node(node)]
+        everything = ["*"] if self._config.closed else None
+        token = partial(self.backend.token, user, join=everything, users=everything)
+        token()  # Reports a bad name here, and not as a failure to connect.
+        client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})
+        self._clients.callback(client.close)
+        return client
+
+    def wait_for(self, user: str, status: str, *, timeout_s: float = 10.0) -> Status:
+        """Wait until `backend` reads this status of a user, and return all that it reads.
+
+        Raises:
+            TimeoutError: Names the status that the user has instead.
+        """
+        deadline = time.monotonic() + timeout_s
+        while (found := self.backend.statuses([user])[user]).status != status:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"{user} is {found.status}, not {status}, after {timeout_s:g} s")
+            time.sleep(_POLL_SECONDS)
+        return found
+
+    def cut(self, node: int | None = None) -> None:
+        """Cut a node, by default the last, off from the others until `heal`.
+
+        All clients stay connected. After `Knobs.unreachable_after_ms`, each side shows the users
+        of the other as `unreachable`.
+
+        Raises:
+            UsageError: There is only one node, or no such node.
+        """
+        self._call(partial(self._zone.cut, node))
+
+    def heal(self) -> None:
+        """End all cuts."""
+        self._call(self._zone.heal)
+
+    def kill_gateway(self, node: int) -> None:
+        """Drop a node's connections and close its port for good, as a crash would."""
+        self._call(partial(self._zone.kill_gateway, node))
+
+    def _require_running(self) -> Backend:
+        self.check()
+        if self._backend is None:
+            raise UsageError("the server is not running", remedy="use it in a `with` block")
+        return self._backend
+
+    def _call(self, function: Callable[[], Awaitable[None] | None]) -> None:
+        async def call() -> None:
+            if (rest := function()) is not None:
+                await rest
+
+        self._require_running()
+        asyncio.run_coroutine_threadsafe(call(), self._started.result()).result()
+
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                runner.run(self._serve())
+        except BaseException as error:  # noqa: BLE001  # raised again in the caller's thread
+            if self._started.done():
+                self._errors.append(error)
+            else:
+                self._started.set_exception(error)
+
+    async def _serve(self) -> None:
+        async with self._zone as zone:
+            self._urls, self._metrics_urls = zone.urls, zone.metrics_urls
+            self._started.set_result(asyncio.get_running_loop())
+            await asyncio.wrap_future(self._stopping)
+
+
+def _key(given: str | bytes) -> bytes:
+    key = secrets.token_hex(32) if given is _RANDOM else given
+    return (key.encode() if isinstance(key, str) else key).strip()

@@ -1,0 +1,154 @@
+"""`presence serve`, with the other commands beside it."""
+
+import contextlib
+import json
+import signal
+import socket
+import time
+
+import pytest
+
+from presence_actors import Knobs
+from presence_actors.backend import Backend
+from presence_actors.client import blocking
+from presence_actors.embedded import Server
+from tests.command_line import run_here
+from tests.integration.cli.conftest import operator  # noqa: F401  # a fixture
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
+from tests.integration.serving import serving
+
+# ruff: noqa: F811  # the fixture
+
+pytestmark = [pytest.mark.sockets, pytest.mark.slow]
+
+
+def test_commands_work_against_it_or_name_presence_up(operator, tmp_path):
+    states = {"PRESENCE_STATE_DIR": str(operator.state_dir)}
+    (key := tmp_path / "key").touch(0o600)
+    key.write_text(32 * "k")
+
+    def prints(*words):
+        done = run_here(*words, **states)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    flags = ("--port", first_of_free_ports(1), "--jwt-key-file", key)
+    with serving(*flags, **states) as served:
+        with blocking.connect(served.url, prints("token", "alice").strip()) as alice:
+            alice.join("lobby")
+            assert "alice" in prints("who", "lobby")
+            assert "online" in prints("explain", "alice")
+        assert json.loads(prints("status", "--json")).keys() == {"worker-0", "gateway-0"}
+        assert "serves metrics" in prints("doctor")
+        assert "worker-0" in prints("webhooks")
+        assert "ActorStarted" in prints("logs")
+        assert prints("pseudonym", "alice")
+        for words in ("scale --nodes 3", "restart --rolling", "drain g0", "fault heal", "cut a b"):
+            assert "presence up" in operator.is_refused_at_once(*words.split())
+        assert "presence up" in operator.is_refused_at_once("backup", str(tmp_path / "backup"))
+        assert "presence down" in operator.is_refused_at_once("up")
+        assert "already running" in operator.is_refused("serve")
+        assert prints("down") == "cluster a is down\n"
+        assert served.process.wait(20) == 0
+    assert "no cluster a" in operator.is_refused_at_once("status")
+
+
+def test_what_is_taken_or_needs_a_cluster_is_refused_in_one_line(operator, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken, Server(data=tmp_path / "data"):
+        port, free = taken.getsockname()[1], first_of_free_ports(1)
+        for flag, cause in (
+            (f"--port={port}", "choose another with --port"),
+            (f"--data={tmp_path}/data", "another server is using it"),
+            ("--address=auto", "presence up"),
+            ("--join=127.0.0.1:1", "presence up"),
+        ):
+            assert cause in operator.is_refused("serve", f"--port={free}", flag)
+    assert "no cluster a" in operator.is_refused_at_once("status")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_throwaway_server_answers_its_input_and_leaves_no_file(tmp_path, number):
+    with serving("--nodes=2", folder=tmp_path, PRESENCE_STATE_DIR=str(tmp_path)) as served:
+        assert [served.order(line) for line in ("cut", "Heal\r", "kill 1")] == 3 * ["ok"]
+        assert served.order("cut 2").startswith("error: there is no node 2")
+        assert served.order("snip").startswith("error: 'snip' is no order")
+        served.process.send_signal(number)
+        assert served.process.wait(20) == 0
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("next_states", ["first", "those of a new container"])
+def test_after_a_kill_nobody_is_certainly_offline_and_no_invisible_user_shows(
+    tmp_path, next_states
+):
+    flags = ("--port", first_of_free_ports(1), "--data", tmp_path / "data")
+    first = {"PRESENCE_STATE_DIR": str(tmp_path / "first")}
+    with contextlib.ExitStack() as stack:
+        served = stack.enter_context(serving(*flags, **first))
+        backend = stack.enter_context(Backend(served.url))
+        knobs = Knobs(reconnect_jitter_ms=1_000, reconnect_ms_max=2_000)
+        clients = {
+            user: stack.enter_context(blocking.connect(served.url, f"dev:{user}", knobs=knobs))
+            for user in ("quick", "slow", "hidden")
+        }
+        backend.set_intent("hidden", "invisible")
+        time.sleep(1)  # A crash may lose the intents of its last 100 ms.
+        served.process.kill()
+        served.process.wait()
+        clients["slow"].abandon()
+        assert "its process is gone" in run_here("status", **first).stderr
+        stack.enter_context(serving(*flags, PRESENCE_STATE_DIR=str(tmp_path / next_states)))
+        assert not backend.statuses(["slow"])["slow"].certain
+        # This device has never heard of the intent.
+        stack.enter_context(blocking.connect(served.url, "dev:hidden")).join("lobby")
+
+        def is_back():
+            found = backend.statuses(clients)
+            assert not any(one.certain and one.status == "offline" for one in found.values())
+            assert found["hidden"].status == found["slow"].status
+            assert not backend.room("lobby").entries
+            return found["quick"].status == "online"
+
+        until(is_back, within_s=10, what="the client returns")
+
+
+def test_down_cleans_up_after_a_crash_and_remembers_it(tmp_path):
+    flags = ("--port", first_of_free_ports(1), "--data=none")
+    states = {"PRESENCE_STATE_DIR": str(tmp_path)}
+    with serving(*flags, **states) as served:
+        served.process.kill()
+    assert run_here("down", **states).returncode == 0
+    assert "no cluster a" in run_here("status", **states).stderr
+    with serving(*flags, **states) as served, Backend(served.url) as backend:
+        assert not backend.statuses(["bob"])["bob"].certain
+
+
+@pytest.mark.ray
+def test_a_folder_moves_to_a_cluster_and_back(operator, tmp_path):
+    port, states = first_of_free_ports(2), {"PRESENCE_STATE_DIR": str(operator.state_dir)}
+    flags, url = (f"--port={port}", f"--data={tmp_path}/data"), f"ws://127.0.0.1:{port}"
+    texts = {}
+
+    def finds_all_and_adds(text):
+        with Backend(url) as backend:
+            for user in texts:
+                backend.publish(user, "phone")
+            until(
+                lambda: {user: one.text for user, one in backend.statuses(texts).items()} == texts,
+                within_s=5,
+                what="all intents show",
+            )
+            for user in (f"{text}-{index}" for index in range(20)):
+                backend.set_intent(user, "dnd", text=texts.setdefault(user, text))
+
+    with serving(*flags, **states):
+        finds_all_and_adds("served")
+    assert operator.run("up", *flags, "--replicas=1").returncode == 0
+    try:
+        finds_all_and_adds("clustered")
+        assert "another process is using" in operator.is_refused("serve", *flags, "--port=0")
+    finally:
+        assert operator.run("down").returncode == 0
+    with serving(*flags, **states):
+        finds_all_and_adds("again")

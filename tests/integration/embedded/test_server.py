@@ -1,0 +1,147 @@
+"""`Server`, as the tests of an app use it."""
+
+import asyncio
+import gc
+import socket
+import threading
+import urllib.request
+
+import psutil
+import pytest
+
+from presence_actors import Knobs, PresenceError, UsageError, connect
+from presence_actors.client import blocking
+from presence_actors.embedded import Server
+from tests.integration.polling import until
+from tests.integration.receiver import WebhookReceiver
+
+pytestmark = pytest.mark.sockets
+
+
+def get(url):
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as answer:
+        return answer.read().decode()
+
+
+def status_of(server, user):
+    return server.backend.statuses([user])[user]
+
+
+@pytest.fixture
+def leaves_nothing():
+    with Server():  # The first loop of a process opens descriptors that libuv keeps.
+        pass
+    gc.collect()
+    threads, descriptors = set(threading.enumerate()), psutil.Process().num_fds()
+    yield
+    until(lambda: set(threading.enumerate()) <= threads, within_s=1, what="the threads end")
+    assert psutil.Process().num_fds() <= descriptors
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_new_server_is_certain_at_once_and_leaves_nothing(nodes, leaves_nothing):
+    with Server(nodes=nodes) as server:
+        absent = status_of(server, "carol")
+        assert (absent.status, absent.certain) == ("offline", True)
+        server.connect("bob", node=nodes - 1).open()
+        assert server.wait_for("bob", "online").certain
+        assert len(set(server.urls)) == nodes
+        assert "<title>" in get(server.http_url)
+        assert "presence_connections" in get(server.metrics_urls[0])
+
+
+def test_two_servers_share_neither_users_nor_keys():
+    with Server() as one, Server(closed=True) as other, other.connect("bob") as bob:
+        bob.join("lobby")
+        assert (one.backend.absent(["bob"]), other.backend.absent(["bob"])) == (["bob"], [])
+        for token in (other.token("bob"), "dev:bob"):
+            with pytest.raises(UsageError):
+                blocking.connect(one.url, token).open()
+
+
+def test_webhooks_are_signed_with_the_servers_key(leaves_nothing):
+    async def story():
+        key, knobs = b"twenty-four bytes or more", Knobs(webhook_debounce_ms=50)
+        async with (
+            WebhookReceiver(key) as app,
+            Server(webhook=app.url, webhook_key=key, knobs=knobs) as server,
+        ):
+            async with connect(server.url, server.token("bob")):
+                await app.until([("bob", "online")])
+            await app.until([("bob", "online"), ("bob", "offline")])
+
+    asyncio.run(story())
+
+
+def test_both_sides_of_a_cut_see_unreachable_and_never_offline():
+    with (
+        Server(nodes=3, replicas=3) as server,
+        server.connect("alice") as alice,
+        server.connect("bob", node=1) as bob,
+    ):
+        watches = {"bob": alice.watch(["bob"]), "alice": bob.watch(["alice"])}
+        for user, watch in watches.items():
+            until(lambda: watch.statuses[user].status == "online", within_s=5, what=user)  # noqa: B023
+        server.cut(1)
+        for before, after in (("online", "unreachable"), ("unreachable", "online")):
+            for watch in watches.values():
+                while (status := watch.stream.get(timeout_s=20).status) != after:
+                    assert status == before
+            server.heal()
+
+
+def test_the_next_server_has_the_records_and_awaits_only_clients_that_were_connected(tmp_path):
+    with Server(data=tmp_path) as server:
+        server.backend.set_intent("bob", "dnd", text="busy")
+    with Server(data=tmp_path, nodes=2) as server:
+        assert status_of(server, "bob").status == "offline"
+        bob = blocking.connect(server.url, server.token("bob")).open()
+        assert server.wait_for("bob", "dnd").text == "busy"
+    bob.abandon()
+    for _ in range(2):  # The second follows a server that Bob had no time to return to.
+        with Server(data=tmp_path) as server:
+            assert not status_of(server, "bob").certain
+
+
+def test_a_taken_port_or_folder_is_refused_and_harms_nobody(tmp_path, leaves_nothing):
+    with socket.create_server(("127.0.0.1", 0)) as taken, Server(data=tmp_path) as first:
+        port = taken.getsockname()[1]
+        for options, cause in (
+            ({"port": port, "data": tmp_path / "other"}, f"^port = {port}.*in use"),
+            ({"metrics_port": port}, f"^metrics_port = {port}.*in use"),
+            ({"data": tmp_path}, "another server is using it"),
+            ({"data": __file__}, "Not a directory"),
+            ({"join": ["127.0.0.1:1"]}, "presence up"),
+            ({"token_key": "short"}, "32"),
+            ({"knobs": Knobs(client_lease_ms=1)}, "client_lease_ms"),
+        ):
+            with pytest.raises(PresenceError, match=cause):
+                Server(**options).start()
+        first.backend.set_intent("bob", "dnd")
+    assert not list((tmp_path / "other").iterdir())
+    with Server(data=tmp_path) as second, second.connect("bob"):
+        second.wait_for("bob", "dnd")
+
+
+def test_a_mistake_names_its_cause():
+    with Server() as server:
+        with pytest.raises(UsageError, match="2 nodes"):
+            server.cut()
+        with pytest.raises(UsageError, match="no node 1"):
+            server.connect("bob", node=1)
+        with pytest.raises(TimeoutError, match="bob is offline, not online"):
+            server.wait_for("bob", "online", timeout_s=0.05)
+    server.stop()
+    with pytest.raises(UsageError, match="not running"):
+        server.heal()
+    with pytest.raises(UsageError, match="only once"):
+        server.start()
+
+
+def test_a_cancelled_start_leaves_nothing(leaves_nothing):
+    async def story():
+        async with asyncio.timeout(0), Server():
+            pytest.fail("it has not been cancelled")
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(story())

@@ -1,0 +1,45 @@
+"""Runs `presence serve` as a user does."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from typing import NamedTuple
+
+
+class Served(NamedTuple):
+    """The process, and what `--json` has printed."""
+
+    process: subprocess.Popen
+    url: str
+    http_url: str
+    urls: list[str]
+    metrics_urls: list[str]
+
+    @property
+    def gateway_urls(self):
+        return self.urls
+
+    def order(self, line):
+        """Send a line to `--stdin`, and return the answer."""
+        print(line, file=self.process.stdin, flush=True)
+        return self.process.stdout.readline().strip()
+
+
+@contextlib.contextmanager
+def serving(*flags, folder=None, **environment):
+    """Yield a server that is ready; a throwaway one unless the flags give a port."""
+    command = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
+    # Leaving the block closes the server's standard input, and waits for its exit.
+    with subprocess.Popen(
+        [*command, "--port=0", *map(str, flags)],
+        cwd=folder,
+        env={**os.environ, **environment},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
+        line = process.stdout.readline()
+        assert line, "the server has not started"
+        yield Served(process, **json.loads(line))
