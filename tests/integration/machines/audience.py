@@ -162,10 +162,14 @@ class Audience:
     async def _churn(self, machine: Machine) -> None:
         user = self.name("churner", machine)
         while not self._rests:
+            # A client takes back a join that fails. The user then signs off at once, because the
+            # record would otherwise have it in a room that it has left.
             with contextlib.suppress(*_LOST):
                 await self._sign_in(user, machine)
-            await asyncio.sleep(self._random.uniform(6, 9))
-            if not self._rests and (client := self.clients.pop(user, None)):
+                await asyncio.sleep(self._random.uniform(6, 9))
+                if self._rests:
+                    return
+            if client := self.clients.pop(user, None):
                 for stay in self._devices[user].stays:
                     if stay.end == NEVER:
                         stay.end, stay.has_left = self.now, True
