@@ -20,25 +20,26 @@ from presence_actors.config import Knobs
 from tests.integration.cli.conftest import Operator
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
+from tests.long_runs import repeats
 from tests.project_files import ROOT
 
 GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
 USERS = [f"user{number}" for number in range(100)]
 #: A crash may lose the intents that were acknowledged within this time.
 UNSAVED_S = 0.1
-#: Clients must be back within the time that `Service` allows them.
+#: After a restart, a cluster waits for its clients twice as long as it was down, and at most this.
+RETURN_S_MAX = Knobs().returns_ms(Knobs().reconnect_ms_max) / 1_000
+#: Shortens that wait, for a test without clients.
+NO_CLIENTS = ("--knob", "reconnect_max=1s")
+APART = ("--workers", "3", "--gateways", "1", "--shards", "5")
 EAGER = Knobs(reconnect_jitter_ms=200, reconnect_ms_max=400)
 
 
 class Service:
-    """Starts a cluster at the same ports again and again, and talks to it as an app server.
+    """Starts a cluster at the same ports again and again, and talks to it as an app server."""
 
-    After a start, clients have 3 s more than `reconnect_max` to return.
-    """
-
-    def __init__(self, operator: Operator, *, reconnect_max: str = "1s") -> None:
+    def __init__(self, operator: Operator) -> None:
         self.operator = operator
-        self.reconnect_max = reconnect_max
         self.port = first_of_free_ports(3)
         self.urls = [f"ws://127.0.0.1:{self.port + index}" for index in range(2)]
 
@@ -48,13 +49,9 @@ class Service:
         return result.stdout
 
     async def up(self, *options: str) -> str:
-        knobs = (
-            "--knob",
-            "reconnect_jitter=500ms",
-            "--knob",
-            f"reconnect_max={self.reconnect_max}",
+        return await self.run(
+            "up", "--port", str(self.port), "--knob", "reconnect_jitter=500ms", *options
         )
-        return await self.run("up", "--port", str(self.port), *knobs, *options)
 
     def http(self, gateway: int = 0) -> aiohttp.ClientSession:
         headers = {"Authorization": "Bearer dev-server:app"}
@@ -68,7 +65,7 @@ class Service:
 
     async def shown(self, users: list[str]) -> list[dict]:
         """Return the users' statuses, once the clients have had time to return."""
-        async with self.http() as http, asyncio.timeout(30):
+        async with self.http() as http, asyncio.timeout(RETURN_S_MAX + 5):
             while True:
                 answer = await http.get("/v1/users", params={"ids": ",".join(users)})
                 frames = (await answer.json())["users"]
@@ -128,15 +125,25 @@ class Service:
 
 
 @pytest.mark.ray
-def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_factory) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("first", "second", "workers"),
+    [
+        pytest.param(APART, (), 2, id="fewer"),
+        pytest.param((), APART, 3, id="more", marks=pytest.mark.long),
+    ],
+)
+def test_down_and_up_with_other_sizes_are_a_pause(
+    operator: Operator, tmp_path_factory, first, second, workers: int
+) -> None:
     """Also covers a backup, a file that is deleted while its worker runs, and forgetting."""
-    # On a busy machine, one process may start seconds after another.
-    service = Service(operator, reconnect_max="9s")
+    service = Service(operator)
     backup = str(tmp_path_factory.mktemp("backups") / "monday")
     data = operator.state_dir / "a" / "data"
+    files = [f"a.w{index}.sqlite" for index in range(workers)]
 
     async def scenario() -> None:
-        await service.up()
+        await service.up(*first)
         await service.choose(USERS, "dnd", "monday")
         await service.choose(["eve"], "invisible")
         async with contextlib.AsyncExitStack() as stack:
@@ -151,18 +158,17 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
                 await client.join("lobby")
             assert "intents: 101, last-seen times: 1," in await service.run("backup", backup)
             before = await service.shown(["zoe", "eve"])
-            for shape in (["--workers", "3", "--gateways", "1", "--shards", "5"], []):
-                await service.run("down")
-                assert "clients from before the restart" in await service.up(*shape)
-                assert await service.texts() == {"monday"}
-                assert await service.shown(["zoe", "eve"]) == before
+            await service.run("down")
+            assert "clients from before the restart" in await service.up(*second)
+            assert await service.texts() == {"monday"}
+            assert await service.shown(["zoe", "eve"]) == before
             await alice.abandon()
             seen = [one async for one in events if isinstance(one, Join | Leave)]
             assert [(type(one), one.entry.key) for one in seen] == [
                 (Join, "alice"),
                 (Join, "bob"),
             ]
-        assert sorted(path.name for path in data.glob("*.sqlite")) == ["a.w0.sqlite", "a.w1.sqlite"]
+        assert sorted(path.name for path in data.glob("*.sqlite")) == files
 
         shutil.rmtree(data)
         await service.choose(USERS[:10], "away", "tuesday")
@@ -171,7 +177,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
         assert await service.texts() == {"monday", "tuesday"}
         assert " 0 kept, " in await service.run("restore", backup, "--replace")
         assert await service.texts() == {"monday"}
-        until(lambda: len([*data.glob("*.sqlite")]) == 2 or None, within_s=10, what="new files")
+        until(lambda: len([*data.glob("*.sqlite")]) == workers, within_s=10, what="new files")
         assert "was deleted or replaced" in await service.run("status")
 
         await service.forget("user77")
@@ -188,19 +194,18 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
 
 
 @pytest.mark.ray
-@pytest.mark.parametrize(
-    "kills", [1, pytest.param(100, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)])]
-)
-def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator, kills: int) -> None:
+@pytest.mark.long
+@pytest.mark.timeout(repeats(600))
+def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator: Operator) -> None:
     """Also covers `down` on a full disk, which needs no cluster of its own."""
     service, moments = Service(operator), random.Random(0)
 
     async def scenario() -> None:
         number, lost = 0, []
-        await service.up()
-        for kill in range(kills):
+        await service.up(*NO_CLIENTS)
+        for kill in range(repeats(5)):
             safe, number = await service.kill_under_load(moments.uniform(0.5, 2.5), number)
-            await service.up()
+            await service.up(*NO_CLIENTS)
             frames = await service.shown([*safe])
             lost += [(kill, one) for one in frames if int(one.get("text", -1)) < safe[one["user"]]]
         assert lost == []

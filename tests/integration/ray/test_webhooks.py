@@ -34,6 +34,7 @@ def config_for(url: str) -> ClusterConfig:
     )
 
 
+@pytest.mark.long
 def test_webhooks_continue_after_a_worker_dies(tmp_path: Path) -> None:
     """The first request is refused and retried. Then worker 0 dies and worker 1 takes over."""
 
