@@ -1,0 +1,171 @@
+"""The real code of earlier releases is upgraded to this one, and is linked with it."""
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from presence_actors import Leave, Update
+from presence_actors.backend import Backend
+from presence_actors.client.blocking import PresenceClient, connect
+from presence_actors.signing.tokens import mint
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
+from tests.integration.ray.crowd import Crowd
+from tests.project_files import ROOT
+
+pytestmark = [pytest.mark.ray, pytest.mark.long]
+
+RELEASES = ("92914a75", "4975b3ee")
+KEY = b"thirty-two bytes that guard none"
+ACTORS = ["NodeActor", "NodeActor", "SupervisorActor"]
+INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range(16)}
+COMMAND_S = 240
+
+
+class Installation:
+    """A project's wheel in an environment of its own, with the dependencies of the tests."""
+
+    def __init__(self, project: Path, folder: Path) -> None:
+        venv.create(folder, symlinks=True)
+        self._python, self._importers = folder / "bin/python", folder / "importers"
+        packages = next(folder.glob("lib/*/site-packages"))
+        (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+        build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder]
+        subprocess.run(build, cwd=project, check=True)
+        shutil.unpack_archive(next(folder.glob("*.whl")), packages, "zip")
+        # The only change to the code: each process that imports it leaves its id.
+        self._importers.mkdir()
+        with (packages / "presence_actors/__init__.py").open("a") as file:
+            file.write(f"import os; open('{self._importers}/%d' % os.getpid(), 'w').close()\n")
+
+    def actors(self) -> list[str]:
+        """Return the classes of the live actors that have imported this code."""
+        titles = []
+        for path in self._importers.iterdir():
+            with contextlib.suppress(psutil.NoSuchProcess):
+                titles += psutil.Process(int(path.name)).cmdline()[:1]
+        return sorted(re.findall(r"ray::(\w+Actor)", " ".join(titles)))
+
+    def run(self, home: Path, command: str) -> None:
+        """Run `presence` outside any checkout. It must succeed."""
+        subprocess.run(
+            [self._python, "-m", "presence_actors.cli", *command.split()],
+            cwd=home,
+            env={**os.environ, "PRESENCE_STATE_DIR": str(home / "states"), "PYTHONPATH": ""},
+            timeout=COMMAND_S,
+            check=True,
+        )
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory) -> Installation:
+    return Installation(ROOT, tmp_path_factory.mktemp("new"))
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def old(request, tmp_path_factory) -> Installation:
+    folder = tmp_path_factory.mktemp("old")
+    archive = ["git", "archive", "--prefix=source/", "-o", folder / "source.tar", request.param]
+    done = subprocess.run(archive, cwd=ROOT, check=False)
+    assert done.returncode == 0, "this test needs a clone with the whole history"
+    unpack = ["tar", "xf", "source.tar"]
+    subprocess.run(unpack, cwd=folder, check=True)
+    return Installation(folder / "source", folder / "venv")
+
+
+@pytest.fixture
+def home(tmp_path: Path, new: Installation) -> Iterator[Path]:
+    """Yield the operator's folder, and stop the zones that were started from it."""
+    (tmp_path / "key").touch(mode=0o600)
+    (tmp_path / "key").write_bytes(KEY)
+    yield tmp_path
+    with contextlib.ExitStack() as stops:
+        for zone in tmp_path.glob("states/[ab]"):
+            stops.callback(new.run, tmp_path, f"down --zone {zone.name}")
+
+
+def up(release: Installation, home: Path, options: str = "", *, nodes: int = 2) -> list[str]:
+    """Start a zone, and return the URLs of its gateways."""
+    port = first_of_free_ports(nodes)
+    common = f"--nodes {nodes} --port {port} --shards 4 --metrics-port 0 --jwt-key-file key"
+    release.run(home, f"up {common} {options}")
+    return [f"ws://127.0.0.1:{port + index}" for index in range(nodes)]
+
+
+def client(urls: list[str], user: str) -> PresenceClient:
+    return connect(urls, mint(user, key=KEY))
+
+
+def store_intents(urls: list[str]) -> None:
+    """Set intents of users without a session, so that no client can send them again."""
+    with Backend(urls, key=KEY) as backend:
+        for user, status in INTENTS.items():
+            backend.set_intent(user, status, text=f"text of {user}")
+
+
+def assert_intents_apply(urls: list[str]) -> None:
+    """An invisible user must look like an absent one: `offline`, or `unknown` after a stop."""
+
+    def apply() -> bool:
+        shown = {user: (one.status, one.text) for user, one in watch.statuses.items()}
+        absent = shown.pop("nobody", None)
+        return shown == {
+            user: absent if status == "invisible" else (status, f"text of {user}")
+            for user, status in INTENTS.items()
+        }
+
+    with contextlib.ExitStack() as clients:
+        for user in INTENTS:
+            clients.enter_context(client(urls, user))
+        watch = clients.enter_context(client(urls, "watcher")).watch([*INTENTS, "nobody"])
+        until(apply, within_s=5, what="the intents apply")
+
+
+def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home) -> None:
+    urls = up(old, home)
+    store_intents(urls)
+    with Crowd(urls, KEY).running() as crowd:
+        assert (old.actors(), new.actors()) == (ACTORS, [])
+        assert crowd.check() == 0
+        new.run(home, "restart --rolling --over 1s --unset unreachable_ms_max")
+        assert (old.actors(), new.actors()) == ([], ACTORS)
+        assert 1 <= crowd.check() <= 2
+        assert_intents_apply(urls)
+        assert crowd.check() == 0
+
+    # Now they can only come from the files.
+    new.run(home, "down")
+    assert_intents_apply(up(new, home))
+
+
+def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, home) -> None:
+    port = first_of_free_ports(1)
+    first = up(old, home, f"--link-port {port}", nodes=1)
+    store_intents(first)
+    second = up(new, home, f"--zone b --join 127.0.0.1:{port}", nodes=1)
+    assert old.actors() == new.actors() == ["NodeActor", "SupervisorActor"]
+    with client(first, "alice") as alice, client(second, "bob") as bob:
+        rooms = [one.join("hall", {"n": 0}) for one in (alice, bob)]
+
+        def numbers() -> list[int]:
+            return [entry.meta["n"] for room in rooms for entry in room.entries.values()]
+
+        until(lambda: numbers() == [0] * 4, within_s=5, what="both see both")
+        events = [one.events() for one in (alice, bob)]
+        assert_intents_apply(second)
+        for room in rooms:
+            room.update(n=1)
+        until(lambda: numbers() == [1] * 4, within_s=5, what="changes cross in both directions")
+        for stream in events:
+            while not isinstance(event := stream.get(timeout_s=5), Update):
+                assert not isinstance(event, Leave)
