@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-__all__ = ["fresh_seeds", "long_cases", "parts_of", "repeats", "seeds"]
+__all__ = ["fresh_seeds", "long_cases", "parts_of", "repeats", "seeds", "variants"]
 
 #: Above every fixed seed. It is also the first fresh seed where there is no commit.
 _FRESH_MIN: Final = 1_000_000
@@ -49,9 +49,14 @@ def long_cases(*values: object) -> list[object]:
     return [pytest.param(value, marks=pytest.mark.long) for value in values]
 
 
+def variants(first: object, *others: object) -> list[object]:
+    """Return values for `parametrize`: the first in the test's own tier, the others long."""
+    return [first, *long_cases(*others)]
+
+
 def seeds(first: int, *further: int, fresh: int = 0) -> list[object]:
-    """Return seeds for `parametrize`: the first in the test's own tier, the others long."""
-    return [first, *long_cases(*further, *fresh_seeds(fresh))]
+    """Return the `variants` of these seeds, and `fresh` fresh ones for the long run."""
+    return variants(first, *further, *fresh_seeds(fresh))
 
 
 def parts_of(examples: int) -> list[int]:

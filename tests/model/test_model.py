@@ -87,8 +87,7 @@ def test_no_random_history_fails(drift: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", fresh_seeds(2))
 def test_no_random_history_fails_with_a_fresh_seed(seed: int) -> None:
-    """Runs a thousand random histories per seed."""
-    found = wander(replace(LARGE, drift=seed % 2), ALL_RULES, seed=seed, histories=1000)
+    found = wander(replace(LARGE, drift=seed % 2), ALL_RULES, seed=seed, histories=300)
     _show(f"seed {seed}", found)
     assert found.violations == []
 

@@ -24,6 +24,7 @@ from presence_actors.core.ids import NodeName, RequestId
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub, Unset
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.test_invisible import (
     ROOMS,
@@ -112,11 +113,11 @@ def timeless(frame: object, world: World, moment: int) -> object:
     return msgspec.structs.replace(frame, last_seen=0 <= after_ms < SOON_MS)
 
 
-BLOCKED = {**SITUATIONS, "she goes on": Situation(["a/g0"], after=keeps_busy)}
+BLOCKED = {"she goes on": Situation(["a/g0"], after=keeps_busy), **SITUATIONS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", BLOCKED)
+@pytest.mark.parametrize("name", variants(*BLOCKED))
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     blocked, gone = (run_situation(BLOCKED[name], hides=hides) for hides in (True, False))

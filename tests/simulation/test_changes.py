@@ -18,7 +18,7 @@ from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.verdict import Outcome
-from tests.long_runs import seeds
+from tests.long_runs import seeds, variants
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, arrive, in_room, leaves, statuses, watch
 
@@ -186,7 +186,7 @@ def test_one_node_becomes_three_with_two_replicas_and_one_again() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "size", [{"nodes": 2}, {"nodes": 2, "replicas": 1}, {"workers": 2, "gateways": 2}]
+    "size", variants({"nodes": 2}, {"nodes": 2, "replicas": 1}, {"workers": 2, "gateways": 2})
 )
 def test_a_rolling_restart_goes_unnoticed_in_every_zone(size: dict[str, int]) -> None:
     office = Office(zones=("a", "b"), **size)

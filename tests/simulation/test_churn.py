@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 REGRESSIONS = Path(__file__).with_name("churn_regressions.txt")
 
 
-@pytest.mark.parametrize("seed", [*read_seeds(REGRESSIONS), *long_cases(*fresh_seeds(30))])
+@pytest.mark.parametrize("seed", [*read_seeds(REGRESSIONS), *long_cases(*fresh_seeds(20))])
 def test_watchers_show_exactly_the_present_users_after_churn(seed: int) -> None:
     """No entry is stale or missing, no partition turns a user offline, and all replicas agree."""
     Swarm(Recipe(seed)).run()

@@ -9,6 +9,7 @@ from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Intent, Set
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import long_cases
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,
@@ -63,7 +64,7 @@ def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("parts_of", [2, 5_000])
-@pytest.mark.parametrize("times", [0.9, 1.1, 10.0])
+@pytest.mark.parametrize("times", [0.9, 1.1, *long_cases(10.0)])
 def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
     times: float, parts_of: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
 from presence_actors.lab.sim.cluster import world as world_module
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import variants
 from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import watch
 from tests.simulation.test_forgetting import started
@@ -89,7 +90,7 @@ def visit(world: World, number: int, user_of) -> None:
     world.after(1_100, partial(client.ask, Bye()) if number % 4 else client.vanish)
 
 
-@pytest.mark.parametrize("users", ["returning", "ephemeral", "expiring"])
+@pytest.mark.parametrize("users", variants("returning", "ephemeral", "expiring"))
 def test_memory_is_level_after_two_horizons(users: str, monkeypatch) -> None:
     # These grow up to a fixed size, which so short a run must be able to reach.
     monkeypatch.setitem(TransitionRing.__init__.__kwdefaults__, "bytes_max", 1)

@@ -27,6 +27,7 @@ def _keys_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(entries, "BIRTH_SHIFT", 0)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_columnar_gossip")
 @pytest.mark.parametrize("seed", seeds(0, fresh=2))
 def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:

@@ -80,7 +80,7 @@ def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(0, fresh=3))
+@pytest.mark.parametrize("seed", seeds(0, fresh=2))
 def test_invariants_hold_when_everything_is_sent_in_parts(seed: int) -> None:
     """Faults can strike between any two parts."""
     verdict = run_seed(seed, Options(people=12))

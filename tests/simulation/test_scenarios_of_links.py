@@ -13,6 +13,7 @@ from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault
+from tests.long_runs import long_cases
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -240,7 +241,7 @@ def test_a_large_room_gets_only_the_net_change_after_a_heal() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("times", [0.9, 1.1, 10])
+@pytest.mark.parametrize("times", [0.9, 1.1, *long_cases(10)])
 def test_replicas_converge_after_a_partition_of_any_number_of_horizons(times: float) -> None:
     """Users that stayed are present, users that left are gone, and lapsed rows are sent again.
 

@@ -328,6 +328,7 @@ def test_twins_write_at_different_gateways() -> None:
     )
 
 
+@pytest.mark.long
 def test_a_visit_too_short_to_be_announced_need_not_move_last_seen() -> None:
     """The last device of user4 sends `bye` 9 ms after it arrives."""
     verdict = run_seed(932, Options(scenario="moves", pulse=False))

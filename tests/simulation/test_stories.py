@@ -12,14 +12,21 @@ from tests.stories.zone_stories import ZONE_STORIES
 pytestmark = [
     pytest.mark.simulation,
     pytest.mark.parametrize(
-        ("form", "seed"), [("nodes", 1), pytest.param("apart", 2, marks=pytest.mark.slow)]
+        ("form", "seed"), [("nodes", 1), pytest.param("apart", 2, marks=pytest.mark.long)]
     ),
 ]
 
 _IN_ONE_ZONE = {**STORIES, **NODE_STORIES}
+_WITH_A_CROWD = ("a_gateway_is_killed", "a_node_is_killed")
 
 
-@pytest.mark.parametrize("name", _IN_ONE_ZONE)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.slow if name in _WITH_A_CROWD else ())
+        for name in _IN_ONE_ZONE
+    ],
+)
 def test_the_story_holds(name: str, form: str, seed: int) -> None:
     """Each single-zone scenario passes under the virtual clock, with any seed."""
     scenario = _IN_ONE_ZONE[name](WorldStage(seed=seed, nodes=form == "nodes"))

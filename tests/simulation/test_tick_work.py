@@ -58,6 +58,7 @@ class Meter:
         self.longest = []
 
 
+@pytest.mark.slow
 def test_no_event_visits_all_topics(monkeypatch):
     for name, module in list(sys.modules.items()):
         for limit in LIMITS.keys() & vars(module) if name.startswith("presence_actors.") else ():

@@ -19,6 +19,7 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import variants
 from tests.simulation import test_notifications
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import (
@@ -322,7 +323,7 @@ def test_activity_during_the_handshake_clears_away(world: World) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "wish",
-    [Unset(topic=ROOM), Set(status="online"), Intent(text="on my way")],
+    variants(Unset(topic=ROOM), Set(status="online"), Intent(text="on my way")),
     ids=["leave", "status", "intent"],
 )
 def test_a_request_queued_long_ago_does_not_count_as_recent_activity(

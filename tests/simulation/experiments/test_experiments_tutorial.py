@@ -8,6 +8,7 @@ import pytest
 from presence_actors.lab.experiments.report import pages
 from presence_actors.lab.experiments.report.files import encode_report
 from tests.command_line import run_here
+from tests.long_runs import variants
 from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -31,7 +32,8 @@ def table_in(text, border):
 
 
 @pytest.mark.parametrize(
-    "step", ["Cut two sites apart", "Ask your own question", "Your own strategy", "Your own trace"]
+    "step",
+    variants("Cut two sites apart", "Ask your own question", "Your own strategy", "Your own trace"),
 )
 def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

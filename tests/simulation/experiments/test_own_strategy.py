@@ -119,6 +119,7 @@ def test_a_strategy_that_fails_in_one_topology_keeps_its_other_verdicts():
     assert (done.returncode, cells) == (1, {"halves": "L", "bridge": "failed"})
 
 
+@pytest.mark.long
 def test_the_line_of_a_report_repeats_a_strategy_and_a_trace_in_other_processes():
     shutil.copy(ROOT / "examples/experiments/sessions.csv", "My sessions.csv")
     with Path("phi.py").open("a") as file:

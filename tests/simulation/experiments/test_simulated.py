@@ -65,7 +65,14 @@ def _shown(history: History, *, site: int, user: int) -> list[tuple[int, Status]
 
 @pytest.mark.parametrize(
     ("topology", "one_zone"),
-    [*((name, False) for name in TOPOLOGIES), ("halves", True), ("bridge", True)],
+    [
+        *(
+            pytest.param(name, False, marks=() if name == "halves" else pytest.mark.long)
+            for name in TOPOLOGIES
+        ),
+        pytest.param("halves", True, marks=pytest.mark.long),
+        ("bridge", True),
+    ],
 )
 def test_ours_is_valid_with_the_greatest_skew(topology: str, one_zone: bool) -> None:
     """A valid run also has a fault that took effect."""
