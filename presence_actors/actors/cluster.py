@@ -381,6 +381,11 @@ class Cluster:
         """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
         return self._inspect_seats(seats_of(self.config))
 
+    def other_zones(self) -> list[str]:
+        """Return the other zones that this one knows, except those that it has retired."""
+        directory = self.directory()
+        return sorted({str(report.zone) for report in directory.zones} - {*directory.retired})
+
     def restart_wait(self) -> str | None:
         """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
         gateways = seats_of(self.config, "gateway")

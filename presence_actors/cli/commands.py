@@ -24,7 +24,7 @@ from presence_actors.lab.sim import command as sim
 
 #: The commands under each heading of `presence --help`, in order.
 _SECTIONS: Final = {
-    "Get started": ("serve", "demo", "up", "status", "down"),
+    "Get started": ("demo", "serve", "up", "status", "down"),
     "Act as a user": ("watch", "who", "join", "set"),
     "Diagnose": ("doctor", "explain", "logs", "webhooks", "pseudonym"),
     "Change a cluster": ("config", "scale", "restart", "drain", "drain-zone", "retire-zone"),

@@ -48,6 +48,7 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = [
+    "Acted",
     "Answer",
     "CloseClient",
     "CloseConnection",
@@ -255,3 +256,6 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
 ReplicaEffect = Send | Report | Notify
 WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
 GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult | LimitReached
+
+#: An earlier name, which is released.
+Acted = CommandResult

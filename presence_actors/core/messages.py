@@ -54,6 +54,7 @@ __all__ = [
     "GossipPromise",
     "Handover",
     "HandoverAck",
+    "HolderReport",
     "Layout",
     "Operations",
     "PeerMessage",
@@ -505,3 +506,6 @@ PeerMessage = (
     | Broadcasts
     | ZoneReport
 )
+
+#: An earlier name, which is released.
+HolderReport = GatewayReport

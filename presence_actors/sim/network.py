@@ -1,5 +1,25 @@
-"""The released path of `Faults`."""
+"""The released path of `Faults` and the simulated network."""
 
-from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.network import (
+    Clog,
+    Cut,
+    Disturbed,
+    Faults,
+    Frame,
+    Impairment,
+    Network,
+    Pair,
+    Throttle,
+)
 
-__all__ = ["Faults"]
+__all__ = [
+    "Clog",
+    "Cut",
+    "Disturbed",
+    "Faults",
+    "Frame",
+    "Impairment",
+    "Network",
+    "Pair",
+    "Throttle",
+]

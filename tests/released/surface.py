@@ -43,6 +43,7 @@ RELEASED = {
     "presence_actors.core.replica": "ReplicaMachine",
     "presence_actors.core.values": "EntryStatus EntryValue encode_value pack_status",
     "presence_actors.core.vocabulary": None,
+    "presence_actors.embedded": None,
     "presence_actors.sim.client": "",
     "presence_actors.sim.network": "Faults",
     "presence_actors.sim.strategy": None,

@@ -1,16 +1,14 @@
 """What `presence` does without a command."""
 
 import re
-import tomllib
 
+from presence_actors import __version__
 from tests.command_line import run_here
-from tests.project_files import ROOT, text_of
 
 
 def test_the_version_is_that_of_the_package():
-    version = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]["version"]
     ran = run_here("--version")
-    assert (ran.returncode, ran.stdout) == (0, f"presence-actors {version}\n")
+    assert (ran.returncode, ran.stdout) == (0, f"presence-actors {__version__}\n")
 
 
 def test_shell_completion_lists_matching_commands(monkeypatch):
