@@ -8,10 +8,12 @@ BIN := $(VENV)/bin
 # Newer than the lock file if and only if all its packages are installed.
 STAMP := $(VENV)/.installed
 ARGS ?=
-# The environment with the lowest versions that pyproject.toml allows.
-LOWEST ?= build/lowest
-# The regression seeds for `make sim`.
-REGRESSIONS ?= tests/simulation/regressions.txt
+# The folder for the further environments of the long run.
+ENVIRONMENTS ?= build
+LOWEST := $(ENVIRONMENTS)/lowest
+NEWEST := $(ENVIRONMENTS)/newest
+# The newest Python that Ray supports.
+NEWEST_PYTHON := 3.14
 
 # Print only errors.
 PIP_OPTIONS := -qq --disable-pip-version-check
@@ -20,12 +22,11 @@ PYTEST := $(BIN)/python -m pytest
 PARALLEL := -n auto --maxprocesses=4
 # For tests that start a Ray; see tests/integration/conftest.py.
 GROUPED := --dist loadgroup --no-loadscope-reorder
-# HERE selects the tests that need no Node, browser or soak run. QUICK is the part for `make test`,
-# and SLOW is the rest of what CI runs. No test is in both.
-HERE := not node and not browser and not soak
-QUICK := $(HERE) and not slow and not extra
-SLOW := (slow or node or browser) and not extra and not soak
-LOWEST_TESTS ?= $(HERE) and not extra
+# The tiers; see tests/README.md. Each test is in exactly one of QUICK, SLOW and `long`.
+QUICK := not (slow or node or browser or long)
+SLOW := (slow or node or browser) and not long
+# What test-virtual, test-sockets and test-ray select. The long run passes TIER=long.
+TIER := $(SLOW)
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.
@@ -34,8 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-online bench-changes bench-pulse bench-zones bench-sim dist lock clean
+.PHONY: $(shell awk -F : '/^[a-z-]+:/ { print $$1 }' Makefile)
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -70,17 +70,24 @@ demo: $(STAMP)  ## run a live demo of two zones with simulated users (ARGS="--fo
 # One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
 # process, so that its fixtures are built once.
 test: $(STAMP)  ## run the quick tests (about two minutes); use before a commit
-	@echo "Running the unit tests, the short scenarios, and some stories on one real cluster. make test-all adds:" \
-	  "long scenarios, more seeds, each command and each fault on real Ray, stock clients, the browser, and mutants."
 	$(PYTEST) -n 3 --dist loadfile --no-loadscope-reorder -m "$(QUICK)" $(ARGS)
 
-slow-virtual: $(STAMP)  ## run the properties and scenarios that CI adds to make test
-	$(PYTEST) $(PARALLEL) --dist worksteal -m "$(SLOW)" --ignore tests/integration $(ARGS)
+test-virtual: $(STAMP)  ## run the gate's other scenarios and properties, under a virtual clock
+	$(PYTEST) $(PARALLEL) --dist worksteal -m "$(TIER)" --ignore tests/integration $(ARGS)
 
-slow-real: $(STAMP) node-packages  ## run the tests with real processes that CI adds to make test
-	$(PYTEST) -n 3 $(GROUPED) -m "$(SLOW)" tests/integration $(ARGS)
+# These mostly wait.
+test-sockets: $(STAMP) node-packages  ## run the gate's other tests with real sockets, Node.js and Chromium
+	$(PYTEST) -n 4 --dist worksteal -m "$(TIER) and not ray" tests/integration $(ARGS)
 
-test-all: unit property simulation integration sim mutants test-node test-browser  ## run all tests except the soak tests, with the seeds and variants that CI omits
+test-ray: $(STAMP) node-packages  ## run the gate's other tests on real Ray
+	$(PYTEST) -n 2 $(GROUPED) -m "$(TIER) and ray" tests/integration $(ARGS)
+
+test-all:  ## the long run: all that the gate, .ci/run, leaves out (ARGS="mutants sim" picks stages)
+	.ci/long $(ARGS)
+
+soak:  ## the gate and the long run with 20 times the seeds, examples and kills; many hours
+	SOAK=20 .ci/run
+	SOAK=20 .ci/long $(ARGS)
 
 check: format lint types imports  ## check formatting, lint, types and import rules
 
@@ -105,26 +112,22 @@ property: $(STAMP)  ## run property-based tests
 simulation: $(STAMP)  ## run scenarios under a virtual clock, and the model of tombstone collection
 	$(PYTEST) $(PARALLEL) tests/simulation tests/model $(ARGS)
 
-integration: $(STAMP)  ## run tests with real processes, sockets and Ray
-	$(PYTEST) -n 3 $(GROUPED) -m "$(HERE)" tests/integration $(ARGS)
+node-packages: tests/node/node_modules js/node_modules
 
 # Without npm the tests are skipped with a message.
-node-packages:
+%/node_modules: %/package-lock.json
 	@if command -v npm >/dev/null; then \
-	  for folder in tests/node js; do \
-	    (cd $$folder && npm ci --loglevel=error --no-audit --no-fund) || exit 1; \
-	  done; \
+	  cd $* && npm ci --loglevel=error --no-audit --no-fund && touch node_modules; \
 	else \
-	  echo "npm was not found, so the stock clients cannot be installed: install Node.js 20" \
-	    "or newer." >&2; \
+	  echo "npm was not found, so $@ cannot be installed: install Node.js 20 or newer." >&2; \
 	fi
 
-test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoenix clients against a real cluster
-	$(PYTEST) -m node tests/integration/node $(ARGS)
+test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoenix clients
+	$(PYTEST) -m "node and not long" tests/integration $(ARGS)
 
 # Without Chromium the tests are skipped with a message.
-test-browser: $(STAMP)  ## test the web page in headless Chromium during a real partition of two zones
-	$(PYTEST) -m browser tests/integration/browser $(ARGS)
+test-browser: $(STAMP)  ## test the web page in headless Chromium
+	$(PYTEST) -m "browser and not long" tests/integration $(ARGS)
 
 $(LOWEST)/.installed: requirements-lowest.lock
 	$(call create,$(LOWEST))
@@ -132,22 +135,36 @@ $(LOWEST)/.installed: requirements-lowest.lock
 	$(LOWEST)/bin/python -m pip install $(PIP_OPTIONS) --no-deps --no-build-isolation -e .
 	touch $@
 
-test-lowest: $(STAMP) $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
-	$(LOWEST)/bin/python -m pytest -n 3 -m "$(LOWEST_TESTS) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
-	  $(addprefix tests/integration/,client edge links) $(ARGS)
+test-lowest: $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
+	$(LOWEST)/bin/python -m pytest -n 3 -m "$(QUICK) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
+	  $(addprefix tests/integration/,client edge embedded links) $(ARGS)
 
-# Not run in CI, which must be reproducible.
-test-newest:  ## run the Ray tests with the newest release of Ray
-	@$(MAKE) --no-print-directory venv VENV=build/newest
-	build/newest/bin/python -m pip install $(PIP_OPTIONS) --upgrade ray
-	build/newest/bin/python -m pytest -n 3 $(GROUPED) -m "ray and $(HERE)" tests/integration $(ARGS)
+# A link to an installed Python of that version, or else one from conda-forge or uv.
+$(NEWEST)-python/bin/python:
+	@if python=$$(python$(NEWEST_PYTHON) -c 'import sys; print(sys.executable)' 2>/dev/null); then \
+	  $$python -m venv --without-pip $(NEWEST)-python; \
+	elif conda=$$(command -v micromamba || command -v conda); then \
+	  $$conda create -qy -p $(abspath $(NEWEST))-python -c conda-forge python=$(NEWEST_PYTHON) python-gil; \
+	elif command -v uv >/dev/null; then \
+	  uv venv -q --python $(NEWEST_PYTHON) $(NEWEST)-python; \
+	else \
+	  echo "Install Python $(NEWEST_PYTHON), or one of micromamba, conda and uv to fetch it." >&2; exit 1; \
+	fi
+
+test-newest: $(NEWEST)-python/bin/python  ## run the quick tests with the newest Python that Ray supports, and the newest Ray
+	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON=$<
+	$(NEWEST)/bin/python -m pip install $(PIP_OPTIONS) --upgrade ray
+	@$(MAKE) --no-print-directory test VENV=$(NEWEST)
 
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
 
 sim: $(STAMP)  ## simulate clusters with random faults, then the regression seeds (ARGS="--seeds 200")
 	$(BIN)/presence sim --jobs 2 $(ARGS)
-	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from $(REGRESSIONS)
+	@$(MAKE) --no-print-directory regressions
+
+regressions: $(STAMP)
+	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from tests/simulation/regressions.txt
 
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
 	$(BIN)/python -m tests.mutants
@@ -155,19 +172,14 @@ mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails 
 compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long runs
 	$(BIN)/python -m tests.compiled
 
-soak: compiled  ## run for hours: 20 times the examples, long scenarios, 4,000 seeds, 400 kills on Ray
-	HYPOTHESIS_PROFILE=soak $(PYTEST) $(PARALLEL) --timeout=3600 tests/property $(ARGS)
-	$(PYTEST) $(PARALLEL) -m soak --timeout=3600 tests/simulation tests/model $(ARGS)
-	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl
-	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --scenario changes --seeds 200
-	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --scenario promise --seeds 1000
-	$(PYTEST) -m soak tests/integration $(ARGS)
-
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
 	$(BIN)/presence bench --alternate $(ARGS)
 
 bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, and measure its extremes (ARGS="--quick --json FILE")
 	$(BIN)/python -m benchmarks.bench_gateway $(ARGS)
+
+bench-start: $(STAMP)  ## compare the time and memory that presence serve and presence up need to start (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_start $(ARGS)
 
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)

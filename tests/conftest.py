@@ -1,4 +1,4 @@
-"""Setup shared by all tests: I/O guards for the pure folders, tiers, and Hypothesis profiles.
+"""Setup shared by all tests: I/O guards for the pure folders, timings, and Hypothesis profiles.
 
 A test in ``unit/``, ``property/`` or ``simulation/`` that starts Ray, opens a socket or sleeps
 would be slow and flaky. The guards fail such a test at once, and name the folder where it belongs.
@@ -18,6 +18,9 @@ from typing import Any, NoReturn
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
+
+from tests.cpu_times import CpuTimes
+from tests.long_runs import repeats
 
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that. Some tests
 # send SIGINT to their children, so restore the handler.
@@ -54,10 +57,12 @@ settings.register_profile(
     phases=[Phase.explicit, Phase.generate],
     report_multiple_bugs=False,
 )
+# The long run passes the commit's seed.
 settings.register_profile(
-    "soak",
+    "long",
+    derandomize=False,
     deadline=None,
-    max_examples=2_000,
+    max_examples=max(1, repeats(100)),
     print_blob=True,
     phases=[phase for phase in Phase if phase is not Phase.explain],
     suppress_health_check=[HealthCheck.too_slow],
@@ -74,8 +79,14 @@ def _profile_name() -> str:
 settings.load_profile(_profile_name())
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--cpu-times", type=int, metavar="N", help="show the N dearest files; 0: all")
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    """With a plain `--cov`, limit the measurement to the tests that count."""
+    if (files := config.getoption("cpu_times", None)) is not None:
+        config.pluginmanager.register(CpuTimes(files))
+    # With a plain `--cov`, limit the measurement to the tests that count.
     if config.getoption("cov_source", None) == [True]:
         from tests.unit_coverage import UnitCoverage  # noqa: PLC0415  # only `--cov` needs it
 

@@ -428,7 +428,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             assert replica.map.digest() == self.replicas[0].map.digest()
 
 
-# Use more examples than the default, since short runs cover little. The soak profile raises it.
+# Use more examples than the default, since short runs cover little. `make soak` raises it.
 @pytest.mark.parametrize("examples", parts_of(max(settings().max_examples, 200)))
 def test_any_run_of_the_machine_keeps_the_invariants(examples: int) -> None:
     """Replicas write, gossip and restart in any order."""

@@ -66,6 +66,7 @@ def measured(system, generator):
     return outcome
 
 
+@pytest.mark.long
 def test_socket_io_delivers_every_change_across_its_two_servers(generator):
     require("node", "npm", "redis-server")
     assert measured(SOCKET_IO, generator).versions["socket.io"].startswith("4.")
@@ -92,12 +93,14 @@ def test_the_phoenix_dialect_follows_rooms_at_our_own_gateways(generator):
 
 
 @needs_phoenix
+@pytest.mark.long
 @pytest.mark.parametrize("system", [PHOENIX, PHOENIX_TUNED], ids=lambda one: one.name)
 def test_phoenix_delivers_every_change_across_its_two_nodes(generator, system):
     assert {"Elixir", "phoenix"} <= measured(system, generator).versions.keys()
 
 
 @needs_phoenix
+@pytest.mark.long
 def test_phoenix_is_left_out_without_its_packages(tmp_path, monkeypatch):
     monkeypatch.setenv("ERL_LIBS", str(tmp_path))
     outcome = measure_system(PHOENIX, PLAN, [])

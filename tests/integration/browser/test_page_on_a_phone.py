@@ -39,7 +39,7 @@ def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_progr
             posted = await http.post(
                 f"{dying}/v1/heartbeat",
                 headers={"Authorization": "Bearer dev:zoe.featherstonehaugh"},
-                json={"session": "door", "rooms": {"lobby": {}}},
+                json={"session": "door", "lease": "75s", "rooms": {"lobby": {}}},
             )
             await posted.read()
             await page.show(width=375, height=667)

@@ -13,6 +13,7 @@ import aiohttp
 import jwt
 import pytest
 
+from presence_actors.config import Knobs
 from presence_actors.core.grants import Scope
 from presence_actors.edge.http.calls import PERMITS_MAX
 from presence_actors.edge.routes import ROUTES
@@ -78,7 +79,7 @@ class Api:
 
 @asynccontextmanager
 async def cluster_api() -> AsyncIterator[Api]:
-    async with QuickZone(token_key=KEY) as cluster, aiohttp.ClientSession() as http:
+    async with QuickZone(knobs=Knobs(), token_key=KEY) as cluster, aiohttp.ClientSession() as http:
         yield Api(cluster, http)
 
 

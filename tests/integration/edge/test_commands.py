@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 
 from presence_actors.client import connect
+from presence_actors.config import Knobs
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Hello, Set, Sub
@@ -189,7 +190,7 @@ def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     """The session lasts as long as it is renewed, at any gateway."""
 
     async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
+        async with QuickZone(knobs=Knobs()) as cluster, Shop(cluster) as shop:
             path = "/v1/users/alice/presence/calendar"
             body = {"rooms": {"lobby": {"until": "5pm"}}, "status": "dnd", "lease": "5s"}
             status, carried = await shop.ask("PUT", path, body)

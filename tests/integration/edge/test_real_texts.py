@@ -21,6 +21,7 @@ import yarl
 from presence_actors import connect
 from presence_actors.cli.act.rendering import entries_table
 from presence_actors.cli.output import console
+from presence_actors.config import Knobs
 from presence_actors.errors import PresenceError, UsageError
 from tests.integration.quick_zone import QuickZone
 from tests.integration.receiver import WebhookReceiver
@@ -78,7 +79,7 @@ async def service():
     """Start the service, and close it with all its connections on exit."""
     async with (
         WebhookReceiver(KEY) as receiver,
-        QuickZone(token_key=KEY, webhook=(receiver.url, KEY)) as cluster,
+        QuickZone(knobs=Knobs(), token_key=KEY, webhook=(receiver.url, KEY)) as cluster,
         aiohttp.ClientSession() as http,
         AsyncExitStack() as stack,
     ):

@@ -6,7 +6,6 @@ import asyncio
 import re
 import sys
 import time
-import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -176,7 +175,7 @@ def test_the_page_survives_back_and_reloads_behind_nginx(
                     if time.monotonic() - began < 1.8:
                         quick += 1
                         assert watch.stream.take() is None
-                        assert _sessions(tutorial.cluster) == 2  # Ann's and Ben's
+                        assert await _sessions(http, tutorial.cluster) == 2  # Ann's and Ben's
                     else:  # On a busy machine a reload may outlast the session.
                         await asyncio.sleep(2)
                         watch.stream.clear()
@@ -195,11 +194,10 @@ async def _log_in(page: Chromium, tutorial: Tutorial) -> None:
     await page.until("friends are shown", _shows("ben is offline", "cho is offline"))
 
 
-def _sessions(cluster: Served) -> int:
+async def _sessions(http: aiohttp.ClientSession, cluster: Served) -> float:
     """Return the number of sessions at all gateways."""
-    with urllib.request.urlopen(cluster.metrics_urls[0]) as answer:  # noqa: S310  # our own
-        counts = re.findall(r"(?m)^presence_sessions\S* (\S+)", answer.read().decode())
-    return round(sum(map(float, counts)))
+    text = "".join([await (await http.get(url)).text() for url in cluster.metrics_urls])
+    return sum(map(float, re.findall(r"(?m)^presence_sessions{\S*} (\S+)", text)))
 
 
 def _shows(*lines: str) -> str:

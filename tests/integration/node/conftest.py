@@ -20,6 +20,14 @@ TOKEN_KEY = b"thirty-two bytes that guard none"
 JS_FOLDER = Path(__file__).parents[3] / "js"
 
 _NODE_MIN = 20
+_OLDER = ("phoenix-1-6", "phoenix-1-7", "realtime-2-10", "realtime-2-99")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave older releases to the long run. In the gate, they meet in `test_all_clients.py`."""
+    if hasattr(item, "callspec") and item.callspec.params.get("package") in _OLDER:
+        item.add_marker("long")
 
 
 def _node_problem() -> str | None:

@@ -32,10 +32,11 @@ class Native:
         self.client = client
         self.received: list[Event] = []
         self._changed = asyncio.Event()
+        self._events = client.events()
         self._listening = asyncio.create_task(self._listen())
 
     async def _listen(self) -> None:
-        async for event in self.client.events():
+        async for event in self._events:
             self.received.append(event)
             self._changed.set()
 
@@ -55,6 +56,8 @@ class Native:
             raise AssertionError(
                 f"timed out waiting for: {what}; received {self.received[-8:]}"
             ) from None
+        # The state changes before `_listen` has had its turn.
+        self.received += iter(self._events.take, None)
 
     def there(self) -> dict[str, list[dict[str, object]]]:
         """Return the users in the lobby, with the metas of their devices."""

@@ -10,7 +10,7 @@ from tests.integration.node.conftest import TOKEN_KEY
 from tests.integration.node.stock_client import Balancer, StockClient
 from tests.integration.two_zones import TwoZones
 
-pytestmark = [pytest.mark.node, pytest.mark.ray]
+pytestmark = [pytest.mark.node, pytest.mark.ray, pytest.mark.long]
 
 ROOM = "room:moving"
 

@@ -18,7 +18,7 @@ from tests.integration.ray.ray_stage import RayStage
 from tests.integration.two_zones import TwoZones
 from tests.stories.telling import until_true
 
-pytestmark = [pytest.mark.node, pytest.mark.ray]
+pytestmark = [pytest.mark.node, pytest.mark.ray, pytest.mark.long]
 
 DESK = "room:desk"
 CUT_SECONDS = 30

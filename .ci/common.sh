@@ -1,0 +1,46 @@
+# What the gate and the long run share: a fresh environment, timed stages, and Debian's programs.
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+
+# The caller's environment must not affect the result.
+unset PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONDONTWRITEBYTECODE VIRTUAL_ENV HYPOTHESIS_PROFILE
+unset MAKEFLAGS MFLAGS MAKELEVEL ARGS
+for name in $(compgen -e | grep -E '^(RAY|PRESENCE)_' || true); do unset "$name"; done
+# With CI=true, a test fails instead of skipping if its program is missing.
+export CI=true RAY_USAGE_STATS_ENABLED=0 PYTEST_ADDOPTS=--cpu-times=30
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+export VENV="$scratch/venv" ENVIRONMENTS="$scratch"
+
+# stage NAME COMMAND...
+stage() {
+  local name=$1 began=$SECONDS status=0
+  shift
+  printf '\n==> %s: %s\n' "$name" "$*"
+  "$@" || status=$?
+  printf '<== %s: %d s (%d s so far)\n' "$name" $((SECONDS - began)) "$SECONDS"
+  return "$status"
+}
+
+# Installs the Debian packages of the programs that are missing. Arguments add to the list.
+programs() {
+  local line missing=()
+  for line in "cc gcc libc6-dev" "nginx nginx-light" "redis-server redis-server" "npm nodejs npm" \
+    "chromium chromium fonts-dejavu-core" "promtool prometheus" "ip iproute2" "systemd-analyze systemd" "$@"; do
+    command -v "${line%% *}" >/dev/null || read -ra missing <<<"${missing[*]} ${line#* }"
+  done
+  ((${#missing[@]})) || return 0
+  if ((EUID)) || ! command -v apt-get >/dev/null; then
+    echo "Install these packages first (their names are Debian's): ${missing[*]}" >&2
+    return 1
+  fi
+  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
+}
+
+# pip, and apt with npm, use one core each and wait for downloads, so they run side by side.
+install() {
+  local status=0
+  make venv &
+  { programs "$@" && make node-packages; } || status=$?
+  wait $! && return "$status"
+}
