@@ -38,6 +38,7 @@ from presence_actors.core.limits import SAVED_ROWS_MAX
 from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
+from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.runtime.clock import SystemClock
@@ -135,7 +136,10 @@ class HostedWorker(HostedSeat):
         """Apply a directory. The first one tells which files belong to other workers here."""
         if self._disk is not None and directory.workers and not self._has_read:
             self._has_read, here = True, self.process.describe().host
-            self._disk.read([entry.name for entry in directory.workers if entry.host == here])
+            # A late worker has no machine yet. On a local Ray it can only start here. If its file
+            # were taken, it could not save, and so the handover of that file would never end.
+            hosts = (here, "") if is_loopback(here) else (here,)
+            self._disk.read([entry.name for entry in directory.workers if entry.host in hosts])
         return super().set_directory(directory)
 
     def read_arrived_files(self) -> None:
