@@ -12,6 +12,7 @@ ARGS ?=
 ENVIRONMENTS ?= build
 LOWEST := $(ENVIRONMENTS)/lowest
 NEWEST := $(ENVIRONMENTS)/newest
+RECIPES := $(ENVIRONMENTS)/recipes
 # The newest Python that Ray supports.
 NEWEST_PYTHON := 3.14
 
@@ -155,6 +156,12 @@ test-newest: $(NEWEST)-python/bin/python  ## run the quick tests with the newest
 	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON=$<
 	$(NEWEST)/bin/python -m pip install $(PIP_OPTIONS) --upgrade ray
 	@$(MAKE) --no-print-directory test VENV=$(NEWEST)
+
+# Ray Serve changes how Ray starts, so these have an environment of their own.
+test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI and Ray Serve
+	@$(MAKE) --no-print-directory venv VENV=$(RECIPES)
+	$(RECIPES)/bin/python -m pip install $(PIP_OPTIONS) fastapi uvicorn "psycopg[binary]" "ray[serve]"
+	$(RECIPES)/bin/python -m pytest -m "long and ray" tests/integration/backend $(ARGS)
 
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)

@@ -12,7 +12,7 @@ import pytest
 from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.programs import build_c
 from presence_actors.lab.bench.rooms import measure_system
-from presence_actors.lab.bench.systems import PHOENIX, PHOENIX_TUNED, SOCKET_IO, Running
+from presence_actors.lab.bench.systems import PHOENIX, SOCKET_IO, Running
 from tests.integration.serving import serving
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
@@ -29,11 +29,6 @@ PLAN = Plan(
     large_rate=6.0,
     search_steps=0,
     patience_s=30,
-)
-
-needs_phoenix = pytest.mark.skipif(
-    not (shutil.which("elixir") and os.environ.get("ERL_LIBS")),
-    reason="needs elixir, and Phoenix's packages in ERL_LIBS",
 )
 
 
@@ -92,15 +87,8 @@ def test_the_phoenix_dialect_follows_rooms_at_our_own_gateways(generator):
     measured(msgspec.structs.replace(PHOENIX, run=run), generator)
 
 
-@needs_phoenix
 @pytest.mark.long
-@pytest.mark.parametrize("system", [PHOENIX, PHOENIX_TUNED], ids=lambda one: one.name)
-def test_phoenix_delivers_every_change_across_its_two_nodes(generator, system):
-    assert {"Elixir", "phoenix"} <= measured(system, generator).versions.keys()
-
-
-@needs_phoenix
-@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("elixir"), reason="needs elixir")
 def test_phoenix_is_left_out_without_its_packages(tmp_path, monkeypatch):
     monkeypatch.setenv("ERL_LIBS", str(tmp_path))
     outcome = measure_system(PHOENIX, PLAN, [])

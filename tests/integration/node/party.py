@@ -32,11 +32,10 @@ class Native:
         self.client = client
         self.received: list[Event] = []
         self._changed = asyncio.Event()
-        self._events = client.events()
         self._listening = asyncio.create_task(self._listen())
 
     async def _listen(self) -> None:
-        async for event in self._events:
+        async for event in self.client.events():
             self.received.append(event)
             self._changed.set()
 
@@ -56,8 +55,7 @@ class Native:
             raise AssertionError(
                 f"timed out waiting for: {what}; received {self.received[-8:]}"
             ) from None
-        # The state changes before `_listen` has had its turn.
-        self.received += iter(self._events.take, None)
+        await asyncio.sleep(0)  # The state changes before `_listen` has had its turn.
 
     def there(self) -> dict[str, list[dict[str, object]]]:
         """Return the users in the lobby, with the metas of their devices."""

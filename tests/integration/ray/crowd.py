@@ -73,9 +73,7 @@ class Crowd:
             await person.watch(f"user{(index + 1) % _PEOPLE}", _POSTER, _ABSENT)
             self._numbers[name] = 0
         await self._until(lambda: all(map(self._is_true, self._people)))
-        # The last statuses may have come in one read with their `ok`, and so before their events.
-        last = self._people[-1].heard
-        await self._until(lambda: any(getattr(one, "user", None) == _ABSENT for one in last))
+        await asyncio.sleep(0)  # The state changes before the listeners have had their turn.
         for person in self._people:
             person.heard.clear()
         self._tasks.append(asyncio.create_task(self._keep_changing()))

@@ -12,6 +12,7 @@ from presence_actors import connect
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Directory
 from presence_actors.actors.ray import actor_factory
+from presence_actors.backend import backend_of
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.ids import NodeId, NodeName, is_newer
 from presence_actors.errors import Unavailable
@@ -36,6 +37,15 @@ def newer_incarnation(cluster: Cluster, name: str, than: NodeId) -> Directory | 
     """Return the directory if it lists a newer incarnation than `than` at a seat."""
     directory = cluster.directory()
     return directory if is_newer(node_at(directory, name), than=than) else None
+
+
+def test_a_backend_finds_the_cluster_through_ray_and_lists_its_users(cluster: Cluster) -> None:
+    with backend_of(zone="a") as backend:
+        assert {*backend.urls} == {url.replace("ws:", "http:") for url in cluster.gateway_urls}
+        backend.publish("porter", "gate")
+        online = backend.online()
+        assert ("porter" in [one.user for one in online], online.complete) == (True, True)
+        backend.withdraw("porter", "gate")
 
 
 @pytest.mark.parametrize("hard", [False, *long_cases(True)], ids=["through Ray", "by signal 9"])
