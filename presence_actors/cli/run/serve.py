@@ -61,7 +61,8 @@ def serve(given: GivenOptions, *, as_json: Ready = False, stdin: Stdin = False) 
     from presence_actors.actors.local.local_ray import raise_descriptor_limit
 
     settings = _settings(given, faults=stdin)
-    raise_descriptor_limit()
+    with contextlib.suppress(ValueError):  # macOS may allow less than its hard limit says.
+        raise_descriptor_limit()
     with given.located_errors():
         print_warnings(given, settings)
         with _zone(settings) as zone:

@@ -67,6 +67,7 @@ def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(enco
     asyncio.run(asyncio.wait_for(story(), 60))
 
 
+@pytest.mark.slow
 def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
     permits: list[str] = []
 

@@ -73,6 +73,7 @@ def test_webhooks_are_signed_with_the_servers_key(leaves_nothing):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_cut_see_unreachable_and_never_offline():
     with (
         Server(nodes=3, replicas=3) as server,

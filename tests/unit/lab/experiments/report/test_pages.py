@@ -42,6 +42,7 @@ def undrawn(monkeypatch):
         monkeypatch.setattr(module, "publish", lambda *_: "")
 
 
+@pytest.mark.slow
 def test_the_json_and_a_picture_of_each_plot_are_beside_the_page(page):
     pictures = {f"{name}.png" for name in PLOTS}
 
