@@ -23,6 +23,7 @@ from typing import Any, Final, Self
 
 import msgspec
 import uvloop
+from aiohttp import web_app
 
 from presence_actors.actors.one_process import OneProcessZone
 from presence_actors.actors.settings import Secret, Settings
@@ -266,6 +267,10 @@ class Server:
             self._urls, self._metrics_urls = zone.urls, zone.metrics_urls
             self._started.set_result(asyncio.get_running_loop())
             await asyncio.wrap_future(self._stopping)
+        # aiohttp caches the last 1,024 handlers of the process, and with them their whole servers.
+        # It has no public way to release them.
+        with contextlib.suppress(AttributeError):
+            web_app._cached_build_middleware.cache_clear()  # noqa: SLF001
 
 
 def _key(given: str | bytes) -> bytes:

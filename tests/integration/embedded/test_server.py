@@ -5,6 +5,7 @@ import gc
 import socket
 import threading
 import urllib.request
+import weakref
 
 import psutil
 import pytest
@@ -48,6 +49,10 @@ def test_a_new_server_is_certain_at_once_and_leaves_nothing(nodes, leaves_nothin
         assert len(set(server.urls)) == nodes
         assert "<title>" in get(server.http_url)
         assert "presence_connections" in get(server.metrics_urls[0])
+    zone = weakref.ref(server._zone)
+    del server
+    gc.collect()
+    assert zone() is None
 
 
 def test_two_servers_share_neither_users_nor_keys():

@@ -45,7 +45,7 @@ def test_workers_that_all_restart_in_a_partition_keep_their_remote_peers(zones: 
     """The supervisor's directory lists the zone that they cannot reach."""
 
     async def knows_both() -> bool:
-        return [report.zone for report in zones.a.directory().zones] == ["b"]
+        return zones.a.other_zones() == ["b"]
 
     async def scenario() -> None:
         others = {"b": (zones.b, zones.states / "b")}
