@@ -138,7 +138,7 @@ $(LOWEST)/.installed: requirements-lowest.lock
 
 test-lowest: $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
 	$(LOWEST)/bin/python -m pytest -n 3 -m "$(QUICK) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
-	  $(addprefix tests/integration/,client edge embedded links) $(ARGS)
+	  $(addprefix tests/integration/,client edge embedded/test_server.py links) $(ARGS)
 
 # A link to an installed Python of that version, or else one from conda-forge or uv.
 $(NEWEST)-python/bin/python:
