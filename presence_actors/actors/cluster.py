@@ -290,7 +290,7 @@ class Cluster:
         folder = StateFolder(state_dir)
         state = folder.read()
         if state is not None and state.server is not None:
-            if state.is_alive():
+            if address is None and state.is_alive():
                 raise preconditions.needs_cluster(zone)
             state = None
         if state is None and address is None:
@@ -890,9 +890,8 @@ class Cluster:
         if self._state.local_ray is not None:
             local_ray.stop(self._state.local_ray)
         stored = self._folder.read()
-        other = None if stored is None else stored.local_ray
-        # Keep the state of another running cluster of this name. Otherwise it could not be stopped.
-        if other is None or other == self._state.local_ray or not local_ray.is_running(other):
+        # Keep the state of another zone of this name that runs here, so that it can be stopped.
+        if stored is None or stored.is_external or not stored.is_alive():
             self._folder.forget()
 
     def _close_actors(self) -> None:

@@ -9,6 +9,8 @@ import time
 import pytest
 
 from presence_actors import Knobs
+from presence_actors.actors.local.local_ray import settings_of
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.backend import Backend
 from presence_actors.client import blocking
 from presence_actors.embedded import Server
@@ -148,6 +150,13 @@ def test_a_folder_moves_to_a_cluster_and_back(operator, tmp_path):
     try:
         finds_all_and_adds("clustered")
         assert "another process is using" in operator.is_refused("serve", *flags, "--port=0")
+        # An operator whose laptop serves a zone of the same name can still stop the cluster.
+        laptop, folder = {"PRESENCE_STATE_DIR": str(tmp_path / "laptop")}, operator.state_dir / "a"
+        with serving("--port", first_of_free_ports(1), **laptop):
+            address = StateFolder(folder).read().address
+            done = operator.run("down", "--address", address, **laptop, **settings_of(folder))
+            assert done.returncode == 0, done.stderr
+            assert run_here("status", **laptop).returncode == 0
     finally:
         assert operator.run("down").returncode == 0
     with serving(*flags, **states):
