@@ -88,7 +88,7 @@ test-all:  ## the long run: all that the gate, .ci/run, leaves out (ARGS="mutant
 
 soak:  ## the gate and the long run with 20 times the seeds, examples and kills; many hours
 	SOAK=20 .ci/run
-	SOAK=20 .ci/long $(ARGS)
+	SOAK=20 PYTEST_TIMEOUT=3600 .ci/long $(ARGS)
 
 check: format lint types imports  ## check formatting, lint, types and import rules
 

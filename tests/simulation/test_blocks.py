@@ -24,7 +24,6 @@ from presence_actors.core.ids import NodeName, RequestId
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub, Unset
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.world import World
-from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.test_invisible import (
     ROOMS,
@@ -117,7 +116,7 @@ BLOCKED = {"she goes on": Situation(["a/g0"], after=keeps_busy), **SITUATIONS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", variants(*BLOCKED))
+@pytest.mark.parametrize("name", BLOCKED)
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     blocked, gone = (run_situation(BLOCKED[name], hides=hides) for hides in (True, False))

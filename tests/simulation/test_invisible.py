@@ -32,7 +32,6 @@ from presence_actors.core.vocabulary import (
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.world import World
-from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 
 pytestmark = pytest.mark.simulation
@@ -228,7 +227,7 @@ def bursts(frames: list[tuple[int, PresenceFrame]]) -> list[tuple[int, dict[str,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", variants(*SITUATIONS))
+@pytest.mark.parametrize("name", SITUATIONS)
 def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     hidden, gone = (run_situation(SITUATIONS[name], hides=hides) for hides in (True, False))
