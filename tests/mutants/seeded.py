@@ -296,8 +296,8 @@ MUTANTS: Final = (
     Mutant(
         "skip the grace period when a gateway dies",
         _LIVENESS,
-        "contact.awaited_from >= knobs.lost_grace_ms",
-        "contact.awaited_from >= 0",
+        "contact.since >= knobs.lost_grace_ms",
+        "contact.since >= 0",
         "tests/unit/core/replica/gateways/test_liveness.py",
     ),
     Mutant(
@@ -455,7 +455,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "treat clients as gone while they reconnect after a restart",
-        "presence_actors/core/gateway/upstream/upstreams.py",
+        "presence_actors/core/gateway/upstream/health.py",
         "return began > max(",
         "return False and began > max(",
         "tests/simulation/test_whole_restarts.py",

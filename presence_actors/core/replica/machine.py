@@ -422,7 +422,7 @@ class ReplicaMachine:
         self._attached.tidy()
         self.departure.advance(self._liveness.silent, now)
         for attachment in self._attached:
-            self._liveness.note_attached(attachment, is_synced=self._context.is_ready)
+            self._liveness.note_attached(attachment, now, is_synced=self._context.is_ready)
         self.lag_ms = self._liveness.lag_ms(now, self._store.has_entries)
         is_calm = not self._writer.deferred_ends and self._reachability.is_calm(self.lag_ms)
         if not self._stall_guard.is_active(now.instant) and not is_calm:

@@ -218,7 +218,7 @@ class Queries:
     def _with_last_contact(self, part: Part, view: TopicView) -> Part:
         """Limit `as_of` to the last contact with a replica, while the shard has none."""
         upstream = self._gateway.upstreams.of(view.topic)
-        if upstream.health.lost_at is None:
+        if upstream.health.is_current:
             return part
         contact = upstream.health.last_contact_wall
         return msgspec.structs.replace(part, as_of=min(contact, part.as_of or contact))

@@ -25,6 +25,7 @@ from presence_actors.core.gateway.topics.views import (
     TopicView,
     UserView,
 )
+from presence_actors.core.gateway.upstream.health import doubt_of
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import (
@@ -42,7 +43,7 @@ from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import OnRule, fold_user, intent_expiry
-from presence_actors.core.values import Goodbye, overdue_since
+from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
 
 __all__ = [
@@ -138,7 +139,7 @@ class TopicReporter:
             user,
             entries.values(),
             durable.values(),
-            doubt=lambda row: self._unreachable_since(upstream, row),
+            doubt=lambda row: doubt_of(row, upstream.health, self._context.node),
             is_synced=view.loaded and upstream.health.knows_absence,
             wall=now.wall,
             instead=hidden.get(user),
@@ -173,7 +174,8 @@ class TopicReporter:
             if row.key[1] in hidden:
                 return None
             is_old = row.key in held and row.order < held[row.key].order
-            return self._unreachable_since(upstream, row) or (silence.since if is_old else None)
+            held_since = silence.since if is_old else None
+            return doubt_of(row, upstream.health, self._context.node, held_since)
 
         return view.view_frame(
             since if upstream.health.has_unreachable or view.has_overdue or held else None,
@@ -188,7 +190,7 @@ class TopicReporter:
         It lacks all if the user's shard was never synced. It may lack the settled ones, which were
         settled only for that shard: an entry here may have been silent for even longer.
         """
-        if (since := self._unreachable_since(upstream, row)) is None:
+        if (since := doubt_of(row, upstream.health, self._context.node)) is None:
             return False
         topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
         theirs, reach = self._upstreams.of(topic), upstream.health.reach
@@ -201,14 +203,7 @@ class TopicReporter:
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
         """Return the last contact with the origin or holder of an entry, if it is unreachable."""
-        return self._unreachable_since(self._upstream(view), row)
-
-    def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
-        if row.status and (lost_at := overdue_since(row.value)):
-            return lost_at
-        if row.holder == self._context.node:
-            return upstream.health.outdated_since(row)
-        return upstream.health.unreachable_since(row)
+        return doubt_of(row, self._upstream(view).health, self._context.node)
 
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]

@@ -11,12 +11,10 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-import msgspec
-
 from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
-from presence_actors.config import Knobs
 from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.upstream.health import ShardHealth
 from presence_actors.core.ids import (
     ConnectionId,
     NodeId,
@@ -48,7 +46,6 @@ __all__ = ["PendingAcks", "Upstream"]
 #: How many superseding rows are kept per shard. Without such a row, a replica that lacks it may end
 #: an entry that has moved to another gateway. The entry returns once the replica receives the row.
 _SUPERSEDED_MAX: Final = 4_096
-_NOT_READY = Reach(ready=False, origins={}, holders={}, zones={})
 
 
 class Upstream:
@@ -115,8 +112,7 @@ class Upstream:
 
     def detach(self, now: Now) -> None:
         """Leave the replica, and requeue what it has not acknowledged."""
-        if self.health.lost_at is None:
-            self.health.lost_at = now.instant
+        self.health.note_detached(now.instant)
         self.worker = self.node = self.reach_received_at = None
         self.attached = False
         self.queue.requeue()
@@ -149,7 +145,7 @@ class Upstream:
         ]
 
     def take_outdated(self) -> list[Topic]:
-        """Return the topics for which `outdated_since` may have changed since the last call."""
+        """Return the topics in which `doubt_of` our own entries may have changed."""
         if self.queue.is_announced and not self.health.cut_off:
             self.health.delayed.clear()
         return self.health.delayed.take_topics()
@@ -162,7 +158,7 @@ class Upstream:
         A replica that `is_new` has not had the time to notice that.
         """
         name = name_of(other)
-        if self.health.lost_at is not None or name == self.worker or name not in self.candidates:
+        if not self.health.is_current or name == self.worker or name not in self.candidates:
             return None
         if not is_new and all(name_of(origin) != name for origin in self.health.reach.origins):
             return None
@@ -170,7 +166,7 @@ class Upstream:
 
     def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
         """Forward another replica's answer to ours, unless it is repeated or out of order."""
-        if self.health.lost_at is None and start == self._relayed.get(other, 0):
+        if self.health.is_current and start == self._relayed.get(other, 0):
             self._relayed[other] = end
             self.queue.forward(DURABLE, records)
 
@@ -427,112 +423,6 @@ class ShardQueue:
         self._has_more = announcement.more
         self._watch, self._unwatch = dict.fromkeys(unloaded), {}
         self._queued[self._shard] = None
-
-
-class ShardHealth:
-    """Whether a shard has a synced replica, and which of its rows count as unreachable."""
-
-    def __init__(self, now: Now) -> None:
-        self.reach = _NOT_READY
-        #: Set once a synced replica has sent all records that go to every gateway.
-        self.was_synced = False
-        #: Since when no synced replica is attached, and the time of the last contact with one.
-        self.lost_at: Instant | None = now.instant
-        self.last_contact_wall: WallMs = now.wall
-        #: How far the last replica's news of the other gateways reached.
-        self.news_at = now.instant
-        #: Whether the upstream has been lost for so long that its rows count as unreachable.
-        self.cut_off = False
-        self.delayed = DelayedWrites()
-        #: How far back the shard's state reaches, and whether older clients may still reconnect.
-        self.began = WallMs(0)
-        self.in_restart_grace = False
-
-    @property
-    def is_synced(self) -> bool:
-        """Whether a missing entry proves that a user is absent."""
-        return self.reach.ready and not self.in_restart_grace
-
-    @property
-    def knows_absence(self) -> bool:
-        """Whether a user without entries is `offline`, and not `unknown`."""
-        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the replica that is attached now has reported that it is synced."""
-        return self.lost_at is None
-
-    @property
-    def has_unreachable(self) -> bool:
-        """Whether any origin or holder is unreachable."""
-        return (
-            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
-        )
-
-    def unreachable_since(self, row: Row) -> WallMs | None:
-        """Return the last contact with a row's origin or holder, if either is unreachable."""
-        if self.cut_off or not (reach := self.reach).ready:
-            return self.last_contact_wall  # An unsynced replica may have old rows of any gateway.
-        return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
-
-    def outdated_since(self, row: Row) -> WallMs | None:
-        """Return the last contact, if a partition has delayed a new status of our own row."""
-        return self.last_contact_wall if self.delayed.outdates(row) else None
-
-    def note_reach(self, reach: Reach, began: WallMs) -> None:
-        """Record which nodes the replica cannot reach, and whether it is synced.
-
-        Only a synced replica ends a doubt. Another one may have restarted with no state.
-        """
-        if reach.ready:
-            self.was_synced, self.lost_at = True, None
-        else:
-            origins = self.reach.origins | reach.origins
-            holders = self.reach.holders | reach.holders
-            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
-        self.reach = reach
-        self.began = began
-
-    def is_lost_for_long(self, now: Instant, knobs: Knobs) -> bool:
-        """Return whether the shard has lacked a replica for so long that it is cut off."""
-        if self.lost_at is None:
-            return False
-        # The replica may have been about to report a silence that began earlier.
-        since = min(self.lost_at, self.news_at + knobs.peer_silence_ms)
-        return now - since >= knobs.unreachable_after_ms
-
-
-class DelayedWrites:
-    """Tracks our own entries whose stored rows are outdated, since no replica was reachable.
-
-    Keeps the newest status of each, until a replica has the announcement.
-    """
-
-    def __init__(self) -> None:
-        #: {key: the status byte of its newest write}.
-        self.statuses: dict[Key, int] = {}
-        self._topics: dict[Topic, None] = {}
-
-    def add(self, rows: Iterable[Row]) -> None:
-        """Record writes, oldest first."""
-        for row in rows:
-            self.statuses[row.key] = row.status
-            self._topics[Topic(row.key[0])] = None
-
-    def clear(self) -> None:
-        """Record that a replica has all writes."""
-        self._topics.update(dict.fromkeys(Topic(key[0]) for key in self.statuses))
-        self.statuses = {}
-
-    def outdates(self, row: Row) -> bool:
-        """Return whether a delayed write has another status than the stored row."""
-        return self.statuses.get(row.key, row.status) != row.status
-
-    def take_topics(self) -> list[Topic]:
-        """Return the topics for which `outdates` may have changed since the last call."""
-        topics, self._topics = self._topics, {}
-        return list(topics)
 
 
 class ShardProgress:

@@ -26,6 +26,7 @@ import msgspec
 from crdt import VersionVector
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.upstream.health import RestartGrace
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import (
     NodeId,
@@ -39,6 +40,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import JITTER_MS, Instant, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
+from presence_actors.core.shared.contact import Finding, PeerState
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.pulse import Pulse
@@ -73,8 +75,8 @@ class _WorkerState:
         #: The shards that have left this stream, until a new attachment opens in it.
         self.left: set[ShardId] = set()
         self.last_message_at: Instant | None = None
-        #: Whether the worker was silent at the previous check.
-        self.silent_before = False
+        #: As of the last check while the worker was in use.
+        self.contact = PeerState.HEARD
         self.ready: frozenset[ShardId] = frozenset()
         #: These fields of the worker's last `BeatAck`.
         self.layout = self.lag_ms = 0
@@ -307,7 +309,7 @@ class Upstreams:
         ]
         for upstream, changed in changes:
             reach = changed.reach
-            if upstream.health.lost_at is not None and reach is not None and reach.origins:
+            if not upstream.health.is_current and reach is not None and reach.origins:
                 self.next_beat = now.instant  # This replica may lack rules, so relay them at once.
         return changes, done
 
@@ -404,10 +406,11 @@ class Upstreams:
             upstream.worker: None for upstream in self.by_shard if upstream.worker is not None
         }:
             state = self._workers[name]
-            was_silent, state.silent_before = state.silent_before, self._is_silent(name)
-            if state.silent_before and was_silent:
+            finding = Finding.MISSED if self._is_silent(name) else Finding.IN_TIME
+            state.contact = state.contact.after(finding)
+            if state.contact is PeerState.SILENT:
                 silent.add(name)
-            recheck = recheck or (state.silent_before and not was_silent)
+            recheck |= state.contact is PeerState.SUSPECT
         return silent, recheck
 
     def take_lost(self) -> Iterator[Upstream]:
@@ -419,7 +422,7 @@ class Upstreams:
             node = None if name is None else self._workers[name].node
             if name is not None and node is not None:
                 upstream.choose(name, node)
-                self._workers[name].silent_before = False
+                self._workers[name].contact = PeerState.HEARD
                 yield upstream
 
     def take_reach_changes(self) -> list[Upstream]:
@@ -430,13 +433,13 @@ class Upstreams:
         self._is_unsettled = False
         for upstream in self.by_shard:
             health = upstream.health
-            lost = health.is_lost_for_long(self._context.now.instant, self._context.knobs)
-            in_grace = self.restart_grace.are_expected(health.began)
-            self._is_unsettled |= in_grace or health.lost_at is not None
-            if (lost, in_grace) != (health.cut_off, health.in_restart_grace):
-                health.cut_off, health.in_restart_grace = lost, in_grace
+            before = health.cut_off, health.in_restart_grace
+            health.note_time(self._context.now.instant, self._context.knobs)
+            health.in_restart_grace = self.restart_grace.are_expected(health.began)
+            self._is_unsettled |= health.in_restart_grace or not health.is_current
+            if before != (health.cut_off, health.in_restart_grace):
                 changed.append(upstream)
-                if lost:
+                if health.cut_off:
                     upstream.queue.note_cut_off()
             self._is_unsettled |= bool(health.delayed.statuses)
         return changed
@@ -590,51 +593,3 @@ class ClusterClock:
         earliest = now.instant + min(least for least, _ in self._offsets.values())
         latest = now.instant + max(greatest for _, greatest in self._offsets.values())
         return WallMs(max(earliest, min(now.wall, latest)))
-
-
-class RestartGrace:
-    """Gives clients time to reconnect after a restart of the whole cluster.
-
-    Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
-    reconnect, a missing entry does not prove that a user is offline (`ShardHealth.is_synced`).
-
-    A gateway expects such clients if its driver reports a previous run, or once a client resumes a
-    session or a cursor that is older than the state of the replicas. Neither happens in a new
-    cluster, so an empty room is reported as empty at once.
-
-    `ended` is when the previous run of the cluster ended, or None if there was none.
-    """
-
-    def __init__(self, context: Context, *, ended: WallMs | None) -> None:
-        self._context = context
-        now, knobs = context.now, context.knobs
-        longest_ms = knobs.returns_ms(knobs.reconnect_ms_max)
-        span_ms = longest_ms if ended is None else knobs.returns_ms(max(0, now.wall - ended))
-        self._until = Instant(now.instant + span_ms)
-        #: If the replicas started before this time, older clients have had time to reconnect.
-        self._since = WallMs(now.wall - longest_ms)
-        #: The start of the oldest session that is known to have existed.
-        self._oldest = None if ended is None else WallMs(0)
-
-    def note_start(self, started: WallMs | None) -> None:
-        """Record the start of a session that a client resumes, or of a replica in its cursor."""
-        if started is not None and (self._oldest is None or started < self._oldest):
-            self._oldest = started
-
-    def ends_at(self) -> WallMs:
-        """Return when all clients have had time to reconnect."""
-        now = self._context.now
-        return WallMs(now.wall + self._until - now.instant)
-
-    def is_possible(self) -> bool:
-        """Return whether `are_expected` can be true for any replica."""
-        return self._oldest is not None and self._context.now.instant < self._until
-
-    def are_expected(self, began: WallMs) -> bool:
-        """Return whether clients that predate the replicas may still reconnect.
-
-        `began` is how far back the state of the replicas reaches.
-        """
-        if self._oldest is None or self._context.now.instant >= self._until:
-            return False
-        return began > max(self._since, self._oldest + self._context.knobs.drift_ms_max)

@@ -15,10 +15,11 @@ from typing import Final
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, ZoneId, is_newer, zone_of
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
+from presence_actors.core.shared.contact import Finding, PeerState
 from presence_actors.core.shared.lease import AwaitedClients
 
 __all__ = ["GatewayLiveness"]
@@ -31,10 +32,17 @@ class _Contact:
     beat: int = 0
     #: When a peer last reported it alive, even one whose rows do not reach us.
     reported_at: int | None = None
-    #: The wall time of the last contact, once the gateway counts as silent.
+    state: PeerState = PeerState.HEARD
+    #: When it got that state.
+    since: int = 0
+    #: The wall time of the last contact, unless it is `HEARD`.
     silent_since: WallMs | None = None
-    #: Since when the gateway is known to be dead, and its clients could be seen if they returned.
-    awaited_from: Instant | None = None
+
+    def note(self, finding: Finding, now: Now) -> None:
+        if (state := self.state.after(finding)) is not self.state:
+            last = self.silent_since or WallMs(now.wall - now.instant + self.at)
+            self.state, self.since = state, now.instant
+            self.silent_since = None if state is PeerState.HEARD else last
 
 
 class GatewayLiveness:
@@ -62,7 +70,7 @@ class GatewayLiveness:
             for gateway in roster.running:
                 self._contacts.setdefault(gateway, _Contact(now.instant))
 
-    def note_attached(self, attachment: AttachedGateway, *, is_synced: bool) -> None:
+    def note_attached(self, attachment: AttachedGateway, now: Now, *, is_synced: bool) -> None:
         """Record the last message of an attached gateway.
 
         An unsynced replica takes no new sessions, so it vouches only for a gateway that has none.
@@ -70,8 +78,9 @@ class GatewayLiveness:
         at = attachment.last_message_at
         if (contact := self._contacts.get(attachment.gateway)) is None:
             contact = self._contacts[attachment.gateway] = _Contact(at - 1)
-        if at > contact.at and (attachment.whole or contact.silent_since is None):
-            contact.at, contact.silent_since = at, None
+        if at > contact.at and (attachment.whole or contact.state is PeerState.HEARD):
+            contact.at = at
+            contact.note(Finding.IN_TIME, now)
             if is_synced or not attachment.topics:
                 contact.beat = max(contact.beat + 1, attachment.beat)
 
@@ -86,8 +95,9 @@ class GatewayLiveness:
                 beat = contact.beat + 1 if beat is None else beat
                 contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
                 if beat > contact.beat and is_level:
-                    contact.at, contact.beat, contact.silent_since = now.instant, beat, None
-            elif beat is not None and beat >= contact.beat and contact.silent_since is None:
+                    contact.at, contact.beat = now.instant, beat
+                    contact.note(Finding.IN_TIME, now)
+            elif beat is not None and beat >= contact.beat and contact.state is PeerState.HEARD:
                 contact.beat = beat
                 self.note_silent(report.gateway, since, now)
 
@@ -96,6 +106,7 @@ class GatewayLiveness:
         if (contact := self._contacts.get(gateway) or self._meet(gateway, now)) is not None:
             contact.at = now.instant - max(self._after_ms, now.wall - since)
             contact.silent_since = since
+            contact.note(Finding.TIMED_OUT, now)
 
     def _meet(self, gateway: NodeId, now: Now) -> _Contact | None:
         if zone_of(gateway) in self._rosters and len(self._contacts) < GATEWAYS_TRACKED_MAX:
@@ -133,18 +144,17 @@ class GatewayLiveness:
             is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max
             # The clients of a dead gateway may have resumed at one that is only silent.
             if gateway not in dead or (len(dead) < len(due) and not is_overdue):
-                contact.awaited_from = None
+                contact.note(Finding.TIMED_OUT, now)
             else:
-                contact.awaited_from = contact.awaited_from or now.instant
+                contact.note(Finding.ENDED, now)
                 may_end = is_overdue or not self._awaited.left_ms(now.instant)
-                is_overdue = may_end and now.instant - contact.awaited_from >= knobs.lost_grace_ms
+                is_overdue = may_end and now.instant - contact.since >= knobs.lost_grace_ms
             # No evidence will come from a zone without a roster.
             is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
             if is_over and not has_entries(gateway):
                 del self._contacts[gateway]
                 continue
-            contact.silent_since = contact.silent_since or WallMs(now.wall - silent_ms)
-            self.silent[gateway] = contact.silent_since
+            self.silent[gateway] = contact.silent_since or now.wall
             if is_overdue and zone_of(gateway) == self._zone:
                 overdue.append(gateway)
         return overdue

@@ -7,7 +7,7 @@ import pytest
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import session_start
-from presence_actors.core.gateway.upstream.upstreams import RestartGrace
+from presence_actors.core.gateway.upstream.health import RestartGrace
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 from tests.unit.core.builders import G0

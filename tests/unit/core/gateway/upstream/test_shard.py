@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from crdt import Origin, Rows, Stamp, VersionVector
 from presence_actors.core.epochs import attachment_of, refuting_epoch
+from presence_actors.core.gateway.upstream.health import doubt_of
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import NodeId, RequestId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
 from presence_actors.core.messages import Attach, Operations, Reach, Segment
+from presence_actors.core.shared.contact import ShardState
 from tests.unit.core.builders import (
     G0,
+    G1,
     LOBBY,
     SHARD,
     W0,
@@ -296,7 +299,7 @@ def test_each_attempt_has_a_greater_number_and_a_fresh_stream() -> None:
     """No message of an older attempt can be mistaken for a current one."""
     trial = standing()
     trial.upstream.progress.take(changed(upto=3))
-    trial.upstream.health.was_synced = True
+    trial.upstream.health.state = ShardState.CURRENT
     attach, _ = trial.moves(ALICE, to=W0)
     assert (attach.number, attach.cursors) == (2, changed(upto=3).vectors)
     segment = trial.newest[W0]
@@ -387,27 +390,25 @@ def test_only_a_synced_replica_ends_a_doubt() -> None:
         upstream.health.lost_at,
     ) == (False, silent, 10)
     upstream.note_reach(ALL_REACHABLE)
-    assert (upstream.health.reach, upstream.health.lost_at) == (ALL_REACHABLE, None)
+    assert (upstream.health.reach, upstream.health.is_current) == (ALL_REACHABLE, True)
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
     upstream = standing().upstream
     row = entry("alice")
-    assert upstream.health.unreachable_since(row) == upstream.health.last_contact_wall, (
-        "not synced yet"
-    )
+    assert doubt_of(row, upstream.health, G1) == upstream.health.last_contact_wall, "not synced yet"
     upstream.note_reach(ALL_REACHABLE)
-    assert upstream.health.unreachable_since(row) is None
+    assert doubt_of(row, upstream.health, G1) is None
     upstream.note_reach(
         Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={})
     )
-    assert upstream.health.unreachable_since(row) == 5
+    assert doubt_of(row, upstream.health, G1) == 5
     upstream.note_reach(
         Reach(ready=True, origins={NodeId(row.origin): WallMs(6)}, holders={}, zones={})
     )
-    assert upstream.health.unreachable_since(row) == 6
-    upstream.health.cut_off, upstream.health.last_contact_wall = True, WallMs(9)
-    assert upstream.health.unreachable_since(row) == 9
+    assert doubt_of(row, upstream.health, G1) == 6
+    upstream.health.state, upstream.health.last_contact_wall = ShardState.CUT_OFF, WallMs(9)
+    assert doubt_of(row, upstream.health, G1) == 9
 
 
 def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> None:

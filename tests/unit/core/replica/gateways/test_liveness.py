@@ -93,7 +93,7 @@ def test_an_impossible_counter_silences_no_gateway() -> None:
 def test_only_a_synced_replica_vouches_for_a_gateway_with_topics(is_synced, vouches) -> None:
     found, attachment = liveness(), AttachedGateway(G0, 1, None, Instant(100))
     attachment.whole, attachment.beat, attachment.topics[LOBBY] = True, 90, None
-    found.note_attached(attachment, is_synced=is_synced)
+    found.note_attached(attachment, at(100), is_synced=is_synced)
     assert found.reports()[0] == GatewayReport(G0, None, 90 if vouches else 0)
 
 

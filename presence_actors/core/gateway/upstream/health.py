@@ -1,0 +1,197 @@
+"""Decides how far a gateway trusts what it has of a shard, and which entries are in doubt."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from crdt import Key, Row
+from presence_actors.config import Knobs
+from presence_actors.core.gateway.context import Context
+from presence_actors.core.ids import NodeId, Topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import Reach
+from presence_actors.core.shared.contact import Finding, ShardState
+from presence_actors.core.values import overdue_since
+
+__all__ = ["RestartGrace", "ShardHealth", "doubt_of"]
+
+_NOT_READY: Final = Reach(ready=False, origins={}, holders={}, zones={})
+_NEVER_SYNCED: Final = (ShardState.NEW, ShardState.UNSEEN)
+_WITH_REPLICA: Final = (ShardState.CURRENT, ShardState.RETURNING)
+_IN_DOUBT: Final = (ShardState.UNSEEN, ShardState.CUT_OFF, ShardState.RETURNING)
+
+
+def doubt_of(
+    entry: Row, health: ShardHealth, gateway: NodeId, held_since: WallMs | None = None
+) -> WallMs | None:
+    """Return the time as of which a gateway shows an entry as `unreachable`, or None if it is sure.
+
+    Statuses, rooms, queries and explanations all read this answer. `held_since` is the mark of the
+    silence for which the gateway holds the entry's leave back, if it does.
+    """
+    if entry.status and (lost_at := overdue_since(entry.value)):
+        return lost_at  # Its client is past the grace period, but may have been turned away.
+    if entry.holder == gateway:
+        return health.last_contact_wall if health.delayed.outdates(entry) else held_since
+    if health.cut_off or not (reach := health.reach).ready:
+        return health.last_contact_wall  # An unsynced replica may have old rows of any gateway.
+    origin, holder = NodeId(entry.origin), NodeId(entry.holder)
+    return reach.origins.get(origin) or reach.holders.get(holder) or held_since
+
+
+class ShardHealth:
+    """A shard's `ShardState`, and what its replica last said of the other servers."""
+
+    def __init__(self, now: Now) -> None:
+        self.reach = _NOT_READY
+        self.state = ShardState.NEW
+        #: When the gateway last left a synced replica, and the time of the last contact with it.
+        self.lost_at = now.instant
+        self.last_contact_wall: WallMs = now.wall
+        #: How far the last replica's news of the other gateways reached.
+        self.news_at = now.instant
+        self.delayed = DelayedWrites()
+        #: How far back the shard's state reaches, and whether older clients may still reconnect.
+        self.began = WallMs(0)
+        self.in_restart_grace = False
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether a missing entry proves that a user is absent."""
+        return self.reach.ready and not self.in_restart_grace
+
+    @property
+    def knows_absence(self) -> bool:
+        """Whether a user without entries is `offline`, and not `unknown`."""
+        return self.reach.ready and not (self.in_restart_grace or self.cut_off)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the replica that is attached now has reported that it is synced."""
+        return self.state in _WITH_REPLICA
+
+    @property
+    def was_synced(self) -> bool:
+        """Whether a synced replica has ever sent the records that go to every gateway."""
+        return self.state not in _NEVER_SYNCED
+
+    @property
+    def cut_off(self) -> bool:
+        """Whether all entries of other gateways are in doubt."""
+        return self.state in _IN_DOUBT
+
+    @property
+    def has_unreachable(self) -> bool:
+        """Whether any origin or holder is unreachable."""
+        return (
+            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
+        )
+
+    def note_reach(self, reach: Reach, began: WallMs) -> None:
+        """Record which nodes the replica cannot reach, and whether it is synced.
+
+        Only a synced replica ends a doubt. Another one may have restarted with no state.
+        """
+        if reach.ready:
+            self.state = self.state.after(Finding.SYNCED)
+        else:
+            origins = self.reach.origins | reach.origins
+            holders = self.reach.holders | reach.holders
+            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
+        self.reach = reach
+        self.began = began
+
+    def note_detached(self, now: Instant) -> None:
+        """Record that the gateway has left its replica. A failed attempt resets no time."""
+        self.lost_at = now if self.is_current else self.lost_at
+        self.state = self.state.after(Finding.DETACHED)
+
+    def note_time(self, now: Instant, knobs: Knobs) -> None:
+        """Find out whether the shard has lacked a replica for too long."""
+        # The replica may have been about to report a silence that began earlier.
+        since = min(self.lost_at, self.news_at + knobs.peer_silence_ms)
+        is_out = not self.is_current and now - since >= knobs.unreachable_after_ms
+        self.state = self.state.after(Finding.TIMED_OUT if is_out else Finding.IN_TIME)
+
+
+class DelayedWrites:
+    """Tracks our own entries whose stored rows are outdated, since no replica was reachable.
+
+    Keeps the newest status of each, until a replica has the announcement.
+    """
+
+    def __init__(self) -> None:
+        #: {key: the status byte of its newest write}.
+        self.statuses: dict[Key, int] = {}
+        self._topics: dict[Topic, None] = {}
+
+    def add(self, rows: Iterable[Row]) -> None:
+        """Record writes, oldest first."""
+        for row in rows:
+            self.statuses[row.key] = row.status
+            self._topics[Topic(row.key[0])] = None
+
+    def clear(self) -> None:
+        """Record that a replica has all writes."""
+        self._topics.update(dict.fromkeys(Topic(key[0]) for key in self.statuses))
+        self.statuses = {}
+
+    def outdates(self, row: Row) -> bool:
+        """Return whether a delayed write has another status than the stored row."""
+        return self.statuses.get(row.key, row.status) != row.status
+
+    def take_topics(self) -> list[Topic]:
+        """Return the topics for which `outdates` may have changed since the last call."""
+        topics, self._topics = self._topics, {}
+        return list(topics)
+
+
+class RestartGrace:
+    """Gives clients time to reconnect after a restart of the whole cluster.
+
+    Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
+    reconnect, a missing entry does not prove that a user is offline (`ShardHealth.is_synced`).
+
+    A gateway expects such clients if its driver reports a previous run, or once a client resumes a
+    session or a cursor that is older than the state of the replicas. Neither happens in a new
+    cluster, so an empty room is reported as empty at once.
+
+    `ended` is when the previous run of the cluster ended, or None if there was none.
+    """
+
+    def __init__(self, context: Context, *, ended: WallMs | None) -> None:
+        self._context = context
+        now, knobs = context.now, context.knobs
+        longest_ms = knobs.returns_ms(knobs.reconnect_ms_max)
+        span_ms = longest_ms if ended is None else knobs.returns_ms(max(0, now.wall - ended))
+        self._until = Instant(now.instant + span_ms)
+        #: If the replicas started before this time, older clients have had time to reconnect.
+        self._since = WallMs(now.wall - longest_ms)
+        #: The start of the oldest session that is known to have existed.
+        self._oldest = None if ended is None else WallMs(0)
+
+    def note_start(self, started: WallMs | None) -> None:
+        """Record the start of a session that a client resumes, or of a replica in its cursor."""
+        if started is not None and (self._oldest is None or started < self._oldest):
+            self._oldest = started
+
+    def ends_at(self) -> WallMs:
+        """Return when all clients have had time to reconnect."""
+        now = self._context.now
+        return WallMs(now.wall + self._until - now.instant)
+
+    def is_possible(self) -> bool:
+        """Return whether `are_expected` can be true for any replica."""
+        return self._oldest is not None and self._context.now.instant < self._until
+
+    def are_expected(self, began: WallMs) -> bool:
+        """Return whether clients that predate the replicas may still reconnect.
+
+        `began` is how far back the state of the replicas reaches.
+        """
+        if self._oldest is None or self._context.now.instant >= self._until:
+            return False
+        return began > max(self._since, self._oldest + self._context.knobs.drift_ms_max)
