@@ -205,6 +205,16 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.grace_gateway_ms, self.client_lease_ms + self.grace_connection_ms)
 
     @property
+    def lease_ms(self) -> int:
+        """How long a gateway has clients without reaching its supervisor or most of its zone."""
+        return max(_UNITS["min"], self.unreachable_ms_max)
+
+    @property
+    def relapse_ms(self) -> int:
+        """A server that fails again within this time has not recovered."""
+        return 10 * self.unreachable_after_ms
+
+    @property
     def margin_ms(self) -> int:
         """A margin for messages in flight between replicas, and for periodic work."""
         return self.unreachable_after_ms + self.resend_ms

@@ -25,6 +25,7 @@ from presence_actors.core.ids import (
     UserId,
     ZoneId,
 )
+from presence_actors.core.instants import Instant
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
 from presence_actors.core.session.interface import (
@@ -65,6 +66,7 @@ __all__ = [
     "GatewayEvent",
     "GuestConnected",
     "HeartbeatsReceived",
+    "LeaseRenewed",
     "LogoutReported",
     "MessagesReceived",
     "NoticeAnswered",
@@ -107,6 +109,13 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     roster: Roster | None = None
     #: The rosters of the other zones, filled in like `zones`.
     rosters: dict[ZoneId, Roster | None] = {}
+
+
+class LeaseRenewed(msgspec.Struct, frozen=True, tag=True):
+    """The supervisor has had the `LeaseReport` that this incarnation made at this time."""
+
+    gateway: NodeId
+    at: Instant
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):
@@ -352,6 +361,7 @@ GatewayEvent = (
     | ActRequested
     | DrainRequested
     | DrainCancelled
+    | LeaseRenewed
     | ClientTurnedAway
     | MessagesReceived
     | ClusterChanged

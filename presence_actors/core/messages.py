@@ -9,6 +9,7 @@ In one tick, a process sends each other process at most one frame (`wire.peer`),
   states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
   the answer that cannot wait for one of them.
 * `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
+* `Loan` passes revocations between two gateways, through any worker.
 * Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
   `HandoverAck` asks for the next.
 * Workers of different zones: `ZoneReport` lists the workers of a zone.
@@ -56,6 +57,8 @@ __all__ = [
     "HandoverAck",
     "HolderReport",
     "Layout",
+    "Lease",
+    "Loan",
     "Operations",
     "PeerMessage",
     "Position",
@@ -63,6 +66,7 @@ __all__ = [
     "Roster",
     "Said",
     "Segment",
+    "Timing",
     "Worker",
     "ZoneReport",
 ]
@@ -118,12 +122,22 @@ class Layout(msgspec.Struct, frozen=True, omit_defaults=True):
     table: dict[ShardId, tuple[NodeName, ...]] = {}
 
 
+class Lease(msgspec.Struct, frozen=True):
+    """The terms on which gateways have clients (`core.shared.doubt_lease`)."""
+
+    ms: _Number
+    #: {incarnation of a worker: its machine}.
+    voters: dict[NodeId, str]
+    #: The gateways that may go by these terms.
+    holders: tuple[NodeId, ...]
+
+
 class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     """The incarnations of one zone's gateways that may be running, and so may hold sessions.
 
     Silence never shows that a gateway is dead, and neither does a successor on another machine: Ray
     also replaces the processes of a machine that is only cut off. The supervisor therefore keeps
-    each incarnation on the roster until it has evidence of its end.
+    each incarnation on the roster until it has evidence of its end, or its lease has run out.
 
     >>> first, second = NodeId("a/g0/1"), NodeId("a/g0/2")
     >>> [Roster({first: "x"}).started(second, machine).is_dead(first) for machine in "xy"]
@@ -136,6 +150,8 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     ended: dict[NodeName, NodeId] = {}
     #: When an operator last removed a machine, and with it the files of its workers.
     removed_at: WallMs = WallMs(0)
+    #: The newest comes last.
+    leases: tuple[Lease, ...] = ()
 
     def started(self, gateway: NodeId, machine: str) -> Roster:
         """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
@@ -174,6 +190,17 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: As in `ClusterChanged`.
     layout: Layout | None = None
     roster: Roster | None = None
+
+
+class Timing(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The clocks of a message's sender (`core.shared.clocks`)."""
+
+    sent: _Instant
+    #: Without the correction by its zone.
+    wall: _Wall
+    #: The least time on the receiver's monotonic clock, and the start of that incarnation.
+    echo: _Instant | None = None
+    life: _Number = 0
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
@@ -261,6 +288,9 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     wants: tuple[VersionVector, VersionVector] | None = None
     #: Whether the sender exchanges rows with the receiver's zone through another pair of replicas.
     is_standby: bool = False
+    #: {gateway: how long its reported beat took to reach the sender}, unless that was quick.
+    late_ms: dict[NodeId, _Number] = {}
+    timing: Timing | None = None
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -313,6 +343,7 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     relays: dict[ShardId, tuple[VersionVector, _Number]] = {}
     #: How long the clients that this gateway has turned away may still take to return.
     awaits_ms: _Number = 0
+    timing: Timing | None = None
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -340,6 +371,22 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     lag_ms: _Number = 0
     #: The remainder of the longest `Beat.awaits_ms` of any gateway.
     awaits_ms: _Number = 0
+    timing: Timing | None = None
+    #: What the worker's `Attendance` says of the gateway.
+    is_removed: bool = False
+    is_unsteady: bool = False
+
+
+class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """A request for the revocations of a shard, or its answer (`core.gateway.access.loans`)."""
+
+    borrower: NodeId
+    lender: NodeName
+    shard: ShardId
+    after: Key | None = None
+    is_answer: bool = False
+    #: The next rows by key. The last answer has none.
+    rows: list[Row] = []
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -501,6 +548,7 @@ PeerMessage = (
     | HandoverAck
     | Beat
     | BeatAck
+    | Loan
     | Segment
     | Body
     | Broadcasts

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Literal
 
 import msgspec
 
@@ -18,10 +19,14 @@ __all__ = [
     "NoticesView",
     "PeerLag",
     "ReplicaView",
+    "Unready",
     "WorkerView",
     "ZoneView",
     "zone_lags",
 ]
+
+#: Why a gateway should get no clients. `starting` also stands for too few shards or workers.
+Unready = Literal["starting", "draining", "unsteady", "lapsed"]
 
 
 class PeerLag(msgspec.Struct, frozen=True):
@@ -124,6 +129,7 @@ class GatewayView(msgspec.Struct, frozen=True):
     """One gateway."""
 
     node: NodeId
+    #: Whether a load balancer should send it clients. Some shards may be missing.
     ready: bool
     connections: int
     sessions: int
@@ -144,6 +150,15 @@ class GatewayView(msgspec.Struct, frozen=True):
     broadcasts: dict[str, int] = {}
     #: Until when the clients from before a restart of the cluster may return; None afterwards.
     awaits_clients_until: WallMs | None = None
+    #: Why it is not `ready`; None also from an earlier release.
+    unready: Unready | None = None
+    #: The shards without a synced replica here, except those that wait for their records.
+    shards_missing: int = 0
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it is ready, and serves every open shard. Planned changes wait for this."""
+        return self.ready and not self.shards_missing
 
 
 class HttpSessionsView(msgspec.Struct, frozen=True):

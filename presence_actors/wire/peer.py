@@ -25,7 +25,7 @@ from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
-from presence_actors.core.messages import PeerMessage, Segment
+from presence_actors.core.messages import Loan, PeerMessage, Segment
 from presence_actors.core.online import Slice, SliceQuestion
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
@@ -51,14 +51,14 @@ __all__ = [
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 13
+VERSION: Final = 14
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(11, VERSION + 1)
 #: The first version that reads inquiries, and the first that follows other zones' layouts.
 INQUIRIES_SINCE: Final = 12
 LAYOUTS_SINCE: Final = 12
 #: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
-INTRODUCED: Final[dict[type, int]] = {}
+INTRODUCED: Final[dict[type, int]] = {Loan: 14}
 
 
 def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:

@@ -19,6 +19,7 @@ from presence_actors.core.messages import (
     GossipPromise,
     Handover,
     HandoverAck,
+    Loan,
     Operations,
     PeerMessage,
     Position,
@@ -26,6 +27,7 @@ from presence_actors.core.messages import (
     Roster,
     Said,
     Segment,
+    Timing,
     Worker,
     ZoneReport,
 )
@@ -318,6 +320,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             ],
         ),
     ],
+    "loan": [Loan(GATEWAY, name_of(GATEWAY), SHARD, ALICE.key, is_answer=True, rows=[ALICE])],
+    "timing": [BeatAck(WORKER, [], timing=Timing(1, 2, 3, 4), is_removed=True, is_unsteady=True)],
     "several": [
         BeatAck(worker=WORKER, ready=[]),
         Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6),

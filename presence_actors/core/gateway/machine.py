@@ -14,6 +14,7 @@ Rules:
   resume number means that the session has moved, and the gateway drops it silently.
 * If a replica is silent for `peer_silence_ms`, the gateway fails over. It sends the next replica
   all its entries and a cursor, so that only the difference comes back.
+* Without its lease, the gateway sends all clients away (`core.shared.doubt_lease`).
 * A client sees what its token and permits allow (`Permissions`), without the users that are hidden
   from it (`clients.watchers`, `MaskedTick`).
 * Nothing blocks on a shard. A topic that does not load is reported as `starting`.
@@ -47,6 +48,7 @@ from presence_actors.core.events import (
     GatewayEvent,
     GuestConnected,
     HeartbeatsReceived,
+    LeaseRenewed,
     MessagesReceived,
     PermitShown,
     QueryDropped,
@@ -54,6 +56,7 @@ from presence_actors.core.events import (
     TokenRenewed,
 )
 from presence_actors.core.explanation import SeatReport
+from presence_actors.core.gateway.access.loans import Loans
 from presence_actors.core.gateway.clients.admission import Admission
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.permissions import ForgottenUsers, Permissions
@@ -74,12 +77,14 @@ from presence_actors.core.messages import (
     BeatAck,
     Broadcasts,
     Changed,
+    Loan,
     PeerMessage,
     Segment,
 )
+from presence_actors.core.shared.doubt_lease import LeaseReport
 from presence_actors.core.shared.lease import earliest_deadline
 from presence_actors.core.values import FOR_ALL
-from presence_actors.core.views import GatewayView, HttpSessionsView, ZoneView
+from presence_actors.core.views import GatewayView, HttpSessionsView, Unready, ZoneView
 from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ping, Set, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
@@ -129,7 +134,8 @@ class GatewayMachine:
         self._requests = ClientRequests(gateway, connections, self._admission, subscribing)
         self._queries = Queries(gateway, connections.watchers)
         self._commands = Commands(gateway, connections, self._permissions)
-        self._due = now.instant
+        self._loans = Loans(gateway)
+        self._due = self._lease_due = now.instant
         #: Whether the last tick had no room to attach all shards.
         self._is_attaching = False
         #: Whether requests wait for topics, and so have to be looked at on every tick.
@@ -140,7 +146,9 @@ class GatewayMachine:
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
         """Handle one event and return its effects."""
         gateway = self._gateway
-        gateway.now = now
+        gateway.now = gateway.upstreams.clocks.correct(now)
+        if now.instant >= self._lease_due:
+            self._check_lease()  # Before any input, which may have waited out a stall.
         gateway.stall_guard.note(due=self._due, now=now.instant)
         if isinstance(event, DeadlineReached):
             self._tick()
@@ -198,6 +206,8 @@ class GatewayMachine:
             lags=dict(sorted(connections.slow_readers.taken.items())),
             broadcasts=dict(sorted(connections.broadcaster.counts.items())),
             awaits_clients_until=gateway.upstreams.awaits_clients_until(),
+            unready=self.unready,
+            shards_missing=gateway.upstreams.shards_missing,
         )
 
     def measure(self) -> GatewayMeasures:
@@ -231,8 +241,24 @@ class GatewayMachine:
 
     @property
     def ready(self) -> bool:
-        """Whether the gateway can take clients: all shards are synced, and it is not draining."""
-        return self._gateway.upstreams.is_ready and self._connections.drain.reason is None
+        """Whether a load balancer should send the gateway clients."""
+        return self.unready is None
+
+    @property
+    def unready(self) -> Unready | None:
+        """Why the gateway is not `ready`, or None."""
+        if self._connections.drain.reason is not None:
+            return "draining"
+        return "lapsed" if self.has_lapsed else self._gateway.upstreams.unready
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether the gateway takes no clients, because its zone may have given it up."""
+        return self._connections.has_lapsed
+
+    def lease_report(self, now: Now) -> LeaseReport:
+        """Return the answer to the supervisor, which `LeaseRenewed` confirms."""
+        return LeaseReport(self._gateway.node, now.instant, self.has_lapsed)
 
     @property
     def patience_ms(self) -> int:
@@ -254,6 +280,13 @@ class GatewayMachine:
                 connections.heartbeats.on_ping(connection, event.message)
             return True
         return False
+
+    def _check_lease(self) -> None:
+        gateway = self._gateway
+        self._lease_due = gateway.after(gateway.knobs.gateway_beat_ms // 2)
+        self._connections.note_lease(
+            has_lapsed=gateway.upstreams.lease.has_lapsed(gateway.now.instant)
+        )
 
     def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901, PLR0912  # one arm per event
         match event:
@@ -297,7 +330,9 @@ class GatewayMachine:
                 self._connections.on_drain(event)
             case DrainCancelled():
                 self._connections.drain.end()
-            case DeadlineReached() | HeartbeatsReceived():
+            case LeaseRenewed() if event.gateway == self._gateway.node:
+                self._gateway.upstreams.lease.renew(event.at)
+            case DeadlineReached() | LeaseRenewed() | HeartbeatsReceived():
                 pass
 
     def _on_frame(self, connection: ConnectionId, message: ClientMessage | Talk) -> None:
@@ -322,6 +357,8 @@ class GatewayMachine:
                 self._on_acknowledged(done)
                 for upstream, changed in changes:
                     self._on_changed(upstream, changed)
+            case Loan():
+                self._permissions.note_records(self._loans.on_loan(sender, message))
             case Broadcasts():
                 self._connections.broadcaster.on_broadcasts(sender, message)
             case _:
@@ -435,6 +472,8 @@ class GatewayMachine:
         self._forgotten.run_due()
         self._admission.guests.run_due()
         gateway.registry.history.ring.run_due(now)
+        if now.instant >= gateway.upstreams.next_beat:
+            self._loans.ask()
         outgoing = gateway.upstreams.take_beats(may_leave=may_expire)
         # Otherwise each connection would cause a tick once in its lease.
         connections.heartbeats.leases.prune(gateway.upstreams.next_beat)

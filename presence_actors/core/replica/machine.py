@@ -185,7 +185,12 @@ class ReplicaMachine:
     # Events.
 
     def receive(
-        self, sender: NodeId, message: PeerMessage, now: Now, stream: Stream | None = None
+        self,
+        sender: NodeId,
+        message: PeerMessage,
+        now: Now,
+        stream: Stream | None = None,
+        late_ms: int = 0,
     ) -> bool:
         """Handle one message. Return False if it needs an attachment that this replica lacks.
 
@@ -194,11 +199,12 @@ class ReplicaMachine:
             message: The message.
             now: The current time.
             stream: The stream of the gateway that sent the message. Changes go back in it.
+            late_ms: How old a beat, an announcement or a promise may be.
         """
         self._context.now = now
         match message:
             case GossipDelta() | GossipPromise():
-                self._on_gossip(sender, message)
+                self._on_gossip(sender, message, late_ms)
             case Operations() | Beat():
                 attachment = self._attached.get(sender)
                 if attachment is None or attachment.stream is not stream:
@@ -207,9 +213,10 @@ class ReplicaMachine:
                 if isinstance(message, Operations):
                     self._on_operations(attachment, message)
                 else:
-                    attachment.beat = message.sent
+                    attachment.beat, attachment.heard_at = message.sent, now.instant
+                    attachment.late_ms = late_ms
             case Attach():
-                if self.departure.is_closed or not self._on_attach(message, stream):
+                if self.departure.is_closed or not self._on_attach(message, stream, late_ms):
                     return False
             case GossipAck():
                 self._gossip.note_ack(sender, message, now)
@@ -235,7 +242,9 @@ class ReplicaMachine:
 
     # From peers.
 
-    def _on_gossip(self, sender: NodeId, message: GossipDelta | GossipPromise) -> None:
+    def _on_gossip(
+        self, sender: NodeId, message: GossipDelta | GossipPromise, late_ms: int
+    ) -> None:
         peer = self._gossip.note_message(sender, message, self._context.now)
         if peer is None or message.receiver not in (None, self._context.node):
             return
@@ -246,7 +255,7 @@ class ReplicaMachine:
         for which in (PRESENCE, DURABLE):
             if (empty := self._receiver.unpack(peer, sender, message, which)) is not None:
                 self._on_delta(peer, sender, empty)
-        self._reachability.note_promise(sender, message)
+        self._reachability.note_promise(sender, message, late_ms)
 
     def _on_delta(self, peer: Peer, sender: NodeId, delta: GossipDelta) -> None:
         receiver, transfer = self._receiver, peer.transfers[delta.map]
@@ -277,7 +286,7 @@ class ReplicaMachine:
 
     # From gateways.
 
-    def _on_attach(self, message: Attach, stream: Stream | None) -> bool:
+    def _on_attach(self, message: Attach, stream: Stream | None, late_ms: int) -> bool:
         """Write the entries that a gateway announces, and end its other entries.
 
         For a large announcement this is only the first part, and the rest arrives in `Operations`.
@@ -287,6 +296,7 @@ class ReplicaMachine:
         if is_outdated or self._has_moved_on(message) or not self.may_stamp(self._context.now):
             return False
         attachment = self._attached.attach(message, stream, self._context.now)
+        attachment.late_ms = late_ms
         self._writer.write_entries(attachment, message.rows)
         if attachment.whole:
             self._writer.end_unannounced(attachment)
@@ -411,7 +421,8 @@ class ReplicaMachine:
         messages: Sequence[tuple[NodeName, PeerMessage]]
         if gossip.is_idle_round(now):
             self._upkeep(now)
-            messages = gossip.promises(self._liveness.reports(), now, ready=context.is_ready)
+            reports, delays = self._liveness.reports(), self._liveness.delays()
+            messages = gossip.promises(reports, now, ready=context.is_ready, delays=delays)
         else:
             messages = gossip.deltas(now, ready=context.is_ready)
         for name, message in messages:

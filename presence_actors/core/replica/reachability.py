@@ -122,12 +122,14 @@ class Reachability:
         self.zones = {zone: self.zones.get(zone, due) for zone in sorted(event.zones)}
         self.retired, self._calm_until = event.retired, 0
 
-    def note_promise(self, sender: NodeId, promise: GossipPromise) -> None:
+    def note_promise(self, sender: NodeId, promise: GossipPromise, late_ms: int) -> None:
         """Merge a peer's reports on gateways."""
         context, origin = self._context, Origin(sender)
         is_level = context.store.presence.vector.covers(origin, promise.seen[PRESENCE][origin])
         reports = (*promise.holders, *promise.relayed)
-        self._liveness.note_reports(reports, context.now, is_level=is_level)
+        self._liveness.note_reports(
+            reports, context.now, is_level=is_level, link_ms=late_ms, delays=promise.late_ms
+        )
         self._has_reports |= promise.ready and is_level
 
     def is_calm(self, gateway_lag_ms: int) -> bool:

@@ -5,7 +5,8 @@ admits to its replica, and answers the beats of gateways. On a tick it runs the 
 due, and combines their messages into one frame per node.
 
 With a disk, the replicas start once the driver has read it, one in each tick. The worker answers no
-beats until then, so that gateways use other workers.
+beats until then, so that gateways use other workers. They also wait a moment for the clocks of the
+zone, since a single stamp from the future would keep a replica from writing until that time.
 
 The worker hosts the shards that the layout gives it. A replica stamps under the worker's id, unless
 its shard has been here before in this incarnation. It then lacks the earlier writes of that id, and
@@ -64,6 +65,7 @@ from presence_actors.core.messages import (
     GossipPromise,
     Handover,
     HandoverAck,
+    Loan,
     PeerMessage,
     Segment,
     ZoneReport,
@@ -72,11 +74,14 @@ from presence_actors.core.online import Slice, SliceQuestion
 from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
+from presence_actors.core.replica.gateways.attendance import Attendance
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.peers.zones import ZoneDirectory
 from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
+from presence_actors.core.shared.clocks import PeerClocks
+from presence_actors.core.shared.doubt_lease import Testimony
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import Progress, layout_of, members_of
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
@@ -133,6 +138,10 @@ class WorkerMachine:
         self._streams = GatewayStreams(node, knobs)
         self._history = RowHistory(node)
         self._awaited = AwaitedClients()
+        self._attendance = Attendance(knobs, now.instant)
+        self._clocks = PeerClocks(node, knobs, now)
+        #: Set while the replicas wait for those clocks, to the end of the wait.
+        self._starts_by: Instant | None = None
         self._due: Instant | None = None
         self._now = now
         self._cluster = ClusterChanged([])
@@ -144,12 +153,17 @@ class WorkerMachine:
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Handle one event and return its effects, with at most one `Send` per node."""
-        self._now = now
+        self._now = now = self._clocks.correct(now)
         batch = _Batch()
         match event:
             case MessagesReceived():
                 self._on_messages(event, batch)
             case ClusterChanged():
+                self._clocks.note_cluster(event)
+                self._attendance.note_cluster(event)
+                if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
+                    self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)
+                    self._tick_by(self._starts_by)
                 self._cluster = event
                 if self._zones.note_cluster(event):
                     batch.take(self._zones.announce())
@@ -166,7 +180,7 @@ class WorkerMachine:
                 self._on_disk(event)
             case RestoreRequested():
                 batch.take([self._restore(event)])
-        effects = batch.effects(self._has_room)
+        effects = batch.effects(self._has_room, self._clocks)
         before, self._dialled = self._dialled, self._zones.dial
         is_same = before is self._dialled or before == self._dialled
         return effects if is_same else [*effects, self._dialled]
@@ -189,6 +203,10 @@ class WorkerMachine:
             handing_over=0 if self._disk is None else self._disk.handing_over,
             messages_refused=self._authorship.refused,
         )
+
+    def testimony(self, now: Now) -> Testimony:
+        """Return for the supervisor how long ago each gateway was heard."""
+        return self._attendance.testimony(now.instant)
 
     def coverage(self) -> list[Coverage]:
         """Return the writes that each replica has, in memory and in the file."""
@@ -316,6 +334,9 @@ class WorkerMachine:
     def _start_replicas(self, now: Now) -> None:
         """Start the missing replicas, but load only one, so that other work runs in between."""
         disk = self._disk
+        if self._starts_by and self._clocks.awaits_votes and now.instant < self._starts_by:
+            return
+        self._starts_by = None
         if disk is not None and not disk.may_load:
             return
         for shard in list(self._unstarted):
@@ -362,14 +383,16 @@ class WorkerMachine:
         replica = self._replicas.get(shard)
         if replica is None:
             return False
-        is_attached = replica.receive(sender, message, self._now, stream)
+        is_attached = replica.receive(
+            sender, message, self._now, stream, self._clocks.late_ms(sender)
+        )
         due = self._deadlines[shard] = replica.deadline()
         self._tick_by(due)
         return is_attached
 
     def _tick(self, batch: _Batch) -> None:
         now, disk = self._now, self._disk
-        if disk is not None and not disk.has_started:
+        if self._starts_by or (disk is not None and not disk.has_started):
             self._start_replicas(now)
         beats = self._streams.begin_tick(now)
         # The replicas take turns at going first, so that a large update starves no other shard.
@@ -384,13 +407,14 @@ class WorkerMachine:
                 self._sending[shard] = None
         batch.take(self._streams.take_segments(now.instant))
         for gateway, beat in () if self._unstarted else beats:
-            batch.take([Send(name_of(gateway), [self._beat_ack(None, beat)])])
+            batch.take([Send(name_of(gateway), [self._beat_ack(gateway, None, beat)])])
         if self._zones.has_others and (peer := self._zones.take_turn(now.instant)):
             batch.take([Send(peer, list(self._zones.reports()))])
         if disk is not None:
             batch.take(disk.tick(now))
         self._history.run_due(now)
         deadlines = (
+            self._starts_by,
             self._history.deadline(),
             *self._deadlines.values(),
             self._streams.deadline(now.instant),
@@ -398,7 +422,7 @@ class WorkerMachine:
         )
         self._due = min([at for at in deadlines if at is not None], default=None)
 
-    def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:
+    def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:  # noqa: C901  # one arm per message
         sender = event.sender
         reports: list[ZoneReport] = []
         for message in event.messages:
@@ -412,10 +436,14 @@ class WorkerMachine:
                 case Segment():
                     self._on_segment(sender, message, batch)
                 case GossipPromise():
+                    self._clocks.note(sender, message.timing)
                     for shard in message.shards:
                         self._on_gossip(shard, message.sender or sender, message)
-                case Beat() if not self._unstarted:
+                case Beat():
                     self._on_beat(sender, message, batch)
+                case Loan():
+                    to = name_of(message.borrower) if message.is_answer else message.lender
+                    batch.take([Send(to, [message])])
                 case Handover() | HandoverAck() if self._disk is not None:
                     batch.take(self._disk.receive(sender, message, self._now))
                     self._tick_by(self._now.instant)
@@ -468,10 +496,15 @@ class WorkerMachine:
         for body in stream.receive(segment, now.instant):
             if not self._receive(body.shard, sender, body, stream):
                 stream.is_open = False
-                batch.take([Send(name_of(sender), [self._beat_ack(stream)])])
+                batch.take([Send(name_of(sender), [self._beat_ack(sender, stream)])])
                 return
 
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
+        self._clocks.note(sender, beat.timing)
+        self._attendance.note_beat(sender, self._now.instant)
+        if self._unstarted:
+            self._tick_by(self._starts_by and self._now.instant)
+            return
         self._awaited.note(beat.awaits_ms, self._now.instant)
         stream = self._streams.note_message(sender, beat.stream, self._now.instant)
         if stream is not None and stream.is_open:
@@ -481,9 +514,11 @@ class WorkerMachine:
                 stream.is_open = self._receive(shard, sender, beat, stream)
         can_wait = self._streams.defers_answer(sender, beat, self._now.instant)
         if not can_wait or (stream is not None and not stream.is_open):
-            batch.take([Send(name_of(sender), [self._beat_ack(stream, beat)])])
+            batch.take([Send(name_of(sender), [self._beat_ack(sender, stream, beat)])])
 
-    def _beat_ack(self, stream: Stream | None, beat: Beat | None = None) -> BeatAck:
+    def _beat_ack(
+        self, gateway: NodeId, stream: Stream | None, beat: Beat | None = None
+    ) -> BeatAck:
         now = self._now
         lags: dict[ZoneId, int | None] = {}
         if self._zones.has_others:
@@ -504,6 +539,9 @@ class WorkerMachine:
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
             lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
             awaits_ms=self._awaited.left_ms(now.instant),
+            timing=self._clocks.timing_for(name_of(gateway)),
+            is_removed=self._attendance.is_removed(gateway),
+            is_unsteady=self._attendance.is_unsteady(gateway, now.instant),
         )
 
 
@@ -523,7 +561,9 @@ class _Batch:
             else:
                 self._reports.append(effect)
 
-    def effects(self, has_room: Callable[[NodeName, Broadcasts], bool]) -> list[WorkerEffect]:
+    def effects(
+        self, has_room: Callable[[NodeName, Broadcasts], bool], clocks: PeerClocks
+    ) -> list[WorkerEffect]:
         sends: list[Send] = []
         for to, messages in self._messages.items():
             kept: list[PeerMessage] = []
@@ -533,6 +573,8 @@ class _Batch:
                     _add_promise(promises, message)
                 elif not isinstance(message, Broadcasts) or has_room(to, message):
                     kept.append(message)
+            if promises:  # The first one dates the frame.
+                promises[0] = msgspec.structs.replace(promises[0], timing=clocks.timing_for(to))
             if kept or promises:
                 sends.append(Send(to, [*kept, *promises]))
         return [*sends, *self._reports]

@@ -22,6 +22,8 @@ class Finding(Enum):
     IN_TIME = auto()
     #: Nothing has arrived for `peer_silence_ms`.
     MISSED = auto()
+    #: Messages arrive, but the newest answered round trip is too old.
+    LATE = auto()
     #: There has been no contact for `unreachable_after_ms`.
     TIMED_OUT = auto()
     #: A silent gateway is off the roster, and its clients would be seen wherever they returned.
@@ -38,6 +40,8 @@ class PeerState(Enum):
     HEARD = auto()
     #: Missed once. After a stall of our own, all peers look so until the input is read.
     SUSPECT = auto()
+    #: A gateway leaves such a worker for a timely one, but not for none: it may only be busy.
+    LATE = auto()
     #: A gateway leaves such a worker. A replica reports such a gateway's entries as unreachable.
     SILENT = auto()
     #: The time for the gateway's clients to return is running.
@@ -55,6 +59,8 @@ class ShardState(Enum):
     NEW = auto()
     UNSEEN = auto()
     CURRENT = auto()
+    #: Changes still arrive, but so late that all entries are in doubt.
+    LAGGING = auto()
     #: Between two replicas. Watchers notice nothing yet.
     SWITCHING = auto()
     #: Without a synced replica for so long that all entries are in doubt.
@@ -71,6 +77,10 @@ PEER_MOVES: Final = {
     (PeerState.HEARD, Finding.MISSED): PeerState.SUSPECT,
     (PeerState.HEARD, Finding.TIMED_OUT): PeerState.SILENT,
     (PeerState.HEARD, Finding.ENDED): PeerState.DEAD,
+    (PeerState.HEARD, Finding.LATE): PeerState.LATE,
+    (PeerState.LATE, Finding.IN_TIME): PeerState.HEARD,
+    (PeerState.LATE, Finding.MISSED): PeerState.SUSPECT,
+    (PeerState.SUSPECT, Finding.LATE): PeerState.LATE,
     (PeerState.SUSPECT, Finding.IN_TIME): PeerState.HEARD,
     (PeerState.SUSPECT, Finding.MISSED): PeerState.SILENT,
     (PeerState.SILENT, Finding.IN_TIME): PeerState.HEARD,
@@ -85,10 +95,13 @@ SHARD_MOVES: Final = {
     (ShardState.UNSEEN, Finding.SYNCED): ShardState.RETURNING,
     (ShardState.UNSEEN, Finding.IN_TIME): ShardState.NEW,  # The first directory came late.
     (ShardState.CURRENT, Finding.DETACHED): ShardState.SWITCHING,
+    (ShardState.CURRENT, Finding.LATE): ShardState.LAGGING,
+    (ShardState.LAGGING, Finding.IN_TIME): ShardState.CURRENT,
+    (ShardState.LAGGING, Finding.DETACHED): ShardState.CUT_OFF,
     (ShardState.SWITCHING, Finding.SYNCED): ShardState.CURRENT,
     (ShardState.SWITCHING, Finding.TIMED_OUT): ShardState.CUT_OFF,
     (ShardState.CUT_OFF, Finding.SYNCED): ShardState.RETURNING,
-    (ShardState.CUT_OFF, Finding.IN_TIME): ShardState.SWITCHING,
     (ShardState.RETURNING, Finding.IN_TIME): ShardState.CURRENT,
+    (ShardState.RETURNING, Finding.LATE): ShardState.LAGGING,
     (ShardState.RETURNING, Finding.DETACHED): ShardState.CUT_OFF,
 }

@@ -45,6 +45,7 @@ from presence_actors.core.events import (
     PermitShown,
     TokenRenewed,
 )
+from presence_actors.core.gateway.clients.lifecycle import LAPSED
 from presence_actors.core.grants import Permit
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName
 from presence_actors.core.messages import PeerMessage
@@ -90,19 +91,20 @@ _GATHER_SECONDS: Final = 0.5
 _WithPermit = Set | Sub | Listen | Speak | ShowPermit
 
 
-class GatewaySummary(Protocol):
-    """The result of `inspect`: a Struct with at least this field."""
-
-    @property
-    def ready(self) -> bool:
-        """Whether the gateway is ready for clients."""
-        ...
-
-
 class GatewayLike(Machine[GatewayEvent, GatewayEffect], Load, Protocol):
     """The part of the gateway machine that the edge uses."""
 
-    def inspect(self) -> GatewaySummary:
+    @property
+    def unready(self) -> str | None:
+        """Why a load balancer should send no clients, or None."""
+        ...
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether the gateway has lost its lease."""
+        ...
+
+    def inspect(self) -> object:
         """Return a summary of the machine's state, for operators."""
         ...
 
@@ -206,7 +208,7 @@ class GatewayDriver:
         """Return a verifier for the permits of one connection."""
         return PermitGate(self.verifier, self._clock)
 
-    def inspect(self) -> GatewaySummary:
+    def inspect(self) -> object:
         """Return a summary of the machine's state."""
         return self._machine.inspect()
 
@@ -217,7 +219,7 @@ class GatewayDriver:
             return "stopped"
         if self._drained:
             return "draining"
-        return None if self._machine.inspect().ready else "starting"
+        return self._machine.unready
 
     def refusal(self, address: str, *, waiting: int = 0) -> str | None:
         """Return why a new connection from this address is refused, or None.
@@ -228,6 +230,8 @@ class GatewayDriver:
             return "this gateway is stopping"
         if self._drained:
             return "this gateway is draining; connect to another one"
+        if self._machine.has_lapsed:
+            return LAPSED
         if len(self._clients) + waiting >= self.limits.connections_max:
             return f"this gateway has {self.limits.connections_max} connections and takes no more"
         return self._unauthenticated.refusal(address, self.limits)
@@ -242,7 +246,8 @@ class GatewayDriver:
         Its token is unread. So it is awaited only if the gateway is full for everybody.
         """
         retry_ms = self.admission.assign_retry()
-        if not (self._drained or self.host.stopped or self.is_crowded(address)):
+        is_closed = self._drained or self.host.stopped or self._machine.has_lapsed
+        if not (is_closed or self.is_crowded(address)):
             self.admission.await_return(retry_ms)
         return retry_ms
 

@@ -43,7 +43,7 @@ class Readiness(msgspec.Struct, frozen=True):
     ready: bool
     gateway: str
     #: Why the gateway is not ready.
-    reason: Literal["starting", "draining", "stopped"] | None
+    reason: Literal["starting", "draining", "stopped", "unsteady", "lapsed"] | None
     machine: dict[str, object] | None = None
 
 

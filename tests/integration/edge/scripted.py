@@ -78,7 +78,8 @@ class ScriptedMachine:
     Effects passed to `script` are returned for the next `DrainRequested`.
     """
 
-    backlog, patience_ms = 0, 2_000
+    backlog, patience_ms, has_lapsed = 0, 2_000, False
+    unready = property(lambda self: None if self.ready else "starting")
 
     def __init__(self) -> None:
         self.events: list[GatewayEvent] = []

@@ -10,7 +10,7 @@ from crdt import Key, Row
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.grants import Action, Permit
-from presence_actors.core.ids import Topic, user_topic
+from presence_actors.core.ids import ShardId, Topic, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import PERMITS_PER_TOPIC_MAX, PERMITTED_TOPICS_MAX
 from presence_actors.core.shared.lease import LeaseTable
@@ -130,6 +130,8 @@ class Revocations:
         self._rows: dict[Key, Row] = {}
         #: {a user's topic: the keys of the user's revocations that end in a wildcard}.
         self._patterns: dict[str, dict[Key, None]] = {}
+        #: The shards whose revocations have come from another gateway (`Loans`).
+        self.borrowed: set[ShardId] = set()
         self._ends: LeaseTable[Key] = LeaseTable()
 
     @property
@@ -177,11 +179,15 @@ class Revocations:
             self._ends.renew(row.key, self._context.instant_of(end))
 
     def are_loaded(self, identity: Identity) -> bool:
-        """Return whether the shards with this token's revocations have ever been synced here."""
+        """Return whether this gateway has ever had the revocations that could name a token."""
         if identity.issued is None:
             return True  # The token counts as new, so no earlier revocation applies.
         topics = (user_topic(identity.namespace, user) for user in (identity.user, ALL))
-        return all(self._upstreams.of(topic).health.was_synced for topic in topics)
+        return all(self.has_all_of(self._upstreams.of(topic).shard) for topic in topics)
+
+    def has_all_of(self, shard: ShardId) -> bool:
+        """Return whether this gateway has ever had all revocations of a shard."""
+        return self._upstreams.by_shard[shard].health.was_synced or shard in self.borrowed
 
     def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
         """Return whether a token or a permit is revoked as a whole."""

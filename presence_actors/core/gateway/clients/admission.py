@@ -72,7 +72,7 @@ class Admission:
         credentials = Credentials(event.identity, gateway.now.wall)
         shared_at = event.shared_at if isinstance(event, GuestConnected) else None
         account = account_of(event.identity, shared_at)
-        if self._connections.drain.reason is not None:
+        if self._connections.drain.reason is not None or self._connections.has_lapsed:
             self._connections.send_away([event.connection])
         elif not self._permissions.admits(event.connection, event.identity):
             gateway.registry.history.note_refusal(event.identity, Cause.TOKEN_REFUSED)

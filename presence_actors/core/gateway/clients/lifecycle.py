@@ -27,8 +27,9 @@ from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Goaway, Identity
 
-__all__ = ["Connections"]
+__all__ = ["LAPSED", "Connections"]
 
+LAPSED: Final = "this gateway is cut off from its zone; connect to another one"
 
 #: Clients that are due within one step share one frame, which is encoded once.
 _STEP_MS: Final = 50
@@ -52,6 +53,8 @@ class Connections:
         self.broadcaster = Broadcaster(gateway, self.slow_readers, self.watchers)
         self.stream_cursors = StreamCursors(gateway, gateway.upstreams, gateway.subscriptions)
         self.drain = Drain()
+        #: Set while the gateway is without its lease. Unlike a drain, no operator can end that.
+        self.has_lapsed = False
         #: The connections that a drain has closed, and that have yet to be removed.
         self._closed: deque[tuple[ConnectionId, str]] = deque()
         #: The sum of the connections' subscriptions.
@@ -193,6 +196,13 @@ class Connections:
         )
         self.send_away_due()
 
+    def note_lease(self, *, has_lapsed: bool) -> None:
+        """Send all clients away when the gateway loses its lease."""
+        had_lapsed, self.has_lapsed = self.has_lapsed, has_lapsed
+        if has_lapsed and not had_lapsed:
+            self.send_away(list(self.by_id))
+            self._gateway.agenda.wake()
+
     def deadline(self) -> Instant | None:
         """Return when the drain takes its next step."""
         return self._gateway.now.instant if self._closed else self.drain.deadline()
@@ -209,11 +219,11 @@ class Connections:
     def send_away(self, connections: list[ConnectionId]) -> None:
         """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
         gateway = self._gateway
-        reason = self.drain.reason or ""
+        reason = LAPSED if self.has_lapsed else self.drain.reason or ""
         others = [url for name, url in gateway.urls.items() if name != name_of(gateway.node)]
         # A drain that is spread over time spreads the reconnects already.
         within_ms = 0
-        if not self.drain.spread_ms:
+        if self.has_lapsed or not self.drain.spread_ms:
             knobs = gateway.knobs
             within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
             if others:

@@ -12,6 +12,7 @@ import msgspec
 
 from crdt import VersionVector
 from presence_actors.core.gateway.clients.connection import Connection, Subscription
+from presence_actors.core.gateway.clients.held_rooms import HeldRooms
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.slow_readers import LagStep
 from presence_actors.core.gateway.state import GatewayState
@@ -19,7 +20,7 @@ from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.shared.cursors import read_cursor
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.vocabulary import (
     CloseCode,
     Err,
@@ -43,6 +44,7 @@ class SubscriptionRequests:
         self._slow_readers = connections.slow_readers
         self._watchers = connections.watchers
         self._lists = connections.lists
+        self._held_rooms = HeldRooms(gateway)
         #: When each held connection is sent `starting` for the topics that have not had it.
         self._warn_at: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
 
@@ -139,8 +141,8 @@ class SubscriptionRequests:
             self._start_list(connection)
 
     def deadline(self) -> Instant | None:
-        """Return when the next held connection is due for `starting`."""
-        return self._warn_at.deadline()
+        """Return when the next held connection is due for `starting`, or for leaves."""
+        return earliest_deadline(self._warn_at, self._held_rooms.due)
 
     def on_lagging(self, connection_id: ConnectionId) -> None:
         """Pause the subscriptions of a client that has fallen behind, or close it."""
@@ -183,6 +185,7 @@ class SubscriptionRequests:
         for connection_id in self._warn_at.take_expired(now.instant, at_most=DUE_AT_ONCE):
             if self._watchers.is_held(connection_id):
                 self._warn(connection_id)
+        self._held_rooms.run_due(self._connections.by_id)
 
     def _warn(self, connection_id: ConnectionId) -> None:
         """Send a held connection what it would get for topics that have not loaded."""
@@ -213,6 +216,8 @@ class SubscriptionRequests:
             connection.held = connection.held or {}
             connection.held[topic] = cursor, is_new
             gateway.subscriptions.pause(topic, connection.id)
+            if cursor and not connection.rooms[topic].counts:
+                self._held_rooms.add(connection.id, topic)
             if cursor and self._watchers.is_held_for_long(connection.id):
                 self._warn_at.renew(connection.id, gateway.now.instant)
             elif connection.id not in self._warn_at:

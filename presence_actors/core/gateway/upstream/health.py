@@ -20,8 +20,8 @@ __all__ = ["RestartGrace", "ShardHealth", "doubt_of"]
 
 _NOT_READY: Final = Reach(ready=False, origins={}, holders={}, zones={})
 _NEVER_SYNCED: Final = (ShardState.NEW, ShardState.UNSEEN)
-_WITH_REPLICA: Final = (ShardState.CURRENT, ShardState.RETURNING)
-_IN_DOUBT: Final = (ShardState.UNSEEN, ShardState.CUT_OFF, ShardState.RETURNING)
+_WITH_REPLICA: Final = (ShardState.CURRENT, ShardState.LAGGING, ShardState.RETURNING)
+_IN_DOUBT: Final = (ShardState.UNSEEN, ShardState.LAGGING, ShardState.CUT_OFF, ShardState.RETURNING)
 
 
 def doubt_of(
@@ -109,8 +109,13 @@ class ShardHealth:
         self.lost_at = now if self.is_current else self.lost_at
         self.state = self.state.after(Finding.DETACHED)
 
-    def note_time(self, now: Instant, knobs: Knobs) -> None:
-        """Find out whether the shard has lacked a replica for too long."""
+    def note_time(self, now: Instant, knobs: Knobs, *, is_late: bool) -> None:
+        """Find out whether the shard has lacked a timely replica for too long."""
+        if self.is_current and is_late:
+            # Once in doubt, it stays so while the replica is late. Otherwise the mark would blink.
+            if self.cut_off or now - self.news_at >= knobs.unreachable_after_ms + knobs.stall_ms:
+                self.state = self.state.after(Finding.LATE)
+            return
         # The replica may have been about to report a silence that began earlier.
         since = min(self.lost_at, self.news_at + knobs.peer_silence_ms)
         is_out = not self.is_current and now - since >= knobs.unreachable_after_ms

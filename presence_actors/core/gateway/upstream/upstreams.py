@@ -4,6 +4,10 @@ Beats go to every worker, attached or not, so that live candidates are known in 
 leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
 a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
 
+Contact is as old as the newest answered beat. A worker that answers late is left for a timely one.
+If there is none the gateway stays, since attaching again would only add to the load, and doubts
+what it has from there.
+
 With a pulse, a beat waits for its worker's slot, unless the worker is silent or is to relay rules.
 
 After a failure, the gateway ends the stream and attaches all its shards again. Shards whose replica
@@ -26,7 +30,7 @@ import msgspec
 from crdt import VersionVector
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.health import RestartGrace
+from presence_actors.core.gateway.upstream.health import RestartGrace, ShardHealth
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import (
     NodeId,
@@ -40,13 +44,15 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import JITTER_MS, Instant, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
-from presence_actors.core.shared.contact import Finding, PeerState
+from presence_actors.core.shared.clocks import PeerClocks
+from presence_actors.core.shared.contact import Finding, PeerState, ShardState
+from presence_actors.core.shared.doubt_lease import HeldLease
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.silence import Silence
-from presence_actors.core.views import AttachmentView, ZoneView
+from presence_actors.core.views import AttachmentView, Unready, ZoneView
 
 __all__ = ["Upstreams"]
 
@@ -75,11 +81,14 @@ class _WorkerState:
         #: The shards that have left this stream, until a new attachment opens in it.
         self.left: set[ShardId] = set()
         self.last_message_at: Instant | None = None
+        #: When we sent the newest beat that it has answered.
+        self.answered = Instant(0)
         #: As of the last check while the worker was in use.
         self.contact = PeerState.HEARD
         self.ready: frozenset[ShardId] = frozenset()
         #: These fields of the worker's last `BeatAck`.
         self.layout = self.lag_ms = 0
+        self.finds_us_unsteady = False
         #: The worker's last contact with each other zone.
         self.zones: dict[ZoneId, Instant | None] = {}
 
@@ -100,16 +109,20 @@ class Upstreams:
         now = context.now
         self._context = context
         self._own_worker = own_worker
-        self._host = host
+        self._host, self._started = host, now.instant
         self._replicas = replicas
         #: The settings as configured. Those of the context allow for the pulse.
         self._configured = context.knobs
         self._pulse = Pulse(context.node, context.knobs)
         self.clock = ClusterClock(context)
+        self.clocks = PeerClocks(context.node, context.knobs, now)
+        self.lease = HeldLease(context.node, now.instant)
         #: The clients that this gateway has turned away, and those that any gateway has.
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
-        self.silence = Silence(linger_ms=context.knobs.peer_silence_ms)
+        self.silence = Silence(
+            linger_ms=context.knobs.peer_silence_ms, relapse_ms=context.knobs.relapse_ms
+        )
         #: The shards with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, None] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
@@ -139,11 +152,35 @@ class Upstreams:
         """Return the upstream of a shard, or None if there is no such shard."""
         return self.by_shard[shard] if 0 <= shard < len(self.by_shard) else None
 
+    def timely_workers(self) -> list[NodeName]:
+        """Return the workers that have answered a beat of the last `unreachable_after_ms`."""
+        oldest = self._context.now.instant - self._context.knobs.unreachable_after_ms
+        return [name for name, one in self._workers.items() if one.node and one.answered > oldest]
+
+    def _open_shards(self) -> list[ShardHealth]:
+        return [one.health for one in self.by_shard if not one.health.reach.awaits_records]
+
     @property
-    def is_ready(self) -> bool:
-        """Whether every shard has a synced replica. Those that await their records do not count."""
-        serving = [one for one in self.by_shard if not one.health.reach.awaits_records]
-        return bool(serving) and all(upstream.health.is_current for upstream in serving)
+    def shards_missing(self) -> int:
+        """The number of shards without a synced replica, except those that await their records."""
+        return sum(not one.is_current for one in self._open_shards())
+
+    @property
+    def unready(self) -> Unready | None:
+        """Why clients are better off at another gateway, or None.
+
+        A lost shard is missing at every gateway, and must not empty the load balancer. So half of
+        the shards are enough, unless the gateway is on the smaller side of a partition.
+        """
+        shards, timely = self._open_shards(), self.timely_workers()
+        others = [self._workers[name] for name in timely if name != self._own_worker]
+        if 2 * sum(one.finds_us_unsteady for one in others) > len(others):
+            return "unsteady"
+        if not shards or any(one.state is ShardState.NEW for one in shards):
+            return "starting"
+        lost = sum(one.cut_off and one.state is not ShardState.RETURNING for one in shards)
+        is_useful = 2 * lost <= len(shards) and 2 * len(timely) >= len(self._workers)
+        return None if is_useful or not lost else "starting"
 
     def inspect(self) -> list[AttachmentView]:
         """Return a summary of each attachment for operators and metrics."""
@@ -196,6 +233,8 @@ class Upstreams:
     def note_cluster(self, event: ClusterChanged) -> None:
         """Update the workers, and the candidates of each shard."""
         hosts = {worker.name: worker.host for worker in event.workers}
+        self.clocks.note_cluster(event)
+        self.lease.note_roster(event.roster)
         ranks = self._rank_workers(event)
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         self._layout = layout.version
@@ -274,7 +313,9 @@ class Upstreams:
             state.node, state.since = message.worker, now.instant
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
-        self.clock.note(message)
+        state.finds_us_unsteady = message.is_unsteady
+        if message.wall is not None:  # Otherwise it answers a segment.
+            self._note_round_trip(state, message)
         self.awaited.note(message.awaits_ms, now.instant)
         for shard, relayed in message.relayed.items():
             self.by_shard[shard].relay(message.worker, *relayed)
@@ -282,6 +323,15 @@ class Upstreams:
             zone: None if lag_ms is None else Instant(now.instant - lag_ms)
             for zone, lag_ms in message.lags.items()
         }
+
+    def _note_round_trip(self, state: _WorkerState, ack: BeatAck) -> None:
+        self.clock.note(ack)
+        self.clocks.note(ack.worker, ack.timing)
+        # A beat of our predecessor may have the time of another machine.
+        if self._started <= ack.beat_sent <= self._context.now.instant:
+            state.answered = max(state.answered, ack.beat_sent)
+            if not ack.is_removed:
+                self.lease.note_answer(ack.worker, ack.beat_sent)
 
     def receive(
         self, sender: NodeId, segment: Segment
@@ -363,22 +413,24 @@ class Upstreams:
             now.instant,
             relays,
             self._turned_away.left_ms(now.instant),
+            self.clocks.timing_for(name),
         )
 
     def _move_shards(self, silent: set[NodeName]) -> bool:
         """Leave failed workers, and the next wave of worse ones. Return whether more follow."""
         planned: list[Upstream] = []
+        late: list[Upstream] = []
         for upstream in self.by_shard:
             name = upstream.worker
             if name is not None and (name in silent or self._is_worse(upstream, name)):
                 state = self._workers[name]
                 if name not in silent and state.marks_openings and upstream.shard in state.ready:
-                    planned.append(upstream)
+                    (late if state.contact is PeerState.LATE else planned).append(upstream)
                 else:
                     self._leave(name)
         attaching = sum(bool(one.worker) and one.reach_received_at is None for one in self.by_shard)
         room = max(0, max(1, len(self.by_shard) // _WAVES) - attaching)
-        for upstream in planned[:room]:
+        for upstream in (*late, *planned[:room]):
             if (name := upstream.worker) is not None:
                 self._workers[name].left.add(upstream.shard)
                 self._detach(upstream, self._workers[name])
@@ -406,8 +458,8 @@ class Upstreams:
             upstream.worker: None for upstream in self.by_shard if upstream.worker is not None
         }:
             state = self._workers[name]
-            finding = Finding.MISSED if self._is_silent(name) else Finding.IN_TIME
-            state.contact = state.contact.after(finding)
+            state.contact = state.contact.after(self._finding(name))
+            self._is_unsettled |= state.contact is not PeerState.HEARD
             if state.contact is PeerState.SILENT:
                 silent.add(name)
             recheck |= state.contact is PeerState.SUSPECT
@@ -422,7 +474,7 @@ class Upstreams:
             node = None if name is None else self._workers[name].node
             if name is not None and node is not None:
                 upstream.choose(name, node)
-                self._workers[name].contact = PeerState.HEARD
+                self._workers[name].contact = PeerState.HEARD.after(self._finding(name))
                 yield upstream
 
     def take_reach_changes(self) -> list[Upstream]:
@@ -434,9 +486,13 @@ class Upstreams:
         for upstream in self.by_shard:
             health = upstream.health
             before = health.cut_off, health.in_restart_grace
-            health.note_time(self._context.now.instant, self._context.knobs)
+            state = None if upstream.worker is None else self._workers[upstream.worker]
+            is_late = state is not None and state.contact is not PeerState.HEARD
+            if state is not None and is_late:
+                self._note_last_contact(health, state)
+            health.note_time(self._context.now.instant, self._context.knobs, is_late=is_late)
             health.in_restart_grace = self.restart_grace.are_expected(health.began)
-            self._is_unsettled |= health.in_restart_grace or not health.is_current
+            self._is_unsettled |= health.in_restart_grace or is_late or not health.is_current
             if before != (health.cut_off, health.in_restart_grace):
                 changed.append(upstream)
                 if health.cut_off:
@@ -516,6 +572,7 @@ class Upstreams:
         ):
             return None
         alive = [name for name in upstream.candidates if not self._is_silent(name)]
+        alive.sort(key=lambda name: self._finding(name) is Finding.LATE)
         ready = [name for name in alive if upstream.shard in self._workers[name].ready]
         # Other workers may refuse the shard, which would end the stream for all shards.
         willing = (
@@ -528,6 +585,9 @@ class Upstreams:
     def _is_worse(self, upstream: Upstream, current: NodeName) -> bool:
         """Return whether another replica is synced, and is our own, or ours is not to be used."""
         is_synced = upstream.shard in self._workers[current].ready
+        if self._workers[current].contact is PeerState.LATE and is_synced:
+            best = self._best(upstream)
+            return best is not None and self._finding(best) is Finding.IN_TIME
         if current in upstream.retiring:
             best = self._best(upstream)
             is_better = not is_synced or best not in upstream.retiring
@@ -539,6 +599,16 @@ class Upstreams:
         best = self._best(upstream)
         is_better = not is_synced or best == self._own_worker
         return best is not None and is_better and upstream.shard in self._workers[best].ready
+
+    def _finding(self, name: NodeName) -> Finding:
+        if self._is_silent(name):
+            return Finding.MISSED
+        knobs, age_ms = (
+            self._context.knobs,
+            self._context.now.instant - self._workers[name].answered,
+        )
+        is_late = age_ms >= knobs.peer_silence_ms + knobs.gateway_beat_ms
+        return Finding.LATE if is_late else Finding.IN_TIME
 
     def _is_silent(self, name: NodeName) -> bool:
         contact = self._workers[name].last_message_at
@@ -554,14 +624,16 @@ class Upstreams:
             if upstream.worker == name:
                 self._detach(upstream, state)
 
-    def _detach(self, upstream: Upstream, state: _WorkerState) -> None:
+    def _note_last_contact(self, health: ShardHealth, state: _WorkerState) -> None:
         now = self._context.now
-        health = upstream.health
-        if health.is_current and state.last_message_at is not None:
-            health.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
-            # A message outside the slot leaves older changes behind.
-            health.news_at = Instant(state.last_message_at - state.lag_ms - self._pulse.ms)
-        upstream.detach(now)
+        if health.state is ShardState.CURRENT:
+            health.last_contact_wall = WallMs(now.wall - now.instant + state.answered)
+            # An answer outside the slot leaves older changes behind.
+            health.news_at = Instant(state.answered - state.lag_ms - self._pulse.ms)
+
+    def _detach(self, upstream: Upstream, state: _WorkerState) -> None:
+        self._note_last_contact(upstream.health, state)
+        upstream.detach(self._context.now)
         self._is_unsettled = True
 
 

@@ -74,11 +74,13 @@ class AttachedGateway:
         "beat",
         "cursors",
         "gateway",
+        "heard_at",
         "intents_after",
         "is_dirty",
         "is_new",
         "keys",
         "last_message_at",
+        "late_ms",
         "number",
         "resumed_topics",
         "settled_before",
@@ -101,8 +103,9 @@ class AttachedGateway:
         #: The stream that brought the `Attach`, or None if the replica is driven alone.
         self.stream = stream
         self.last_message_at = last_message_at
-        #: `Beat.sent` of the last beat.
-        self.beat = 0
+        #: `Beat.sent` of the last beat, when that or the announcement arrived, and how late.
+        self.beat = self.late_ms = 0
+        self.heard_at = last_message_at
         #: The wall time of the last message. None until the lease expires.
         self.silent_since: WallMs | None = None
         #: The keys of the gateway's live entries, and whether its announcement is complete.

@@ -4,11 +4,13 @@ A gateway is *silent* unless there is recent proof that its writes reach a repli
 The proof is a counter that grows with its beats. Replicas pass the greatest value on, and each
 notes by its own clock when that last grew, so an echo keeps no gateway alive (van Renesse, Minsky
 and Hayden, 1998). A gateway that its zone's `Roster` lists is expected even if never heard.
+
+A counter is as old as the round trips of all links on its way (`core.shared.clocks`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,12 +26,16 @@ from presence_actors.core.shared.lease import AwaitedClients
 
 __all__ = ["GatewayLiveness"]
 
+#: Delays count in steps of `gossip_idle_ms` divided by this, so that quick links report none.
+_STEPS_PER_ROUND: Final = 2
+
 
 @dataclass(slots=True)
 class _Contact:
-    #: When the counter last grew.
+    #: When the counter last grew, less the time that this news may have taken.
     at: int
     beat: int = 0
+    late_ms: int = 0
     #: When a peer last reported it alive, even one whose rows do not reach us.
     reported_at: int | None = None
     state: PeerState = PeerState.HEARD
@@ -53,6 +59,7 @@ class GatewayLiveness:
         self._zone: Final = zone
         self._knobs: Final = knobs
         self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
+        self._step_ms: Final = max(1, knobs.gossip_idle_ms // _STEPS_PER_ROUND)
         self._contacts: dict[NodeId, _Contact] = {}
         #: The roster of each zone that is not retired; None for a zone of an earlier release.
         self._rosters: dict[ZoneId, Roster | None] = {zone: None}
@@ -71,21 +78,38 @@ class GatewayLiveness:
                 self._contacts.setdefault(gateway, _Contact(now.instant))
 
     def note_attached(self, attachment: AttachedGateway, now: Now, *, is_synced: bool) -> None:
-        """Record the last message of an attached gateway.
+        """Record the last beat of an attached gateway.
 
         An unsynced replica takes no new sessions, so it vouches only for a gateway that has none.
         """
-        at = attachment.last_message_at
+        late_ms = attachment.late_ms - attachment.late_ms % self._step_ms
+        at = attachment.heard_at - late_ms
         if (contact := self._contacts.get(attachment.gateway)) is None:
             contact = self._contacts[attachment.gateway] = _Contact(at - 1)
         if at > contact.at and (attachment.whole or contact.state is PeerState.HEARD):
-            contact.at = at
-            contact.note(Finding.IN_TIME, now)
+            self._note_heard(contact, at, late_ms, now)
             if is_synced or not attachment.topics:
                 contact.beat = max(contact.beat + 1, attachment.beat)
 
-    def note_reports(self, reports: Iterable[GatewayReport], now: Now, *, is_level: bool) -> None:
-        """Merge a peer's reports. They count as contact only if we have the peer's rows as well."""
+    def _note_heard(self, contact: _Contact, at: int, late_ms: int, now: Now) -> None:
+        contact.at, contact.late_ms = at, late_ms
+        if now.instant - at < self._after_ms:
+            contact.note(Finding.IN_TIME, now)
+
+    def note_reports(
+        self,
+        reports: Iterable[GatewayReport],
+        now: Now,
+        *,
+        is_level: bool,
+        link_ms: int = 0,
+        delays: Mapping[NodeId, int] | None = None,
+    ) -> None:
+        """Merge a peer's reports. They count as contact only if we have the peer's rows as well.
+
+        `link_ms` is how long they took from the peer, and `delays` how long they took to reach it.
+        """
+        link_ms -= link_ms % self._step_ms
         for report in reports:
             contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
             if contact is None or (report.beat or 0) > now.wall:
@@ -94,10 +118,20 @@ class GatewayLiveness:
             if since is None:
                 beat = contact.beat + 1 if beat is None else beat
                 contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
-                if beat > contact.beat and is_level:
-                    contact.at, contact.beat = now.instant, beat
-                    contact.note(Finding.IN_TIME, now)
-            elif beat is not None and beat >= contact.beat and contact.state is PeerState.HEARD:
+                late_ms = link_ms + (delays.get(report.gateway, 0) if delays else 0)
+                # The same beat by a quicker way shows that it was younger than we had to assume.
+                at = (
+                    now.instant if beat > contact.beat else contact.at + contact.late_ms
+                ) - late_ms
+                if is_level and beat >= contact.beat and (at, beat) > (contact.at, contact.beat):
+                    contact.beat = beat
+                    self._note_heard(contact, at, late_ms, now)
+            elif (
+                beat is not None
+                and beat >= contact.beat
+                and contact.state is PeerState.HEARD
+                and not (delays and report.gateway in delays)
+            ):
                 contact.beat = beat
                 self.note_silent(report.gateway, since, now)
 
@@ -105,7 +139,7 @@ class GatewayLiveness:
         """Record that a gateway has been silent since this time."""
         if (contact := self._contacts.get(gateway) or self._meet(gateway, now)) is not None:
             contact.at = now.instant - max(self._after_ms, now.wall - since)
-            contact.silent_since = since
+            contact.silent_since, contact.late_ms = since, 0
             contact.note(Finding.TIMED_OUT, now)
 
     def _meet(self, gateway: NodeId, now: Now) -> _Contact | None:
@@ -158,6 +192,10 @@ class GatewayLiveness:
             if is_overdue and zone_of(gateway) == self._zone:
                 overdue.append(gateway)
         return overdue
+
+    def delays(self) -> dict[NodeId, int]:
+        """Return how long the reported beats took to arrive, except the quick ones."""
+        return {gateway: one.late_ms for gateway, one in self._contacts.items() if one.late_ms}
 
     def reports(self) -> list[GatewayReport]:
         """Return a report on each gateway, sorted, for the other replicas."""

@@ -413,7 +413,12 @@ class Gossip:
         return messages
 
     def promises(
-        self, reports: list[GatewayReport], now: Now, *, ready: bool
+        self,
+        reports: list[GatewayReport],
+        now: Now,
+        *,
+        ready: bool,
+        delays: dict[NodeId, int] | None = None,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
@@ -461,6 +466,7 @@ class Gossip:
                 hears=hears,
                 wants=None if is_local else _wants(seen, (self._zone, zone_of(name), *hears)),
                 is_standby=is_standby,
+                late_ms=delays or {},
             )
             messages.append((name, promise))
         return messages

@@ -201,5 +201,6 @@ def _report_of(zone: ZoneId, event: ClusterChanged) -> ZoneReport:
     if layout is not None:
         layout = replace(layout, hosts={name: short(at) for name, at in layout.hosts.items()})
     if roster is not None:
-        roster = replace(roster, running={node: short(at) for node, at in roster.running.items()})
+        running = {node: short(at) for node, at in roster.running.items()}
+        roster = replace(roster, running=running, leases=())
     return ZoneReport(zone, event.version, workers, layout, roster)

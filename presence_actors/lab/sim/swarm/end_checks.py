@@ -110,7 +110,7 @@ def i23_the_core_serves(scene: Scene) -> Iterator[str]:
         process = scene.world.processes[name]
         if not process.alive:
             yield f"{name} is not alive"
-        elif not process.machine.inspect().ready:
+        elif not getattr(view := process.machine.inspect(), "is_whole", view.ready):
             yield f"{name} is not ready"
     for device in scene.history.devices:
         if device.is_present and not device.client.frozen and not device.is_up:

@@ -355,7 +355,7 @@ class Scene:
                     else:
                         healthy = False
                         self._unready[process.node, index] = replica
-            elif not process.machine.ready:
+            elif not process.machine.inspect().is_whole:
                 healthy = False
         if len(ready) == self.plan.shards:
             self.periods.has_begun = True

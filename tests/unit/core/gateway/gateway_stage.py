@@ -94,7 +94,15 @@ class Replica:
             match message:
                 case Beat():
                     self.beats.append(message)
-                    answers.append(BeatAck(self.node, [SHARD] if self.ready else []))
+                    answers.append(
+                        BeatAck(
+                            self.node,
+                            [SHARD] if self.ready else [],
+                            {},
+                            message.sent,
+                            at(message.sent).wall,
+                        )
+                    )
                 case Segment() if message.receiver == self.node:
                     answers.extend(self._take_segment(message))
                 case _:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from crdt import Origin, Row, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import ClusterChanged, Worker
@@ -89,13 +91,13 @@ class Trial:
     # The gateway's ticks.
 
     def runs(self, instant: int, *, may_leave: bool = True) -> dict[NodeName, list[PeerMessage]]:
-        """Return the due beats, and queue an announcement for each lost upstream."""
+        """Return the due beats, undated, and queue an announcement for each lost upstream."""
         self.at = instant
         beats = self.upstreams.take_beats(may_leave=may_leave)
         for upstream in self.upstreams.take_lost():
             attach = upstream.attach(self.gateway, self.entries, *self.topics)
             self.upstreams.announce(upstream, attach)
-        return beats
+        return {to: [replace(beat, timing=None)] for to, (beat,) in beats.items()}
 
     def looks_twice(self, instant: int) -> None:
         """Call `runs` at this instant, and again at the second check for silence."""
@@ -119,7 +121,7 @@ class Trial:
         """Deliver a `BeatAck` from each worker. Those in `ready` are synced in all shards."""
         for node in nodes:
             shards = [upstream.shard for upstream in self.upstreams] if node in ready else []
-            self.upstreams.note_beat_ack(BeatAck(node, shards))
+            self.upstreams.note_beat_ack(BeatAck(node, shards, {}, self.at, at(self.at).wall))
 
     def receives(
         self, *bodies: Changed, sequence: int = 0, ack: int = 0, sender: NodeId | None = None

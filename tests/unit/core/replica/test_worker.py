@@ -37,6 +37,7 @@ from presence_actors.core.messages import (
     Position,
     Said,
     Segment,
+    Timing,
     ZoneReport,
 )
 from presence_actors.core.replica.worker import WorkerMachine
@@ -213,9 +214,11 @@ def test_a_late_worker_starts_unsynced_and_is_no_peer_until_it_arrives() -> None
 
 def test_a_beat_is_answered_with_the_incarnation_and_the_synced_shards() -> None:
     """The answer does not depend on attachments."""
-    assert hear(alone(), G0, Beat(0, [])) == [Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL)])]
+    assert hear(alone(), G0, Beat(0, [])) == [
+        Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL, timing=Timing(0, WALL))])
+    ]
     assert hear(alone(first=False), G0, Beat(0, [])) == [
-        Send(name_of(G0), [BeatAck(W0, [], wall=WALL)])
+        Send(name_of(G0), [BeatAck(W0, [], wall=WALL, timing=Timing(0, WALL))])
     ]
 
 

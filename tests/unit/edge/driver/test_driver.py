@@ -48,7 +48,7 @@ class Ready:
 class Machine:
     """Records its events, and returns preset effects."""
 
-    backlog, patience_ms = 0, 2_000
+    backlog, patience_ms, has_lapsed, unready = 0, 2_000, False, None
 
     def __init__(self) -> None:
         self.effects: list[GatewayEffect] = []

@@ -175,19 +175,19 @@ def test_any_message_from_a_worker_counts_as_contact() -> None:
     assert trial.chosen() is None
 
 
-def test_a_replica_that_sends_changes_is_kept_although_its_beat_acks_are_lost() -> None:
+def test_a_replica_that_sends_changes_is_kept_although_a_beat_ack_is_lost() -> None:
     """Its segments are acknowledged within a fifth of the resend interval."""
     stage = Stage()
     replica = stage.replica
     replica.is_there = False
-    for _ in range(5):
-        stage.passes(SILENCE // 2)
+    for _ in range(2):
+        stage.passes(SILENCE * 2 // 3)
         stage.hears(replica.says())
     assert stage.replica is replica
     replica.is_there = True
     stage.hears(replica.says())
     stage.passes(RESEND // 5)
-    assert replica.acknowledged == 7
+    assert replica.acknowledged == 4
 
 
 def test_an_unsynced_replica_is_left_for_a_synced_one() -> None:
@@ -262,7 +262,7 @@ def streams_after(trial: Trial, beats: int, ready: dict[NodeId, list[int]]) -> s
     """Let workers with these synced shards answer some beats. Return the streams at the end."""
     for _ in range(beats):
         for node, shards in ready.items():
-            trial.upstreams.note_beat_ack(BeatAck(node, shards))
+            trial.upstreams.note_beat_ack(BeatAck(node, shards, {}, trial.at, WALL))
         sent = trial.runs(trial.at + BEAT)
     return {beat.stream for (beat,) in sent.values()} - {0}
 
@@ -361,11 +361,11 @@ def test_a_gateway_that_its_replica_does_not_know_attaches_again() -> None:
     stage.enters()
     replica = stage.replica
     assert stage.hears(BeatAck(replica.node, [SHARD], lost=(G0, replica.stream))) == []
-    assert not stage.machine.ready
+    assert stage.machine.inspect().shards_missing
     assert stage.passes(0) == []
     again = stage.replica.attachments[-1]
     assert (again.number, len(again.rows)) == (2, 1)
-    assert stage.machine.ready
+    assert stage.machine.inspect().is_whole
 
 
 # --------------------------------------------------------------------------------------- inspection
@@ -440,7 +440,7 @@ def test_a_topic_maps_to_the_upstream_of_its_shard() -> None:
     assert upstreams.at(ShardId(-1)) is None
 
 
-def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_ready() -> None:
+def test_a_new_gateway_is_not_ready_while_shards_are_attaching() -> None:
     """`inspect` lists each shard."""
     trial = Trial(shards=2)
     trial.runs(0)
@@ -449,9 +449,9 @@ def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_rea
     trial.attached()
     first, second = trial.upstreams
     first.note_reach(ALL_REACHABLE)
-    before = trial.upstreams.is_ready
+    before = trial.upstreams.unready
     second.note_reach(ALL_REACHABLE)
-    assert [before, trial.upstreams.is_ready] == [False, True]
+    assert [before, trial.upstreams.unready] == ["starting", None]
     assert trial.upstreams.inspect() == [
         AttachmentView(ShardId(shard), name(W0), W0, 1, attached=True, ready=True)
         for shard in (0, 1)

@@ -1,0 +1,85 @@
+"""Takes departed and invisible users out of the rooms of a client whose own shard is out of reach.
+
+Such a client is held (`clients.watchers`), and keeps the lists from its previous connection. Its
+blocks are unknown, and a leave would tell it of a user who has blocked it. But each block is also
+listed in that user's topic, so a leave can go out once that has loaded. All kinds of leave do,
+since hiding must look like signing off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.topics.views import UserView
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import ConnectionId, Topic, user_topic
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.rules import HIDDEN_FROM, is_on
+from presence_actors.core.vocabulary import Diff, Leave
+
+__all__ = ["HeldRooms"]
+
+
+class HeldRooms:
+    """Looks at the rooms that held clients have resumed, once in each `snapshot_wait_ms`."""
+
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
+        #: {room: its clients, each with whether it has had the leaves in `_sent`}.
+        self._clients: dict[Topic, dict[ConnectionId, bool]] = {}
+        self._sent: dict[Topic, set[str]] = {}
+        self.due: LeaseTable[Topic] = LeaseTable(gateway.agenda)
+
+    def add(self, connection: ConnectionId, topic: Topic) -> None:
+        """Add a client that has resumed a room. It drops out once it is released or closed."""
+        self._clients.setdefault(topic, {})[connection] = False
+        if topic not in self.due:
+            self.due.renew(topic, self._gateway.after(self._gateway.knobs.snapshot_wait_ms))
+
+    def run_due(self, connections: Mapping[ConnectionId, Connection]) -> None:
+        """Send the new leaves of the next room."""
+        for topic in self.due.take_expired(self._gateway.now.instant, at_most=1):
+            clients, sent = self._clients.pop(topic), self._sent.pop(topic, set())
+            held = [
+                one for one in map(connections.get, clients) if one and topic in (one.held or ())
+            ]
+            if not held:
+                continue
+            leaves = [*self._leaves(topic)]
+            news = [one for one in leaves if one[0].ref not in sent]
+            for connection in held:
+                self.add(connection.id, topic)
+                if self._may_watch(connection, topic):
+                    self._send(connection, topic, news if clients[connection.id] else leaves)
+                    self._clients[topic][connection.id] = True
+            self._sent[topic] = {leave.ref for leave, _ in leaves}
+
+    def _may_watch(self, connection: Connection, topic: Topic) -> bool:
+        revocations, name = self._gateway.revocations, topic.partition("/")[2]
+        refusal = revocations.refusal(connection.credentials, Action.WATCH, [name])
+        return refusal is None and revocations.are_loaded(connection.identity)
+
+    def _leaves(self, topic: Topic) -> Iterator[tuple[Leave, UserView]]:
+        subscriptions = self._gateway.subscriptions
+        view = subscriptions.want_room(topic)
+        leaves = view.all_leaves() if subscriptions.is_authoritative(view) else []
+        for leave in sorted(leaves, key=lambda one: one.ref):
+            user = subscriptions.want_user(user_topic(topic.partition("/")[0], leave.key))
+            subscriptions.settle(user)
+            if subscriptions.is_authoritative(user):
+                yield leave, user
+
+    def _send(self, to: Connection, topic: Topic, found: list[tuple[Leave, UserView]]) -> None:
+        keys, block = to.rooms[topic].keys, HIDDEN_FROM + to.identity.user
+        leaves = [
+            leave
+            for leave, user in found
+            if keys is None or leave.key in keys
+            if not is_on(user.rows[DURABLE].get((user.topic, leave.key, block)))
+        ]
+        if leaves:
+            name = topic.partition("/")[2]
+            self._gateway.send(to.id, Diff(topic=name, leaves=leaves, resumed=True))

@@ -1,0 +1,153 @@
+"""Reads the clocks of peers: how late their messages are, and what time the zone has.
+
+*Late is silent.* Behind a full queue messages keep arriving, but say nothing about the present. So
+each beat, answer and promise has a `Timing`, which echoes the receiver's own monotonic clock. The
+receiver learns from it how long the round trip took, and the message is no older than that.
+
+*One wrong clock is outvoted.* Replicas refuse stamps from the future, so a clock that is off by
+more than `drift_ms_max` would act like a partition. Each seat therefore keeps its wall time near
+that of most machines of its zone. It stores their times against its monotonic clock, and so
+corrects a jump of its own clock before it stamps anything. Two machines have no majority.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import Timing
+
+__all__ = ["PeerClocks"]
+
+#: A peer's quickest message sets its offset, which then ages by 1 ms in this many. Otherwise our
+#: own stall would make our next message look late, or drift would hide a lag.
+_AGEING: Final = 64
+#: Our wall time may differ from the majority's by `drift_ms_max` divided by this.
+_SLACKS_PER_DRIFT: Final = 4
+_VOTERS_MIN: Final = 3
+
+
+@dataclass(slots=True)
+class _Reading:
+    #: The peer's incarnation, and its start.
+    node: NodeId
+    life: int
+    #: `Timing.sent` of its quickest recent message, and when that arrived.
+    sent: int
+    arrived: int
+    #: When its first message arrived, and how old its last one was.
+    met: int
+    late_ms: int = 0
+
+    def at(self, now: int) -> Instant:
+        """Return the least time that the peer's monotonic clock can show."""
+        return Instant(self.sent + (now - self.arrived) * (_AGEING - 1) // _AGEING)
+
+
+class PeerClocks:
+    """The clocks of one seat and of its peers."""
+
+    def __init__(self, node: NodeId, knobs: Knobs, now: Now) -> None:
+        self._node, self._life = node, started_wall(node)
+        self._slack_ms = knobs.drift_ms_max // _SLACKS_PER_DRIFT
+        #: The time of the present event, without the correction.
+        self._own = now
+        self._readings: dict[NodeName, _Reading] = {}
+        #: {seat on another machine of our zone: that machine}.
+        self._machines: dict[NodeName, str] = {}
+        #: {machine: how far its wall clock is ahead of our monotonic one}.
+        self._offsets: dict[str, int] = {}
+        #: The machines whose offset comes from a message of unknown age.
+        self._guessed: set[str] = set()
+        self._bounds: tuple[int, int] | None = None
+
+    def note_cluster(self, event: ClusterChanged) -> None:
+        """Set who shares a clock: seats with one number, and those on one machine."""
+        running = {} if event.roster is None else event.roster.running
+        places = {_number_of(one): at for one, at in running.items()}
+        if len({*places.values()}) == 1:
+            places = {}  # On a single machine, only an injected fault sets a process's clock.
+        seats = (name_of(self._node), *(one.name for one in event.workers), *event.gateways)
+        machines = {name: places.get(_number_of(name), _number_of(name)) for name in seats}
+        self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
+        kept = {*self._machines.values()}
+        if len(kept) + 1 >= _VOTERS_MIN:  # Otherwise a lost machine still breaks the tie.
+            self._offsets = {at: ms for at, ms in self._offsets.items() if at in kept}
+        self._vote()
+
+    @property
+    def awaits_votes(self) -> bool:
+        """Whether the zone could outvote our clock, but has yet to be heard."""
+        return self._bounds is None and len({*self._machines.values()}) + 1 >= _VOTERS_MIN
+
+    def correct(self, now: Now) -> Now:
+        """Take the time of an event, and return it with the wall time of the zone."""
+        self._own = now
+        if self._bounds is None:
+            return now
+        (least, most), offset = self._bounds, now.wall - now.instant
+        if least <= offset <= most:
+            return now
+        return Now(now.instant, WallMs(now.instant + max(least, min(offset, most))))
+
+    def timing_for(self, peer: NodeName) -> Timing:
+        """Return the timing of a message that leaves now."""
+        now, reading = self._own, self._readings.get(peer)
+        if reading is None:
+            return Timing(now.instant, now.wall)
+        return Timing(now.instant, now.wall, reading.at(now.instant), reading.life)
+
+    def late_ms(self, peer: NodeId) -> int:
+        """Return how old a peer's last dated message was. An earlier release dates none."""
+        reading = self._readings.get(name_of(peer))
+        return 0 if reading is None else reading.late_ms
+
+    def note(self, sender: NodeId, timing: Timing | None) -> None:
+        """Record the clocks of a message's sender."""
+        if timing is None:
+            return
+        name, now = name_of(sender), self._own.instant
+        reading = self._readings.get(name)
+        if reading is None or reading.node != sender:
+            reading = self._readings[name] = _Reading(
+                sender, started_wall(sender), timing.sent, now, now
+            )
+        elif timing.sent >= reading.at(now):
+            reading.sent, reading.arrived = timing.sent, now
+        echo = timing.echo if timing.life == self._life else None
+        # Without an echo, the first round trip is still under way.
+        reading.late_ms = max(0, now - (reading.met if echo is None else echo))
+        if name in self._machines:
+            late_ms = None if echo is None else reading.late_ms
+            self._note_wall(self._machines[name], timing.wall - now, late_ms)
+
+    def _note_wall(self, machine: str, offset: int, late_ms: int | None) -> None:
+        before = self._offsets.get(machine)
+        if late_ms is None:
+            if before is None:
+                self._offsets[machine] = offset
+                self._guessed.add(machine)
+        elif late_ms <= self._slack_ms:
+            self._guessed.discard(machine)
+            if before is None or abs(offset - before) > self._slack_ms // _SLACKS_PER_DRIFT:
+                self._offsets[machine] = offset
+        elif machine in self._guessed:
+            self._offsets.pop(machine, None)
+        if self._offsets.get(machine) != before:
+            self._vote()
+
+    def _vote(self) -> None:
+        """Find the offsets beyond which a majority, of the others and us, would be against us."""
+        offsets, self._bounds = sorted(self._offsets.values()), None
+        if (voters := len(offsets) + 1) >= _VOTERS_MIN:
+            most = voters // 2 + 1
+            self._bounds = offsets[-most] - self._slack_ms, offsets[most - 1] + self._slack_ms
+
+
+def _number_of(seat: str) -> str:
+    """Return the 12 of `a/w12`. Its worker and its gateway are placed on one machine."""
+    return seat.split("/")[1][1:]
