@@ -15,7 +15,7 @@ from presence_actors.lab.sim.command import read_seeds
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import PROMISE, draw_promise
+from presence_actors.lab.sim.promise.plans import PROMISE, draw_outages
 from presence_actors.lab.sim.run import run_seed
 from tests.long_runs import long_cases
 from tests.project_files import ROOT
@@ -160,7 +160,7 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
 def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arrives() -> None:
     """The block is in force within 10 s after Ray has the machine again."""
     plan, log = (
-        msgspec.structs.replace(draw_promise(0), zones=["a"], workers=2, gateways=2, replicas=2),
+        msgspec.structs.replace(draw_outages(0), zones=["a"], workers=2, gateways=2, replicas=2),
         [],
     )
     world = Machines(plan, log.append)

@@ -17,7 +17,7 @@ from presence_actors.lab.sim.promise.judge import (
     Stay,
 )
 
-ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:]
+ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:5]
 NATIVE, STOCK, HTTP, STREAM, WEBHOOK = Interface
 S = 1_000
 

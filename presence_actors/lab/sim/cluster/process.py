@@ -121,6 +121,12 @@ class Ticker:
         self.is_ticking = False
         self.schedule.end_tick(now)
 
+    def pause(self) -> None:
+        """Queue all input from now on."""
+        for seat in self.seats:
+            seat.inbox = seat.inbox or []
+        self.catch_up()
+
     def catch_up(self) -> None:
         """Read the frames that wait for a batch, before an event that must not overtake them."""
         while self.schedule.frames:

@@ -31,7 +31,6 @@ from presence_actors.core.rollout import Actor, Placement, Running
 from presence_actors.core.shared import placement
 from presence_actors.core.shared.placement import Progress, Wish, dealt
 from presence_actors.lab.sim.cluster.disks import Disks
-from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
 
 __all__ = ["Rollout", "Supervisors"]
@@ -70,10 +69,9 @@ class Supervisors:
         """Return whether the process has ever run."""
         return name in self._machines
 
-    def start(self, name: NodeName, machine: str) -> bool:
-        """Place a process on a machine. Return whether it last ran on another one, or never."""
-        before, self._machines[name] = self._machines.get(name), machine
-        return machine != before
+    def start(self, name: NodeName, machine: str) -> None:
+        """Place a process on a machine."""
+        self._machines[name] = machine
 
     def note_started(self, gateway: NodeId, machine: str) -> None:
         """Put a gateway on its zone's roster."""
@@ -140,7 +138,6 @@ class _World(Protocol):
 
     config: ClusterConfig
     processes: dict[NodeName, Process]
-    network: Network
     disks: Disks
     supervisors: Supervisors
 
@@ -149,6 +146,7 @@ class _World(Protocol):
     def after(self, span_ms: int, action: Callable[[], None]) -> None: ...
     def start(self, name: NodeName) -> None: ...
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None: ...
+    def answers_supervisor(self, process: Process) -> bool: ...
     def url_of(self, name: NodeName) -> str: ...
     def directory(self, zone: ZoneId) -> ClusterChanged: ...
     def tell(self, name: NodeName, event: GatewayEvent | WorkerEvent) -> None: ...
@@ -251,12 +249,8 @@ class Rollout:
     # What the supervisor knows.
 
     def _answers(self, seat: NodeName) -> bool:
-        process, home = self._world.processes.get(seat), NodeName(f"{self._zone}/w0")
-        network = self._world.network
-        if process is None or process.node in self.stopped:
-            return False
-        is_cut = network.is_cut(home, seat) or network.is_cut(seat, home)
-        return process.alive and process.inbox is None and not is_cut
+        process = self._world.processes.get(seat)
+        return process is not None and self._world.answers_supervisor(process)
 
     def _progress_of(self, name: NodeName) -> Progress | None:
         machine = self._world.processes[name].machine
@@ -279,7 +273,7 @@ class Rollout:
         task = (
             None if worker is None else placement.awaited(layout, self._wish, progress).get(worker)
         )
-        if view is not None and not view.ready and view.draining is None:
+        if view is not None and not view.is_whole and view.draining is None:
             task = "is not ready"
         task = task if is_up else "does not answer"
         return Running(

@@ -50,6 +50,7 @@ from presence_actors.core.events import (
     DiskEvent,
     DrainRequested,
     GatewayEvent,
+    LeaseRenewed,
     MessagesReceived,
     NoticeAnswered,
     OpenRequested,
@@ -75,6 +76,7 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
+from presence_actors.core.shared.doubt_lease import LEASE_ROUND_MS, LeaseKeeper, with_leases
 from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
@@ -196,7 +198,9 @@ class World:
         self._connections = count(1)
         #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
         self._serving: dict[ConnectionId, Process] = {}
+        self._keepers = {ZoneId(zone): LeaseKeeper() for zone in self.zones}
         self._bring_up(late, deals=deals)
+        self.after(LEASE_ROUND_MS, self._keep_leases)
 
     def _bring_up(self, late: Collection[NodeName], *, deals: bool = True) -> None:
         for zone in self.zones:
@@ -208,7 +212,7 @@ class World:
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
         self.supervisors = Supervisors(
-            {name: self.seats(name)[-1] for name in self.processes if name not in late},
+            {name: self.home_of(name) for name in self.processes if name not in late},
             self.config,
             deals=deals,
         )
@@ -216,6 +220,8 @@ class World:
             self._enlist(name, self.supervisors.machine_of(name))
         for name in late:
             self.processes[name].alive = False
+        for zone in self._keepers:
+            self._offer_leases(zone)
         self._publish_directory()
         for zone in self.zones[1:]:
             self._introduce(NodeName(f"{self.zones[0]}/w0"), NodeName(f"{zone}/w0"))
@@ -286,6 +292,10 @@ class World:
         """Return the names that share a process with this one, including it."""
         return seats_of(name, self.config)
 
+    def home_of(self, name: NodeName) -> NodeName:
+        """Return the machine on which a seat starts. Here each process has its own."""
+        return self.seats(name)[-1]
+
     def _start(self, name: NodeName, *, first: bool) -> None:
         now, ticker = self.now_at(name), Ticker(TickSchedule(self.config.knobs))
         for seat in reversed(self.seats(name)):
@@ -312,6 +322,46 @@ class World:
     def hears_supervisor(self, name: NodeName) -> bool:  # noqa: ARG002  # for subclasses
         """Return whether a new directory reaches a process. Here it passes any partition."""
         return True
+
+    def answers_supervisor(self, process: Process) -> bool:
+        """Return whether a process answers calls from beside the first worker of its zone."""
+        name, zone, cut = process.name, zone_of(process.name), self.network.is_cut
+        home = NodeName(f"{zone}/w0")
+        is_stopped = zone in self.rollouts and process.node in self.rollouts[zone].stopped
+        is_cut = cut(home, name) or cut(name, home)
+        return process.alive and process.inbox is None and not (is_cut or is_stopped)
+
+    def _seats_in(self, zone: ZoneId) -> list[tuple[Process, str]]:
+        supervisors = self.supervisors
+        names = filter(supervisors.has_run, filter(self.is_listed, self.processes))
+        return [(self.processes[n], supervisors.machine_of(n)) for n in names if zone_of(n) == zone]
+
+    def _offer_leases(self, zone: ZoneId) -> None:
+        seats, rosters = self._seats_in(zone), self.supervisors.rosters
+        voters = {one.node: at for one, at in seats if is_worker(one.name)}
+        up = [one.node for one, _ in seats if self.answers_supervisor(one)]
+        if zone in rosters:
+            terms = dict.fromkeys(up, self.config.knobs.lease_ms)
+            rosters[zone] = with_leases(rosters[zone], terms, voters, informed=up)
+
+    def _keep_leases(self) -> None:
+        """Do a round of each supervisor's `LeaseKeeper`."""
+        for zone, before in list(self.supervisors.rosters.items()):
+            up = [(one, at) for one, at in self._seats_in(zone) if self.answers_supervisor(one)]
+            keeper, now = self._keepers[zone], self.now
+            for one, _ in up:
+                if one.node in keeper.renewals:
+                    self._post(one, LeaseRenewed(one.node, keeper.renewals[one.node]))
+            self.supervisors.rosters[zone] = keeper.settle(
+                before,
+                [(one.gateway.lease_report(now), at) for one, at in up if not is_worker(one.name)],
+                [(one.worker.testimony(now), at) for one, at in up if is_worker(one.name)],
+                now.instant,
+            )
+            self._offer_leases(zone)
+            if self.supervisors.rosters[zone] != before:
+                self._publish_directory(zone)
+        self.after(LEASE_ROUND_MS, self._keep_leases)
 
     def disks_of(self, process: Process) -> Disks:  # noqa: ARG002  # for subclasses
         """Return the disk of a process. Here a file follows its worker to any machine."""
@@ -387,8 +437,7 @@ class World:
             return
         first, host = not supervisors.has_run(name), beside or self.seats(name)[-1]
         machine = supervisors.machine_of(host) if supervisors.has_run(host) else host
-        changed = [supervisors.start(seat, machine) for seat in self.seats(name)]
-        self._restart(name, machine, first=first, is_news=any(changed))
+        self._restart(name, machine, first=first)
 
     def clear_machine(self, machine: str) -> None:
         """Tell the supervisors that a machine is back, without the gateways that were replaced."""
@@ -410,18 +459,19 @@ class World:
             if isinstance(process.machine, WorkerMachine):
                 self.tell(name, OpenRequested())
 
-    def _restart(self, name: NodeName, machine: str, *, first: bool, is_news: bool) -> None:
+    def _restart(self, name: NodeName, machine: str, *, first: bool) -> None:
         for before in self.processes[name].ticker.seats if name in self.processes else ():
             if isinstance(before.machine, WorkerMachine):
                 self.supervisors.reports[before.name] = before.machine.zone_reports
         self._start(name, first=first)
         for seat in self.seats(name):
+            self.supervisors.start(seat, machine)
             self._enlist(seat, machine)
+        self._offer_leases(zone_of(name))
         for seat in self.seats(name):
             self._post(self.processes[seat], self.directory(zone_of(name)))
         self.relink(*self.seats(name))
-        if is_news or not all(map(is_worker, self.seats(name))):
-            self._publish_directory(zone_of(name))
+        self._publish_directory(zone_of(name))
 
     def relink(self, *names: NodeName) -> None:
         """Reopen the links between these workers and all others, as after a partition."""
@@ -436,7 +486,7 @@ class World:
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
             self.supervisors.note_elsewhere(process.node)
-        self._restart(name, self.supervisors.machine_of(name), first=False, is_news=False)
+        self._restart(name, self.supervisors.machine_of(name), first=False)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
@@ -456,13 +506,13 @@ class World:
 
     def pause(self, name: NodeName) -> None:
         """Suspend a process: its input is queued and its deadlines do not fire."""
-        for process in self.processes[name].ticker.seats:
-            process.inbox = process.inbox or []
-        self.processes[name].ticker.catch_up()
+        self.processes[name].ticker.pause()
 
     def resume(self, name: NodeName) -> None:
         """Resume a paused process. It handles queued input first, then missed deadlines."""
-        ticker = self.processes[name].ticker
+        self._resume(self.processes[name].ticker)
+
+    def _resume(self, ticker: Ticker) -> None:
         waiting = [(seat, event) for seat in ticker.seats for event in seat.inbox or ()]
         for seat in ticker.seats:
             seat.inbox = None

@@ -6,11 +6,13 @@
    lease and grace period.
 3. The device that chose `invisible` shows nothing new. The user's other entries are gone once
    that device has been connected for 5 s without a fault.
-4. Two minutes after the last fault, all is true and has no mark.
+4. A connected user who is not hidden is present without a mark, and a gateway is ready, unless the
+   record has a trouble for the machines and shards that this needs. Two minutes after the last
+   fault, all is true and has no mark.
 
 Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
 place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
-for too long, or roamed across a cut.
+for too long, roamed across a cut or been kicked, or its machine has been silent for `doubt_ms`.
 
 A watcher without a gateway shows nothing, and neither does an `unknown` status or a native client's
 `starting` room. A node that Ray has replaced counts as cut off until it ends.
@@ -27,10 +29,13 @@ from itertools import pairwise, zip_longest
 from typing import Final, NamedTuple
 
 __all__ = [
+    "ALL",
     "FRESH_MS",
     "NEVER",
+    "READY",
     "SETTLED_MS",
     "STATUS",
+    "Block",
     "Cut",
     "Device",
     "Hiding",
@@ -49,6 +54,9 @@ __all__ = [
 NEVER: Final = 1 << 60
 #: Stands for a user's status, in place of the name of a room.
 STATUS: Final = "status"
+#: In `Record.troubles`, these stand for every room and user, and for the readiness of gateways.
+ALL: Final = "*"
+READY: Final = "/readyz"
 
 Span = tuple[int, int]
 
@@ -85,8 +93,19 @@ class Hiding:
 
 
 @dataclass(slots=True)
+class Block:
+    """A backend hides a user from the user of a screen, for good."""
+
+    user: str
+    watcher: str
+    begin: int
+    #: When the service confirmed it. The backend repeats it, since a fault can lose it.
+    confirmed: list[int] = field(default_factory=list)
+
+
+@dataclass(slots=True)
 class Cut:
-    """A time in which two groups of machines cannot reach each other."""
+    """A time in which two groups of machines cannot reach each other in time."""
 
     side: Collection[str]
     other: Collection[str]
@@ -118,6 +137,8 @@ class Look(enum.Enum):
     PRESENT = "present"
     MAYBE_ABSENT = "absent with a mark"
     MAYBE_PRESENT = "present with a mark"
+    #: The room may lack members, but does not have this one as `unreachable`.
+    LISTED = "present in a room with a mark"
 
     @classmethod
     def of(cls, *, is_listed: bool, is_marked: bool) -> Look:
@@ -149,6 +170,9 @@ class Screen:
     looks: dict[tuple[str, str], list[tuple[int, Look]]] = field(default_factory=dict)
     #: Set once the watcher has gone, so that its final state says nothing.
     is_closed: bool = False
+    #: The watcher's user, and its connections or requests. Use is demanded during these.
+    user: str = ""
+    stays: list[Stay] = field(default_factory=list)
 
     @property
     def is_momentary(self) -> bool:
@@ -163,13 +187,32 @@ class Screen:
                 earlier.append((at, look))
 
     def show_room(
-        self, at: int, room: str, users: Iterable[str], listed: Collection[str], *, is_marked: bool
+        self,
+        at: int,
+        room: str,
+        users: Iterable[str],
+        listed: Collection[str],
+        *,
+        is_marked: bool,
+        sure: Collection[str] = (),
     ) -> None:
         """Record which of `users` a room lists. A room has a mark unless it is `complete`."""
-        self.show(at, room, {u: Look.of(is_listed=u in listed, is_marked=is_marked) for u in users})
+        looks = {u: Look.of(is_listed=u in listed, is_marked=is_marked) for u in users}
+        self.show(at, room, looks | {u: Look.LISTED for u in sure if is_marked and u in looks})
+
+    def connect(self, at: int, machine: str) -> None:
+        """Record that the watcher has a gateway on this machine, until `darken`."""
+        if not self.stays or (self.stays[-1].machine, self.stays[-1].end) != (machine, NEVER):
+            self._disconnect(at)
+            self.stays.append(Stay(machine, at))
+
+    def _disconnect(self, at: int) -> None:
+        for stay in self.stays[-1:]:
+            stay.end = min(stay.end, at)
 
     def darken(self, at: int) -> None:
         """Record that the watcher has lost its gateway."""
+        self._disconnect(at)
         for topic, user in self.looks:
             self.show(at, topic, {user: Look.NOTHING})
 
@@ -188,10 +231,19 @@ class Record:
     devices: list[Device] = field(default_factory=list)
     hidings: list[Hiding] = field(default_factory=list)
     cuts: list[Cut] = field(default_factory=list)
-    #: Each fault, until its cut has healed and its machines have returned or been removed.
+    #: Each fault, until its cut has healed and its machines are back, removed or past their lease.
     faults: list[Span] = field(default_factory=list)
     screens: list[Screen] = field(default_factory=list)
     end: int = NEVER
+    blocks: list[Block] = field(default_factory=list)
+    #: (user, when a backend asked for the kick).
+    kicks: list[tuple[str, int]] = field(default_factory=list)
+    #: {(machine, room or user): when a fault kept its gateways from the replicas of that}.
+    troubles: dict[tuple[str, str], list[Span]] = field(default_factory=dict)
+    #: (time, machine, answer) for each check of a gateway that has started and does not drain.
+    probes: list[tuple[int, str, bool]] = field(default_factory=list)
+    #: `unreachable_ms_max`.
+    doubt_ms: int = NEVER
 
 
 # The judge.
@@ -200,8 +252,10 @@ FRESH_MS: Final = 5_000
 SETTLED_MS: Final = 120_000
 #: The marks of two users may come in different frames.
 _FRAMES_MS: Final = 1_000
-_LISTED: Final = (Look.PRESENT, Look.MAYBE_PRESENT)
-_MARKED: Final = (Look.MAYBE_ABSENT, Look.MAYBE_PRESENT)
+_LISTED: Final = (Look.PRESENT, Look.LISTED, Look.MAYBE_PRESENT)
+_MARKED: Final = (Look.MAYBE_ABSENT, Look.LISTED, Look.MAYBE_PRESENT)
+#: A gateway that kept failing stays out of the load balancer for this long.
+_PROBATION_MS: Final = 30_000
 
 
 class Breach(NamedTuple):
@@ -245,6 +299,14 @@ class _Truth(NamedTuple):
     sessions: list[Span]
     #: From each cause for a leave until its news has reached every watcher.
     departures: list[Span]
+    #: The part of `must_show` in which the user's gateway has no trouble.
+    served: list[Span]
+
+    def until(self, blocked: int) -> _Truth:
+        """Return the truth for a watcher from whom the user is hidden at some time."""
+        after = [(blocked, NEVER)]
+        must_show, served = _without(self.must_show, after), _without(self.served, after)
+        return _Truth(must_show, self.may_show, self.sessions, self.departures + after, served)
 
 
 class Judge:
@@ -263,8 +325,21 @@ class Judge:
     def breaches(self) -> list[Breach]:
         """Return the first breach of each rule for each user on each screen, in order of time."""
         found: dict[tuple[str, str, str, str], Breach] = {}
+        for at, machine, is_ready in self._record.probes:
+            if _without([(at, at + 1)], self._troubles(machine, [READY], _PROBATION_MS + FRESH_MS)):
+                self.cases["unready, http"] += 1
+                if not is_ready:
+                    text = f"a gateway on the healthy machine {machine} is not ready"
+                    found.setdefault((machine, "", "", READY), Breach(at, "unready", text))
+        places = [
+            (topic, one.user) for one in self._record.devices for topic in (STATUS, *one.rooms)
+        ]
         for screen in self._record.screens:
-            for (topic, user), looks in screen.looks.items():
+            owed = [
+                one for one in places if one[0] != STATUS or screen.interface != Interface.STOCK
+            ]
+            blank = {one: [(0, Look.NOTHING)] for one in owed if screen.stays}
+            for (topic, user), looks in (blank | screen.looks).items():
                 for rule, look, spans in self._judge(screen, topic, user, looks):
                     self.cases[f"{rule}, {screen.interface}"] += 1
                     if spans:
@@ -283,6 +358,11 @@ class Judge:
         is_stock = screen.interface is Interface.STOCK
         is_late = is_stock or screen.interface is Interface.WEBHOOK
         hidden = [(self._reached(one, screen, looks), one.end) for one in self._hidings_of(user)]
+        for block in self._record.blocks:
+            if (block.user, block.watcher) == (user, screen.user):
+                hidden.append((self._binds(block, screen), NEVER))
+                truth = truth.until(block.begin)
+        yield from self._judge_use(screen, topic, user, looks, truth)
         first_seen = min((begin for begin, _ in truth.may_show), default=NEVER)
         doubts = self._doubts(screen) if hidden and topic == STATUS else []
         listed_since: int | None = None
@@ -314,6 +394,36 @@ class Judge:
                 _without(final, truth.may_show) if is_listed else _within(final, truth.must_show)
             )
             yield "final state", last, final if last is Look.NOTHING else wrong
+
+    def _judge_use(
+        self, screen: Screen, topic: str, user: str, looks: list[tuple[int, Look]], truth: _Truth
+    ) -> Iterator[tuple[str, Look, list[Span]]]:
+        """Yield the looks that fall in a time in which sentence 4 demands a presence."""
+        needs, wait_ms = (ALL, topic, user, screen.user), 0 if screen.is_momentary else FRESH_MS
+        watched = [
+            span
+            for stay in screen.stays
+            for span in _without(
+                [(stay.begin + wait_ms, stay.end)], self._troubles(stay.machine, needs)
+            )
+        ]
+        demanded, looks = _within(watched, truth.served), [(-NEVER, Look.NOTHING), *looks]
+        for (_, look), shown in zip(looks, self._spans(screen, looks), strict=True):
+            if spans := _within([shown], demanded):
+                yield "needless doubt", look, [] if look in (Look.PRESENT, Look.LISTED) else spans
+
+    def _troubles(self, machine: str, needs: Iterable[str], after_ms: int = FRESH_MS) -> list[Span]:
+        troubles = self._record.troubles
+        return [(b, e + after_ms) for one in needs for b, e in troubles.get((machine, one), ())]
+
+    def _binds(self, block: Block, screen: Screen) -> int:
+        """Return when a confirmed block has had 5 s without a fault, and reached the watcher."""
+        safe = (at for at in block.confirmed if self._news_by(at) == at + FRESH_MS)
+        holes = [(-NEVER, min(safe, default=NEVER)), *self._record.faults]
+        stays = [(one.begin, one.end) for one in screen.stays]
+        return _first_lasting(
+            _without(stays if screen.interface is Interface.NATIVE else [(0, NEVER)], holes)
+        )
 
     def _spans(self, screen: Screen, looks: Sequence[tuple[int, Look]]) -> list[Span]:
         times = [at for at, _ in looks]
@@ -347,7 +457,10 @@ class Judge:
 
     def _truth_of(self, topic: str, user: str) -> _Truth:
         hidings = self._hidings_of(user)
-        truth = _Truth([], [], [], [(one.begin, self._news_by(one.end)) for one in hidings])
+        truth = _Truth([], [], [], [(one.begin, self._news_by(one.end)) for one in hidings], [])
+        unserved = [*truth.departures]
+        kicks = (at for kicked, at in self._record.kicks if kicked == user)
+        truth.departures.extend((at, self._news_by(at)) for at in kicks)
         hidden = [(one.begin, one.end + FRESH_MS) for one in hidings]
         reached = [(self._reached(one), one.end) for one in hidings]
         for device in self._record.devices:
@@ -359,6 +472,9 @@ class Judge:
                     continue
                 begin = max(stay.begin, joined)
                 truth.must_show.extend(_without([(begin + FRESH_MS, stay.end)], hidden))
+                troubles = self._troubles(stay.machine, (ALL, topic, user))
+                truth.served.extend(_without([(begin + FRESH_MS, stay.end)], unserved + troubles))
+                truth.departures.extend(self._given_up(stay, troubles))
                 last = stay.end + FRESH_MS + (0 if stay.has_left else self._vanish_ms)
                 # The session begins with the hello, before the device has its welcome.
                 shown = [(max(stay.begin - FRESH_MS, joined), last)]
@@ -374,6 +490,14 @@ class Judge:
                     truth.sessions.append((begin, stay.end))
                     truth.departures.append((stay.end, self._news_by(last)))
         return truth
+
+    def _given_up(self, stay: Stay, troubles: list[Span]) -> list[Span]:
+        """Return the times after a trouble during a stay has lasted for `doubt_ms`."""
+        doubt_ms = self._record.doubt_ms
+        long = (one for one in troubles if one[1] - one[0] > doubt_ms)
+        return [
+            (b + doubt_ms, self._news_by(e)) for b, e in long if b <= stay.end and stay.begin < e
+        ]
 
     def _is_seamless(self, stay: Stay, following: Stay) -> bool:
         """Return whether a device came back in time, and without crossing a cut."""

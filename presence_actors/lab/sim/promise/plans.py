@@ -1,24 +1,35 @@
-"""Draws the machines, users and faults of the scenario `promise`. All settings are the defaults.
+"""Draws the machines, users and faults of the scenario `promise`.
 
-A machine is named after the worker whose home it is. There are three kinds of fault, and at most
-two at a time: a `CUT` between machines, a `RESTART` of a crashed node, and a `MOVE` after a loss of
-power. With `amount`, an operator removes that machine in the end. Otherwise it returns.
+A machine is named after the worker whose home it is. At most two faults run at a time:
+
+* `CUT`: between two groups of machines; with `amount`, only from the first to the second.
+* `DELAY`: those links lag by up to `amount` ms, at once or as a queue fills, in one or both ways.
+* `RESTART`: a process crashes. `CRASH`: it does so every `amount` ms.
+* `PAUSE`: a machine stands still; with `amount`, for all but one second in each such period.
+* `MOVE`: a machine loses power. `amount` is its `Fate`.
+
+Beside them, one machine's `CLOCK` may be wrong by `amount` ms, which excuses nothing. The timeouts
+are the defaults, except for a short `unreachable_ms_max` where a machine is to outlast it.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from itertools import product
 from random import Random
 from typing import Final
+
+from msgspec.structs import replace
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, PlannedFault, RunPlan
 
-__all__ = ["KINDS", "PROMISE", "ROOMS", "draw_promise", "machines_of"]
+__all__ = ["KINDS", "PROMISE", "ROOMS", "Fate", "draw_outages", "draw_promise", "machines_of"]
 
 PROMISE: Final = "promise"
-KINDS: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
+_OUTAGES: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
+KINDS: Final = (*_OUTAGES, FaultKind.DELAY, FaultKind.CRASH, FaultKind.PAUSE, FaultKind.CLOCK)
 ROOMS: Final = ("room:a", "room:b", "room:c")
 
 #: {number: its weight}. The cost of a run grows with the square of both.
@@ -37,6 +48,15 @@ _COMMON: Final = (Behaviour.STEADY, Behaviour.CHURNER, Behaviour.HOPPER, Behavio
 _USERS: Final = (*(4 * _COMMON)[:14], Behaviour.FUGITIVE, Behaviour.FUGITIVE)
 
 
+class Fate(IntEnum):
+    """What becomes of a machine that has lost power."""
+
+    RETURNS = 0
+    REMOVED = 1
+    #: It stays away, and no operator comes.
+    GONE = 2
+
+
 def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
     """Return the machines of a zone, its head first, or those of all zones."""
     zones = plan.zones if zone is None else [zone]
@@ -44,7 +64,51 @@ def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
 
 
 def draw_promise(seed: int) -> RunPlan:
-    """Return the plan of a seed."""
+    """Return the plan of a seed: its outages, of which about half become other ailments."""
+    plan, random = draw_outages(seed), Random(f"{seed}/ailments")
+    faults = [_ailment(one, random) for one in plan.faults]
+    if plan.workers >= _FEW_NODES and _one_in(3, random):
+        where, end_ms = [random.choice(machines_of(plan))], faults[-1].at_ms + faults[-1].span_ms
+        ahead_ms = random.choice([-1, 1]) * random.choice([1_500, 5_000, 5_000, 40_000])
+        at_ms, span_ms = random.choice([0, random.randrange(end_ms)]), random.randrange(end_ms)
+        faults.append(
+            PlannedFault(
+                kind=FaultKind.CLOCK, at_ms=at_ms, span_ms=span_ms, where=where, amount=ahead_ms
+            )
+        )
+    has_loss = any((one.kind, one.amount) == (FaultKind.MOVE, Fate.GONE) for one in faults)
+    is_large = len(plan.zones) == 1 and _one_in(8, random)
+    return replace(
+        plan,
+        faults=faults,
+        nodes=not _one_in(5, random),
+        shards=random.choice([8, 16]) if is_large else plan.shards,
+        knobs=Knobs(unreachable_ms_max=60_000) if has_loss or _one_in(6, random) else plan.knobs,
+    )
+
+
+def _one_in(count: int, random: Random) -> bool:
+    return not random.randrange(count)
+
+
+def _ailment(fault: PlannedFault, random: Random) -> PlannedFault:
+    if _one_in(2, random):
+        return fault
+    if fault.kind is FaultKind.CUT:
+        pairs = fault.pairs if _one_in(2, random) else [(b, a) for a, b in fault.pairs]
+        if _one_in(3, random):
+            return replace(fault, pairs=pairs, amount=1)
+        lag_ms = random.choice([700, 1_500, 2_500, 4_000, 12_000, 12_000])
+        return replace(fault, kind=FaultKind.DELAY, pairs=pairs, amount=lag_ms)
+    if fault.kind is FaultKind.RESTART:
+        return replace(fault, kind=FaultKind.CRASH, span_ms=8 * fault.span_ms, amount=8_000)
+    if _one_in(2, random) and not fault.where[0].endswith("/w0"):
+        return replace(fault, amount=Fate.GONE)
+    return replace(fault, kind=FaultKind.PAUSE, amount=random.choice([0, 0, 3_000, 5_000]))
+
+
+def draw_outages(seed: int) -> RunPlan:
+    """Return a plan in which links and machines only work or fail."""
     random = Random(f"{seed}/promise")
     (nodes,), (zones,) = (random.choices([*one], [*one.values()]) for one in (_NODES, _ZONES))
     if nodes <= _FEW_NODES:
@@ -94,7 +158,7 @@ def _add_faults(plan: RunPlan, random: Random) -> None:
 
 
 def _fault(plan: RunPlan, at_ms: int, span_ms: int, random: Random) -> PlannedFault:
-    (kind,) = random.choices(KINDS, (6, 3, 1))
+    (kind,) = random.choices(_OUTAGES, (6, 3, 1))
     machines = machines_of(plan)
     machine = random.choice(machines)
     if kind is FaultKind.RESTART:

@@ -9,11 +9,12 @@ from typing import Final
 
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.lab.sim.nemesis import Injected
-from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway
+from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway, node_seats
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
     NEVER,
     SETTLED_MS,
+    Breach,
     Cut,
     Device,
     Hiding,
@@ -21,7 +22,10 @@ from presence_actors.lab.sim.promise.judge import (
     Record,
 )
 from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.plans import Fate, machines_of
+from presence_actors.lab.sim.promise.troubles import Troubles
 from presence_actors.lab.sim.promise.workload import (
+    Backend,
     Native,
     Person,
     Poller,
@@ -40,6 +44,8 @@ _STEP_MS: Final = 250
 _WATCHED_GATEWAYS: Final = 3
 #: Ray gives up no machine during a shorter cut.
 _HARMLESS_MS: Final = 12_000
+#: How long a stuttering machine runs between two stalls.
+_RESPITE_MS: Final = 1_000
 _BREACHES_SHOWN: Final = 5
 
 
@@ -67,19 +73,26 @@ class Promise(Scenario):
         self._watchers.append(Poller(*watcher, gateways[0]))
         receivers = {zone: Receiver(*watcher, NodeName(zone)) for zone in plan.zones}
         world.notified = lambda node, notify, answer: receivers[zone_of(node)].take(notify, answer)
-        world.on_death = self._note_death
+        world.on_change = self._note_change
+        self.record.doubt_ms = plan.knobs.unreachable_ms_max
+        self._troubles = Troubles(world, plan, self.record)
+        Backend(world, plan.people, self.record)
 
     def steps(self) -> Iterator[int]:
         """Play the faults and two more minutes."""
         world, record = self._machines, self.record
         for fault in self.plan.faults:
             world.after(fault.at_ms, partial(self._begin, fault))
-        last_ms = max((one.at_ms + one.span_ms for one in self.plan.faults), default=SETTLED_MS)
+        faults = [one for one in self.plan.faults if one.kind is not FaultKind.CLOCK]
+        last_ms = max((one.at_ms + one.span_ms for one in faults), default=SETTLED_MS)
+        whole_ms = 0
         while world.elapsed_ms <= last_ms or self._is_faulty:
             yield _STEP_MS
             is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
-            if self._is_faulty and is_over:
-                self.log("! all machines are back, or removed")
+            whole_ms = whole_ms + _STEP_MS if is_over else 0
+            lease_ms = self.plan.knobs.lease_ms if Fate.GONE in world.fates.values() else 0
+            if self._is_faulty and whole_ms > lease_ms:
+                self.log("! all machines are back, removed or past their lease")
                 record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
         for person in self._people:
             person.rests = True
@@ -92,6 +105,8 @@ class Promise(Scenario):
         judge = Judge(self.record)
         breaches = judge.breaches()
         self._cases = dict(judge.cases)
+        if not any(case.startswith("needless doubt") for case in judge.cases):
+            breaches.append(Breach(self.record.end, "no use", "no watcher and user were connected"))
         if not breaches:
             return None
         what = [f"{one.at} ms, {one.rule}: {one.text}" for one in breaches[:_BREACHES_SHOWN]]
@@ -119,37 +134,63 @@ class Promise(Scenario):
     def _begin(self, fault: PlannedFault) -> None:
         world, injected = self._machines, Injected(fault, self.world.elapsed_ms, hits=1)
         self._injected.append(injected)
-        if not self._is_faulty:
+        if fault.kind is FaultKind.CLOCK:
+            injected.ended_ms = world.elapsed_ms + fault.span_ms
+        elif not self._is_faulty:
             self.record.faults.append((world.elapsed_ms, NEVER))
-        side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
-        cut = Cut(side, other, world.elapsed_ms)
-        if fault.kind is FaultKind.CUT:
-            what = f"the cut of {' '.join(cut.side)} from {' '.join(cut.other)}"
-            self.record.cuts.append(cut)
-            world.begin_cut(cut)
-        elif fault.kind is FaultKind.MOVE:
-            what = f"the loss of power of machine {fault.where[0]}"
-            world.power_off(fault.where[0])
-        else:
-            what = f"the crash of {fault.where[0]}"
-            world.crash(fault.where[0], fault.span_ms)
 
         def end() -> None:
-            self.log(f"! {what} ends")
+            self.log(f"! ends: {fault}")
             injected.ended_ms = world.elapsed_ms
-            if fault.kind is FaultKind.CUT:
-                cut.end = world.elapsed_ms + world.end_cut(cut)
-            elif fault.kind is FaultKind.MOVE:
-                world.power_on(fault.where[0], may_remove=bool(fault.amount))
 
-        self.log(f"! {what} begins")
+        self.log(f"! begins: {fault}")
+        (self._impair_links if fault.pairs else self._impair_machine)(fault)
         world.after(fault.span_ms, end)
 
-    def _note_death(self) -> None:
+    def _impair_links(self, fault: PlannedFault) -> None:
+        world, one_way = self._machines, bool(fault.amount)
+        side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
+        cut = Cut(side, other, world.elapsed_ms, world.elapsed_ms + fault.span_ms)
+        self.record.cuts.append(cut)
+        self._troubles.note(cut)
+
+        def heal() -> None:
+            cut.end += world.end_cut(cut, one_way=one_way)
+
+        if fault.kind is FaultKind.DELAY:
+            world.lag(cut, int(fault.amount))
+        else:
+            world.begin_cut(cut, one_way=one_way)
+            world.after(fault.span_ms, heal)
+
+    def _impair_machine(self, fault: PlannedFault) -> None:
+        world, machine, span_ms = self._machines, fault.where[0], fault.span_ms
+        period_ms, now = int(fault.amount) or span_ms, world.elapsed_ms
+        if fault.kind is FaultKind.CLOCK:
+            world.set_clock(machine, ahead_ms=int(fault.amount))
+            world.after(span_ms, partial(world.set_clock, machine, ahead_ms=0))
+            return
+        if fault.kind is FaultKind.MOVE:
+            world.power_off(machine)
+            world.after(span_ms, partial(world.power_on, machine, Fate(int(fault.amount))))
+        elif fault.kind is FaultKind.PAUSE:
+            for at_ms in range(0, span_ms, period_ms):
+                still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
+                world.after(at_ms, partial(world.stand_still, machine, still_ms))
+        else:
+            seat = node_seats(machine)[fault.at_ms % 2]
+            machine = world.place_of(world.processes[seat])
+            for at_ms in range(0, span_ms, period_ms):
+                down_ms = period_ms // 2 if fault.amount else span_ms
+                world.after(at_ms, partial(world.crash, seat, down_ms))
+        self._troubles.note(Cut([machine], machines_of(self.plan), now, now + span_ms))
+
+    def _note_change(self) -> None:
+        self._troubles.note_failover()
         for person in self._people:
             person.note_connection()
         for watcher in self._watchers:
-            watcher.note_death()
+            watcher.refresh()
 
     def _may_unhide(self, hiding: Hiding, device: Device) -> bool:
         """Return whether the end of an `invisible` would be certain to count.
@@ -168,7 +209,7 @@ class Promise(Scenario):
         coming = [one for one in self.plan.faults if one.at_ms + one.span_ms >= since_ms]
         until_ms, is_harmless = now + FRESH_MS, True
         for one in coming:
-            if one.at_ms <= until_ms:
+            if one.at_ms <= until_ms and one.kind is not FaultKind.CLOCK:
                 until_ms = max(until_ms, one.at_ms + one.span_ms + 2 * FRESH_MS)
                 is_between_zones = one.topology.startswith("zone")
                 is_short = one.kind is FaultKind.CUT and one.span_ms < _HARMLESS_MS

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import chain
 from random import Random
 from typing import Final
 
 import msgspec
 
+from presence_actors.core.commands import Hide, Kick
 from presence_actors.core.effects import Answer, Notify
 from presence_actors.core.events import (
     ClientConnected,
@@ -17,14 +19,18 @@ from presence_actors.core.events import (
     GuestConnected,
     NoticeAnswered,
     QueryReceived,
+    ServerSent,
     SessionEvent,
 )
-from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
+from presence_actors.core.ids import ConnectionId, Namespace, NodeName, RequestId, UserId
 from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
     Bye,
     Diff,
+    Entry,
+    Err,
+    ErrorCode,
     Identity,
     Intent,
     Ping,
@@ -40,8 +46,10 @@ from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import Behaviour, Persona, is_gateway
 from presence_actors.lab.sim.promise.judge import (
+    FRESH_MS,
     NEVER,
     STATUS,
+    Block,
     Device,
     Hiding,
     Interface,
@@ -59,6 +67,7 @@ from presence_actors.wire.stock.phoenix import PhoenixDialog
 from presence_actors.wire.stock.presence import Rooms
 
 __all__ = [
+    "Backend",
     "Native",
     "Person",
     "Poller",
@@ -75,6 +84,9 @@ __all__ = [
 
 #: A request reaches a gateway in less than this, so the next action does not undo it.
 _PAUSE_MS_MIN: Final = 100
+#: The mean time between two actions of the backend, and the time for each new block.
+_BACKEND_MS: Final = 15_000
+_BLOCK_MS: Final = 60_000
 
 
 def gateway_of(world: Machines, client: Client) -> Process | None:
@@ -118,10 +130,12 @@ class Person:
         self.rests = False
         world.after(persona.arrives_ms, self._act)
 
-    def note_connection(self, _event: SessionEvent | None = None) -> None:
+    def note_connection(self, event: SessionEvent | None = None) -> None:
         """Record that the device has got or lost its gateway, if so."""
         client, now, stays = self._client, self._world.elapsed_ms, self._device.stays
         gateway = None if client is None else gateway_of(self._world, client)
+        if stays and isinstance(event, ServerSent) and isinstance(event.message, Err):
+            stays[-1].has_left |= event.message.code == ErrorCode.KICKED and stays[-1].end >= now
         if gateway is self._gateway:
             return
         if self._gateway is not None:
@@ -136,7 +150,7 @@ class Person:
         if self.rests:
             return
         persona, random = self._persona, self._random
-        if self._client is None:
+        if self._client is None or self._client.machine.phase is Phase.ENDED:
             self._sign_in()
         elif persona.behaviour is Behaviour.CHURNER:
             self._go(self._client, says_bye=random.random() < 0.75)  # noqa: PLR2004
@@ -211,6 +225,33 @@ class Person:
             client.ask(Intent(status=self._random.choice(["", "away"])))
 
 
+class Backend:
+    """Now and then kicks a user who comes and goes, or hides any user from one watcher."""
+
+    def __init__(self, world: Machines, people: Sequence[Persona], record: Record) -> None:
+        self._world, self._people, self._record = world, people, record
+        self._random = Random(f"{world.seed}/backend")
+        world.after(_BACKEND_MS, self._act)
+
+    def _act(self) -> None:
+        world, random, record, now = self._world, self._random, self._record, self._world.elapsed_ms
+        persona, screen = random.choice(self._people), random.choice(record.screens)
+        gateway = random.choice(persona.gateways)
+        if persona.behaviour is Behaviour.CHURNER:
+            record.kicks.append((persona.user, now))
+            world.act(gateway, Kick(UserId(persona.user)))
+        elif not screen.is_momentary and len(record.blocks) <= now // _BLOCK_MS:
+            record.blocks.append(Block(persona.user, screen.user, now))
+        for block in record.blocks:
+            request = world.act(gateway, Hide(UserId(block.user), [UserId(block.watcher)]))
+            world.after(_PAUSE_MS_MIN, partial(self._note_answer, block, request))
+        world.after(random.randrange(2 * _BACKEND_MS), self._act)
+
+    def _note_answer(self, block: Block, request: RequestId) -> None:
+        if request in self._world.acted and self._world.acted[request].refusal is None:
+            block.confirmed.append(self._world.elapsed_ms)
+
+
 # What each kind of client shows, in the simulator and on real machines.
 
 
@@ -239,10 +280,16 @@ def _show(
     screen.show(at, STATUS, {u: look_of(s.status, s.as_of) for u, s in state.statuses.items()})
     for room in ROOMS:
         if room in rooms:
-            is_marked = state.view(room).quality != Quality.COMPLETE
-            screen.show_room(at, room, users, state.who(room), is_marked=is_marked)
+            view, listed = state.view(room), state.who(room)
+            is_marked = view.quality != Quality.COMPLETE
+            sure = _sure(chain(*listed.values()), view.unreachable) if is_marked else ()
+            screen.show_room(at, room, users, listed, is_marked=is_marked, sure=sure)
         else:
             screen.show(at, room, dict.fromkeys(users, Look.NOTHING))
+
+
+def _sure(entries: Iterable[Entry], unreachable: Sequence[str]) -> list[str]:
+    return [entry.key for entry in entries if entry.ref not in unreachable]
 
 
 class StockMembers:
@@ -254,16 +301,19 @@ class StockMembers:
         self._members: dict[str, dict[str, str]] = {}
 
     def take(self, at: int, frame: str | bytes) -> None:
-        """Apply a frame, and record its room."""
+        """Apply a frame, and record the result."""
         _, _, room, event, payload = msgspec.json.decode(frame)
         if event == "presence_state":
             self._members[room] = _by_ref(payload)
         elif event == "presence_diff" and room in self._members:
             members, leaves = self._members[room] | _by_ref(payload["joins"]), payload["leaves"]
             self._members[room] = {r: u for r, u in members.items() if r not in _by_ref(leaves)}
-        if room in self._members:
-            listed = {*self._members[room].values()}
-            self._screen.show_room(at, room, self._users, listed, is_marked=False)
+        self.show(at)
+
+    def show(self, at: int) -> None:
+        """Record all rooms."""
+        for room, members in self._members.items():
+            self._screen.show_room(at, room, self._users, {*members.values()}, is_marked=False)
 
 
 def _by_ref(presences: dict[str, dict[str, list[dict[str, str]]]]) -> dict[str, str]:
@@ -286,6 +336,7 @@ class Watcher:
     """Watches all users and rooms, preferably at one gateway."""
 
     interface = Interface.NATIVE
+    _gateway: Process | None = None
 
     def __init__(
         self, world: Machines, record: Record, users: Sequence[str], gateway: NodeName
@@ -299,14 +350,23 @@ class Watcher:
         self._screen = self._new_screen()
         world.after(self._random.randrange(*_BEGIN_MS), self._begin)
 
-    def note_death(self) -> None:
-        """Notice that the watcher's gateway has died, if so."""
+    def refresh(self) -> None:
+        """Record the screen. It is dark while the gateway is dead or stands still."""
+        world, gateway = self._world, self._gateway
+        if gateway is not None and world.is_awake(gateway):
+            self._screen.connect(world.elapsed_ms, world.place_of(gateway))
+            self._show()
+        elif not self._screen.is_momentary:
+            self._screen.darken(world.elapsed_ms)
+
+    def _show(self) -> None:
+        """Record what the watcher has."""
 
     def _begin(self) -> None:
         """Begin to watch."""
 
     def _new_screen(self) -> Screen:
-        self._record.screens.append(Screen(self._name, self.interface))
+        self._record.screens.append(Screen(self._name, self.interface, user=self._identity.user))
         return self._record.screens[-1]
 
     def _any_gateway(self) -> Process | None:
@@ -326,28 +386,28 @@ class Native(Watcher):
         self._client.ask(Sub(topics=[*ROOMS], users=[*self._users]))
         self._client.observer = self._note
 
-    def note_death(self) -> None:
-        """Darken the screen, even if the client has yet to notice."""
+    def _note(self, _event: SessionEvent | None) -> None:
+        self._gateway = gateway_of(self._world, self._client)
+        super().refresh()
+
+    def refresh(self) -> None:
+        """Record the screen, which is dark even if the client has yet to notice a death."""
         self._note(None)
 
-    def _note(self, _event: SessionEvent | None) -> None:
-        client = self._client
-        if gateway_of(self._world, client) is None:
-            self._screen.darken(self._world.elapsed_ms)
-        else:
-            show_client(self._screen, self._world.elapsed_ms, client.machine, self._users)
+    def _show(self) -> None:
+        show_client(self._screen, self._world.elapsed_ms, self._client.machine, self._users)
 
 
 class _Tapped(Watcher):
     """A watcher that starts afresh with each connection."""
 
-    _gateway: Process | None = None
     _connection = ConnectionId(0)
 
-    def note_death(self) -> None:
+    def refresh(self) -> None:
         """Connect again if the gateway has died."""
         if self._gateway is not None and not self._gateway.alive:
             self._receive(self._screen, None)
+        super().refresh()
 
     def _begin(self) -> None:
         self._gateway = self._any_gateway()
@@ -357,6 +417,7 @@ class _Tapped(Watcher):
             self._screen = self._new_screen()
             self._connection = self._world.tap(partial(self._receive, self._screen))
             self._open()
+            self.refresh()
 
     def _receive(self, screen: Screen, message: ServerMessage | None) -> None:
         if screen.is_closed:
@@ -392,7 +453,13 @@ class Stream(_Tapped):
         self._submit(ClientSent(self._connection, sub))
 
     def _take(self, message: ServerMessage) -> None:
-        show_frame(self._screen, self._world.elapsed_ms, self._state, message, self._users)
+        if isinstance(message, Snap | Diff | StatusFrame | ViewFrame):
+            self._state.take(message)
+            self.refresh()
+
+    def _show(self) -> None:
+        rooms = [*filter(self._state.is_synced, ROOMS)]
+        _show(self._screen, self._world.elapsed_ms, self._state, rooms, self._users)
 
 
 class Stock(_Tapped):
@@ -408,6 +475,9 @@ class Stock(_Tapped):
         for room in ROOMS:
             self._say([room, room, room, "phx_join", {"track": False}])
         self._beat(self._screen)
+
+    def _show(self) -> None:
+        self._members.show(self._world.elapsed_ms)
 
     def _beat(self, screen: Screen) -> None:
         if not screen.is_closed:
@@ -437,17 +507,21 @@ class Poller(Watcher):
 
     def _begin(self) -> None:
         if live := [one for one in self._world.running if is_gateway(one.name)]:
-            request, users = self._world.tap_request(self._take), [*map(UserId, self._users)]
+            gateway, users = self._random.choice(live), [*map(UserId, self._users)]
+            request = self._world.tap_request(partial(self._take, gateway))
             query = QueryReceived(request, _NAMESPACE, [self._random.choice(ROOMS)], users)
-            self._world.submit(self._random.choice(live), query)
+            self._world.submit(gateway, query)
         self._world.after(self._random.randrange(_POLL_MS_MAX), self._begin)
 
-    def _take(self, answer: Answer) -> None:
+    def _take(self, gateway: Process, answer: Answer) -> None:
         now, screen = self._world.elapsed_ms, self._screen
+        if now >= self._world.started_ms[gateway.node] + FRESH_MS:
+            screen.stays.append(Stay(self._world.place_of(gateway), now, now + 1))
         screen.show(now, STATUS, {one.user: look_of(one.status, one.as_of) for one in answer.users})
         for room in answer.topics:
             listed, is_marked = {one.key for one in room.entries}, room.quality != Quality.COMPLETE
-            screen.show_room(now, room.topic, self._users, listed, is_marked=is_marked)
+            sure = _sure(room.entries, room.unreachable)
+            screen.show_room(now, room.topic, self._users, listed, is_marked=is_marked, sure=sure)
 
 
 class Receiver(Watcher):

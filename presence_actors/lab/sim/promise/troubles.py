@@ -1,0 +1,83 @@
+"""Records for sentence 4 which gateways a fault keeps from which replicas, and checks readiness.
+
+A machine is *sick* while a fault strikes it, or while it is on the smaller side of a cut. A shard
+is *out* in a zone that has no synced replica of it on a healthy machine. Nothing is demanded of
+either. Nor is it in the moment after a fault strikes, in which gateways change their replicas.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Final
+
+from presence_actors.core.ids import ShardId, Topic, user_topic
+from presence_actors.core.shared.placement import shard_of
+from presence_actors.lab.sim.plan import RunPlan, is_gateway
+from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, Cut, Record
+from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
+
+__all__ = ["Troubles"]
+
+_ROUND_MS: Final = 1_000
+
+
+class Troubles:
+    """Fills `Record.troubles` and `Record.probes`."""
+
+    def __init__(self, world: Machines, plan: RunPlan, record: Record) -> None:
+        self._world, self._plan, self._record = world, plan, record
+        self._faults: list[Cut] = []
+        users = [one.user for one in plan.people] + [one.user for one in record.screens]
+        topics = {user: user_topic("default", user) for user in users}
+        topics |= {room: Topic(f"default/{room}") for room in ROOMS}
+        self._shards = {need: shard_of(one, shards=plan.shards) for need, one in topics.items()}
+        world.after(_ROUND_MS, self._round)
+
+    def note(self, fault: Cut) -> None:
+        """Add a fault that begins."""
+        self._faults.append(fault)
+        self.note_failover()
+        self._survey()
+
+    def note_failover(self) -> None:
+        """Record that a process has just ended or lost contact."""
+        for machine in machines_of(self._plan):
+            self._add(machine, ALL)
+
+    def _add(self, machine: str, need: str) -> None:
+        spans, now = self._record.troubles.setdefault((machine, need), []), self._world.elapsed_ms
+        begin = spans.pop()[0] if spans and spans[-1][1] >= now else now
+        spans.append((begin, now + _ROUND_MS))
+
+    def _round(self) -> None:
+        world, record = self._world, self._record
+        if record.faults and record.faults[-1][1] + 2 * FRESH_MS > world.elapsed_ms:
+            self._survey()
+        for one in world.running:
+            is_old = world.elapsed_ms >= world.started_ms[one.node] + FRESH_MS
+            if is_old and is_gateway(one.name) and (why := one.gateway.unready) != "draining":
+                record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
+        world.after(_ROUND_MS, self._round)
+
+    def _survey(self) -> None:
+        world, plan = self._world, self._plan
+        sick: set[str] = {*world.lost}
+        for cut in (one for one in self._faults if world.elapsed_ms <= one.end):
+            least = min(len(cut.side), len(cut.other))
+            sick.update(*(side for side in (cut.side, cut.other) if len(side) == least))
+        for machine, need in product(sorted(sick), (ALL, READY)):
+            self._add(machine, need)
+        for zone in plan.zones:
+            workers = [world.processes[name] for name in machines_of(plan, zone)]
+            well = [one.worker for one in workers if one.alive and world.place_of(one) not in sick]
+            out = [
+                shard
+                for shard in map(ShardId, range(plan.shards))
+                if not any((replica := one.replica(shard)) and replica.is_synced for one in well)
+            ]
+            needs = [need for need, shard in self._shards.items() if shard in out]
+            if 2 * len(out) > plan.shards or (out and 2 * len(well) < len(workers)):
+                needs.append(READY)
+            for machine, need in product(machines_of(plan, zone), needs):
+                self._add(machine, need)
