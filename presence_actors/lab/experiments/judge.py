@@ -31,6 +31,7 @@ from presence_actors.lab.experiments.results import (
     RunResult,
     Series,
     Verdict,
+    right_share,
 )
 from presence_actors.lab.experiments.schedule import (
     TRAFFIC_STEP_MS,
@@ -622,8 +623,11 @@ def _shown(
     total_ms = len(every) * (during.end_ms - during.start_ms)
     events = sum(len(view.beliefs) - 1 for view in every) / len(views[0])
     changes = sum(len(truth.periods) - 1 for truth in truths)
+    wrong = 100 * sum(overlap_ms(one.span, during) for one in mistakes) / total_ms
+    doubt = 100 * sum(overlap_ms(span, during) for span in doubts) / total_ms
     return {
-        "wrong_share": 100 * sum(overlap_ms(one.span, during) for one in mistakes) / total_ms,
-        "doubt_share": 100 * sum(overlap_ms(span, during) for span in doubts) / total_ms,
+        "right_share": right_share(wrong, doubt),
+        "wrong_share": wrong,
+        "doubt_share": doubt,
         "events_per_change": events / changes if changes else None,
     }

@@ -3,7 +3,7 @@
 A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
 all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
 and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from files, no failures
-and no trace.
+and no trace. A report of any version may lack `right_share`, which `read_report` then derives.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ __all__ = [
     "TraceFacts",
     "Verdict",
     "estimate",
+    "right_share",
 ]
 
 
@@ -69,7 +70,7 @@ class Rule(StrEnum):
 
 
 class Measure(msgspec.Struct, frozen=True):
-    """Explains one of a run's measures. Less is better for all of them."""
+    """Explains one of a run's measures. Less is better for all but `right_share`."""
 
     title: str
     #: "s", "B", "%" or "" for a count.
@@ -102,6 +103,11 @@ MEASURES: Final = {
     "longest_ghost_s": Measure("Longest ghost", "s", "The longest of those times"),
     "lost_updates": Measure(
         "Lost updates", "", "Outdated statuses that a site showed while the network was whole"
+    ),
+    "right_share": Measure(
+        "Right and certain",
+        "%",
+        "Of what sites showed during the fault, the share that was right and had no mark",
     ),
     "wrong_share": Measure(
         "Wrong", "%", "Of what sites showed during the fault, the share that was wrong and unmarked"
@@ -281,6 +287,12 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     outcomes: list[Outcome]
     failures: list[Failure] = []
     trace: TraceFacts | None = None
+
+
+def right_share(wrong_share: float, doubt_share: float) -> float:
+    """Return the percentage of answers that were neither wrong nor in doubt."""
+    # The two can exceed 100, because a belief that is replaced at once counts for a millisecond.
+    return round(max(0.0, 100 - wrong_share - doubt_share), 3)
 
 
 _CONFIDENCE: Final = 0.95

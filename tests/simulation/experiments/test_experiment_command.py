@@ -58,6 +58,7 @@ def test_the_matrix_has_both_counts_under_each_verdict(printed):
     printing.print_matrix([read_report(GOLDEN_V2)], {})
     output = printed()
     assert row(output, "")[1:4] == ["0/3", "24/0", "0/4"]
+    assert output.count(" % ") == len(read_report(GOLDEN_V2).outcomes)
     assert CAVEAT in output
 
 

@@ -18,6 +18,7 @@ from presence_actors.lab.experiments.report.wording import (
     NOT_RECORDED,
     differing_parameters,
     format_estimate,
+    format_median,
     format_total,
     labels_of,
     missing_cell,
@@ -153,7 +154,7 @@ def _title(trial: Trial) -> str:
 
 #: The measures beside the verdict, and those of a second table. The report has all.
 _BESIDE: Final = tuple(key for pair in OFFLINE_COUNTS for key in pair)
-_BELOW: Final = ("agree_s", "ghosts", "lost_updates", "doubt_share")
+_BELOW: Final = ("agree_s", "ghosts", "lost_updates", "doubt_share", "right_share")
 _STYLES: Final = {Verdict.VALID: "green", Verdict.INVALID: "red", Verdict.UNKNOWN: "yellow"}
 _LETTERS: Final = {
     Rule.FALSE_OFFLINE: "F",
@@ -219,7 +220,10 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
     _print_trace(first)
     _out.print(matrix, soft_wrap=False)
     _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
-    _paragraph("Under each verdict: the false offlines of all runs, without a mark/with one.")
+    _paragraph(
+        "Under each verdict: the false offlines of all runs, without a mark/with one, and the "
+        "share of answers during the fault that were right and certain."
+    )
     _out.print(CAVEAT)
     if first.experiment.on is not Target.SIM:
         _paragraph(
@@ -261,7 +265,8 @@ def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
         measures.add_section()
     _out.print(verdicts, measures, soft_wrap=False)
     _paragraph(
-        "False offlines (invented leaves) and missed arrivals show a present user as offline."
+        "False offlines (invented leaves) and missed arrivals show a present user as offline. "
+        "The shares are of all answers during the fault; the rest were wrong without a mark."
     )
     _out.print(CAVEAT)
 
@@ -287,7 +292,8 @@ def _brief(outcome: Outcome) -> Text:
     broken = {finding.rule for finding in _main_findings(outcome)}
     letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
     counts = "/".join(format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
-    return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), "\n", counts)
+    below = f"\n{counts}\n{format_median('right_share', outcome)}"
+    return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), below)
 
 
 def _main_findings(outcome: Outcome) -> list[Finding]:

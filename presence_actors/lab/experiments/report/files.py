@@ -10,7 +10,13 @@ from typing import Final
 import msgspec
 
 from presence_actors.errors import UsageError
-from presence_actors.lab.experiments.results import REPORT_VERSION, Outcome, Report
+from presence_actors.lab.experiments.results import (
+    REPORT_VERSION,
+    Outcome,
+    Report,
+    estimate,
+    right_share,
+)
 from presence_actors.runtime.operator_files import plain_pem
 
 __all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
@@ -68,7 +74,19 @@ def read_report(path: Path) -> Report:
         raise UsageError(
             f"{path} is damaged (its faults or runs are incomplete)", remedy=_RUN_AGAIN
         )
+    for outcome in report.outcomes:
+        if "right_share" not in outcome.estimates:
+            _add_right_share(outcome)
     return report
+
+
+def _add_right_share(outcome: Outcome) -> None:
+    """Derive the measure that earlier releases did not store."""
+    runs = [run.measures for run in outcome.runs]
+    for run in runs:
+        wrong, doubt = run.get("wrong_share"), run.get("doubt_share")
+        run["right_share"] = None if wrong is None or doubt is None else right_share(wrong, doubt)
+    outcome.estimates["right_share"] = estimate(run["right_share"] for run in runs)
 
 
 def _is_whole(outcome: Outcome, sites: int) -> bool:

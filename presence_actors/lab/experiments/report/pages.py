@@ -62,12 +62,15 @@ from presence_actors.lab.experiments.results import (
     Rule,
     RunResult,
     Verdict,
+    estimate,
 )
 from presence_actors.lab.experiments.schedule import Form, site_name
 
 __all__ = ["write_comparison", "write_overview", "write_report"]
 
 # Parts of several pages.
+
+_BETTER: Final = "Less is better, except for the share that was right and certain."
 
 
 def _page(
@@ -117,10 +120,12 @@ def _verdicts_lead(reports: Iterable[Report]) -> list[Html]:
 
 
 def _verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
-    """Return the verdict of some runs, with their counts under it."""
+    """Return the verdict of some runs, with their counts and their median share under it."""
     counts = verdict_counts(runs).items()
     lines = (note(f"{title}:\N{NO-BREAK SPACE}{count}") for title, count in counts)
-    return tag("div", _badge(verdict), *lines)
+    share = estimate(run.measures.get("right_share") for run in runs)
+    right = format_measure("right_share", share.median if share else None)
+    return tag("div", _badge(verdict), *lines, note(f"right and certain: {right}"))
 
 
 def _outcome_cell(report: Report, label: str) -> str:
@@ -233,7 +238,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
         tag(
             "article",
             tag("h3", _strategy_name(one.label, styles[one.label]), _badge(one.verdict)),
-            tag("p", _summary(one), *_doubt(one), class_="summary"),
+            tag("p", _summary(one), *_shares(one), class_="summary"),
             _offline_counts(one),
             note(one.description),
             tag("small", f"Ran {PLACES[one.on]}", class_="place"),
@@ -275,12 +280,14 @@ def _summary(outcome: Outcome) -> str:
     return ", ".join(counts).capitalize()
 
 
-def _doubt(outcome: Outcome) -> list[str]:
-    """Return a line on the share of doubt. A strategy could be valid by doubting everything."""
-    share = outcome.estimates.get("doubt_share")
-    if not (share and share.median):
-        return []
-    return [tag("br"), f"In doubt during the fault: {format_median('doubt_share', outcome)}"]
+def _shares(outcome: Outcome) -> list[str]:
+    """Return lines on the price of doubt. A strategy could be valid by doubting everything."""
+    doubt = outcome.estimates.get("doubt_share")
+    lines: list[str] = []
+    for key in ("doubt_share", "right_share") if doubt and doubt.median else ("right_share",):
+        share = format_median(key, outcome)
+        lines += [tag("br"), f"{MEASURES[key].title} during the fault: {share}"]
+    return lines
 
 
 def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
@@ -322,12 +329,12 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     rows = (
         [_measure_name(key), *(_estimate_cell(key, one) for one in outcomes)] for key in MEASURES
     )
-    text = f"Less is better. A dash ({NO_VALUE}) means that there was nothing to measure."
+    text = f"{_BETTER} A dash ({NO_VALUE}) means that there was nothing to measure."
     measures = table(["Measure", *names], rows, "numbers")
     runs = len(outcomes[0].runs)
     if runs == 1:
         return [tag("p", text), measures]
-    estimates = (estimate for one in outcomes for estimate in one.estimates.values() if estimate)
+    estimates = (found for one in outcomes for found in one.estimates.values() if found)
     confidence = max((one.confidence for one in estimates if one.runs == runs), default=0)
     text += (
         f" Each value is the median of {runs:,} runs. If the runs differ, the interval under the "
@@ -504,7 +511,7 @@ def _compared_measures(
     # Each table has a column of titles, and one for each report.
     width = f"--card:{140 + 100 * len(numbers)}px"
     return [
-        tag("p", "Less is better. Repeated runs give a median, with its interval under it."),
+        tag("p", f"{_BETTER} Repeated runs give a median, with its interval under it."),
         tag("div", *tables, class_="cards", style=width),
         tag("details", tag("summary", "What the measures mean"), definitions(meanings)),
     ]

@@ -89,7 +89,7 @@ LIMITS: Final = {
     "service was designed around such marks. An app that ignores the mark shows each marked "
     "false offline as a real leave.",
     "Doubt costs no verdict": "A site that doubted every user until the heal would be valid, and "
-    "would show nobody as offline. Read the counts together with the share in doubt.",
+    "would show nobody as offline. Its price shows in the share that was right and certain.",
     "Valid does not mean right": "During a fault, a missed arrival, an outdated status and a "
     "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
     "choices, and their defaults suit our settings.",

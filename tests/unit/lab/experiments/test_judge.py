@@ -47,6 +47,7 @@ def test_doubt_during_a_fault_is_valid_and_is_measured():
     assert run.measures["agree_s"] == 0.4
     assert run.measures["doubt_share"] == 47.5
     assert run.measures["wrong_share"] == 0
+    assert run.measures["right_share"] == 52.5
 
 
 def test_a_run_whose_fault_hit_nothing_is_unknown_unless_it_broke_a_rule():
@@ -123,6 +124,7 @@ def test_an_arrival_behind_a_cut_is_wrong_but_no_false_offline():
     assert run.verdict is Verdict.VALID
     # Site a is wrong from 25 s to the heal: 45 of 2 x 60 seconds.
     assert run.measures["wrong_share"] == 37.5
+    assert run.measures["right_share"] == 62.5
     assert max(run.series.stale) == 1
 
 

@@ -74,6 +74,14 @@ def test_a_report_of_version_3_opens_for_ever():
     assert keeps(json.loads(encode_report(report)), stored)
 
 
+@pytest.mark.parametrize("path", [GOLDEN, GOLDEN_V2, GOLDEN_V3])
+def test_a_stored_report_gets_the_share_that_was_right_and_certain(path):
+    for outcome in read_report(path).outcomes:
+        rest = [100 - r.measures["wrong_share"] - r.measures["doubt_share"] for r in outcome.runs]
+        share = outcome.estimates["right_share"]
+        assert (share.low, share.high) == pytest.approx((min(rest), max(rest)))
+
+
 def test_the_current_version_has_a_stored_report():
     assert read_report(GOLDEN.with_name(f"report-v{REPORT_VERSION}")).version == REPORT_VERSION
 

@@ -83,7 +83,7 @@ def test_a_verdict_has_the_share_of_doubt_beside_it(page):
     assert re.search(
         r"ours valid No rule broken in 2 runs In doubt during the fault: [\d.]+ %", text
     )
-    assert "In total, false offlines: 27 Present, shown offline" in text
+    assert "In total, false offlines: 27 Right and certain during the fault: 75 %" in text
 
 
 def test_a_report_of_version_1_says_which_counts_it_lacks(page):
@@ -109,7 +109,7 @@ def test_a_comparison_of_two_versions_invents_no_count(tmp_path, undrawn):
     page = write_comparison({"old": REPORT, "new": read_report(GOLDEN_V2)}, tmp_path)
 
     assert (
-        "ours #1 old valid false offlines: 0 plus marked: not recorded "
+        "ours #1 old valid false offlines: 0 plus marked: not recorded right and certain: 50.8 % "
         "#2 new valid false offlines: 0 plus marked: 3"
     ) in text_of(page, "verdicts")
 
