@@ -6,10 +6,8 @@ In each test one machine misbehaves while the run continues with all checkers ac
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Any
 
-import msgspec
 import pytest
 
 from crdt import Origin, Row, Stamp, pack_epoch
@@ -21,7 +19,7 @@ from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.topics.invisible import InvisibleUsers
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
 from presence_actors.core.ids import NodeId, NodeName
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
@@ -190,6 +188,9 @@ def test_i8_reports_a_user_visible_long_after_vanishing(
     wrong = list(end_checks.i8_no_ghost_is_left(swarm.scene))
     assert wrong
     assert all(f"{device.name} is absent but has an entry" in what for what in wrong)
+    wrong = run_checker(swarm, 8_000, watcher_checks.i8_expired_sessions_leave_rooms)
+    assert wrong
+    assert all(f" sees {device.name} in " in what for what in wrong)
 
 
 def test_i10_reports_a_duplicate_join(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,40 +265,24 @@ def test_i7_reports_a_session_that_ends_before_its_grace(
     assert reported(messages, "I7", f"that {device.name} left ")
 
 
+def test_i7_reports_an_unmarked_offline_during_a_cut(swarm: Swarm, monkeypatch) -> None:
+    """The replicas give up a gateway soon after it is cut off, and report no silence."""
+    all_heard = Reach(ready=True, origins={}, holders={}, zones={})
+    monkeypatch.setattr(Orphans, "reach", lambda *_, **__: all_heard)
+    gateway = swarm.world.processes[swarm.scene.gateway_of(room_member(swarm))]
+    swarm.world.cut(workers(swarm), [gateway.name])
+    assert pass_time(swarm, 5_000) == []
+    monkeypatch.setattr(GatewayLiveness, "sweep", lambda *_: [gateway.node])
+    wrong = run_checker(swarm, 3_000, watcher_checks.i7_leaves_are_justified)
+    assert any(" is offline: " in what and "as_of=None" in what for what in wrong)
+
+
 def test_a_checker_counts_only_if_it_evaluated_a_case() -> None:
     """Before any device arrives, most invariants have no case to evaluate."""
     swarm = Swarm(draw_plan(2, CALM))
     swarm.scene.observe()
     assert swarm.checkers.step() is None
     assert set(swarm.checkers.by_invariant) <= {"I1", "I3", "I11"}
-
-
-def test_i7_reports_a_reachable_user_marked_unreachable(
-    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An unrelated partition, between the gateway and a worker it does not use, is no excuse."""
-    watcher = next(device for device in swarm.history.devices if device.persona.watches)
-    gateway = swarm.scene.gateway_of(watcher)
-    assert gateway is not None
-    (home,) = swarm.scene.homes_of(gateway)
-    (other,) = [name for name in workers(swarm) if name != home]
-    swarm.world.cut([other], [gateway])
-    original = Orphans.reach
-
-    def doubtful(orphans: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
-        reach = original(orphans, now, peers=peers, **others)
-        return msgspec.structs.replace(reach, origins=dict.fromkeys(peers, now.wall))
-
-    assert pass_time(swarm, 25_000) == []
-    monkeypatch.setattr(Orphans, "reach", doubtful)
-    messages = pass_time(swarm, 25_000)
-    assert reported(messages, "I7", f"but a path exists; blocked: [('{gateway}', '{other}'), ")
-
-    # The first report may be about either gateway, depending on which one publishes first.
-    swarm.world.run(2_000)
-    swarm.scene.observe()
-    later = watcher_checks.i7_connected_users_are_reachable(swarm.scene, swarm.checkers.reach)
-    assert any(what.startswith(f"{watcher.name} at {gateway} sees ") for what in later)
 
 
 def test_i13_reports_offline_from_an_unsynced_replica(

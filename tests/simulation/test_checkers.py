@@ -18,7 +18,6 @@ from presence_actors.core.replica.peers import repair
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality
 from presence_actors.lab.sim.cluster.network import TrafficMeter
-from presence_actors.lab.sim.history import Device
 from presence_actors.lab.sim.plan import is_gateway, is_worker
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.run import Run
@@ -27,32 +26,14 @@ from presence_actors.lab.sim.swarm.replica_checks import ReplicaCheckState
 from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.scene import Scene
 from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
+from tests.simulation.healthy_run import healthy_run, room_member
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
-
-CALM = Options(scenario="calm", people=8, app=False)
 
 
 @pytest.fixture
 def swarm() -> Swarm:
-    """Return a healthy run after its warm-up."""
-    swarm = Swarm(draw_plan(2, CALM))
-    swarm.workload.begin()
-    swarm.world.network.meter = TrafficMeter(frozenset(swarm.plan.core))
-    for _ in range(40):
-        swarm.world.run(500)
-        swarm.scene.observe()
-    swarm.workload.quiesce()
-    swarm.world.run(2_000)
-    swarm.scene.observe()
-    return swarm
-
-
-def room_member(swarm: Swarm) -> Device:
-    """Return a device that is in a room."""
-    return next(
-        device for device in swarm.history.devices if device.is_up and device.client.machine.rooms
-    )
+    return healthy_run()
 
 
 def calm_since_the_beginning(swarm: Swarm) -> None:

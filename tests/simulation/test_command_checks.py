@@ -13,7 +13,7 @@ from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.ids import NodeId, UserId
 from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.shared import end_requests
-from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
+from presence_actors.core.vocabulary import Bye, CloseCode, Intent, UserStatus
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import AppServerPlan
 from presence_actors.lab.sim.plan_generator import Options
@@ -93,6 +93,7 @@ def test_i5_reports_a_kicked_user_that_is_still_present(
     assert wrong
     assert all(f": {device.persona.user} was kicked at " in what for what in wrong)
     assert {what.partition(":")[0] for what in wrong} <= set(swarm.plan.hosts)
+    assert reported(pass_time(swarm, 10_000), "I5", f"{device.name} was kicked at ")
 
 
 def test_i7_reports_a_kick_that_ends_a_later_session(
@@ -204,3 +205,23 @@ def test_an_app_server_catches_up_after_an_outage(mute: bool) -> None:
     assert pass_time(swarm, SETTLED_MS) == []
     assert swarm.app.up_since_ms > 0
     assert swarm.app.status_of(device.persona.user) is UserStatus.OFFLINE
+
+
+def test_a_webhook_with_the_wrong_status_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The user is present either way, but the status should be `dnd`."""
+    swarm = healthy_run(app=app())
+    device = room_member(swarm)
+    original = swarm.app.status_of
+    monkeypatch.setattr(
+        type(swarm.app),
+        "status_of",
+        lambda _, user: UserStatus.ONLINE if user == device.persona.user else original(user),
+    )
+    device.ask(Intent(status="dnd"), swarm.world.elapsed_ms)
+    swarm.app.up_since_ms = -1_000_000
+    pass_time(swarm, 20_000)
+    swarm.scene.steps = 0
+    wrong = list(command_checks.webhooks_match_status(swarm.scene))
+    assert wrong == [f"the app server has {device.persona.user} as online, expected dnd"]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeName, name_of
+from presence_actors.core.ids import NodeName
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.lab.sim.plan import is_worker
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
@@ -14,6 +13,19 @@ from presence_actors.lab.sim.swarm.ground_truth import reaches_all_workers
 from presence_actors.lab.sim.swarm.scenario import Swarm
 
 pytestmark = pytest.mark.simulation
+
+
+def _started(**options) -> Swarm:
+    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4, **options)))
+    swarm.workload.begin()
+    _pass(swarm, 10_000)
+    return swarm
+
+
+def _pass(swarm: Swarm, span_ms: int) -> None:
+    for _ in range(span_ms // 500):
+        swarm.world.run(500)
+        swarm.scene.observe()
 
 
 def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
@@ -25,23 +37,21 @@ def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
 
     A must end the gateway's sessions after `unreachable_ms_max`, which is not a violation.
     """
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
-    gateway, before = NodeName("a/g0"), _homes(swarm, NodeName("a/g0"))
+    swarm = _started()
+    gateway, before = NodeName("a/g0"), swarm.scene.homes_of(NodeName("a/g0"))
     others = [name for name in swarm.plan.hosts if is_worker(name) and name not in before]
     (old,) = before
     assert others
     swarm.world.cut([gateway, *others], [old])
     _pass(swarm, 4_000)
-    (turned_to,) = _homes(swarm, gateway)
+    (turned_to,) = swarm.scene.homes_of(gateway)
     assert turned_to in others
     separated = swarm.scene.periods.separated_since_ms
     since = separated[(gateway, old)]
 
     swarm.world.heal_between([gateway], [old])
     _pass(swarm, 10_000)
-    assert _homes(swarm, gateway) == {turned_to}
+    assert swarm.scene.homes_of(gateway) == {turned_to}
     assert separated[(gateway, old)] == since
 
     swarm.world.heal()
@@ -49,25 +59,11 @@ def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
     assert (gateway, old) not in separated
 
 
-def _pass(swarm: Swarm, span_ms: int) -> None:
-    for _ in range(span_ms // 500):
-        swarm.world.run(500)
-        swarm.scene.observe()
-
-
-def _homes(swarm: Swarm, gateway: NodeName) -> set[NodeName]:
-    machine = swarm.world.processes[gateway].machine
-    assert isinstance(machine, GatewayMachine)
-    return {name_of(one.node) for one in machine.inspect().attachments if one.node is not None}
-
-
 def test_a_replica_that_synced_and_died_within_one_step_counts_as_synced() -> None:
     """The replica was synced when it published between the two observations."""
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
+    swarm = _started()
     gateway, topic = NodeName("a/g0"), "default/user:nobody"
-    (home,) = _homes(swarm, gateway)
+    (home,) = swarm.scene.homes_of(gateway)
     others = [name for name in swarm.plan.hosts if name not in (home, gateway)]
     swarm.world.cut([home, gateway], others)
     swarm.world.kill(home, restart_after_ms=100)
@@ -79,7 +75,7 @@ def test_a_replica_that_synced_and_died_within_one_step_counts_as_synced() -> No
     machine = swarm.world.processes[home].machine
     assert isinstance(machine, WorkerMachine)
     assert swarm.world.run_until(lambda: machine.inspect().ready, 5_000)
-    assert _homes(swarm, gateway) == {home}
+    assert swarm.scene.homes_of(gateway) == {home}
     swarm.world.kill(home, restart_after_ms=None)
     swarm.scene.observe()
     assert swarm.scene.unready_source(gateway, topic, swarm.scene.now_ms) is None
@@ -90,11 +86,9 @@ def test_a_gateway_reaches_all_workers_only_if_its_home_does() -> None:
 
     A device that reconnects through one worker still looks absent to the other.
     """
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
+    swarm = _started()
     gateway = NodeName("a/g0")
-    (home,) = _homes(swarm, gateway)
+    (home,) = swarm.scene.homes_of(gateway)
     assert reaches_all_workers(swarm.scene, gateway)
     others = [name for name in swarm.plan.hosts if is_worker(name) and name != home]
     swarm.world.cut([home], others)
@@ -110,17 +104,15 @@ def test_a_gateway_does_not_reach_workers_that_refuse_its_homes_stamps() -> None
 
     After the clock is corrected, the home's stamps are refused until the time catches up.
     """
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
+    swarm = _started()
     gateway, drift_ms = NodeName("a/g0"), swarm.plan.knobs.drift_ms_max
-    (home,) = _homes(swarm, gateway)
+    (home,) = swarm.scene.homes_of(gateway)
     swarm.world.set_clock(home, ahead_ms=drift_ms)
     _pass(swarm, 500)
     assert reaches_all_workers(swarm.scene, gateway)
     swarm.world.set_clock(home, ahead_ms=3 * drift_ms)
     _pass(swarm, 2_000)
-    assert _homes(swarm, gateway) == {home}
+    assert swarm.scene.homes_of(gateway) == {home}
     assert not reaches_all_workers(swarm.scene, gateway)
     swarm.world.set_clock(home, ahead_ms=0)
     assert not reaches_all_workers(swarm.scene, gateway)
@@ -130,11 +122,9 @@ def test_a_gateway_does_not_reach_workers_that_refuse_its_homes_stamps() -> None
 
 def test_a_separation_counts_from_the_previous_observation() -> None:
     """Otherwise a separation would be measured up to one step too short."""
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
+    swarm = _started()
     gateway = NodeName("a/g0")
-    (home,) = _homes(swarm, gateway)
+    (home,) = swarm.scene.homes_of(gateway)
     looked_ms = swarm.world.elapsed_ms
     swarm.world.cut([gateway], [home])
     _pass(swarm, 500)
@@ -143,11 +133,9 @@ def test_a_separation_counts_from_the_previous_observation() -> None:
 
 def test_a_separation_counts_as_recent_until_it_can_be_detected() -> None:
     """Until the silence is detected, a reader may see an older version without a mark."""
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
+    swarm = _started()
     gateway = NodeName("a/g0")
-    (home,) = _homes(swarm, gateway)
+    (home,) = swarm.scene.homes_of(gateway)
     others = [name for name in swarm.plan.hosts if is_worker(name) and name != home]
     assert swarm.scene.recently_separated(gateway) == []
     swarm.world.cut([home], others)
@@ -174,16 +162,9 @@ def test_the_writes_of_an_isolated_worker_die_with_it(*, alone: bool) -> None:
     assert (swarm.scene.periods.isolated_death_ms >= 0) == alone
 
 
-def _two_nodes() -> Swarm:
-    swarm = Swarm(draw_plan(2, Options(scenario="calm", people=4, nodes=True, hosts=4)))
-    swarm.workload.begin()
-    _pass(swarm, 10_000)
-    return swarm
-
-
 def test_a_dead_node_excuses_no_leave_of_a_client_that_has_moved() -> None:
     """A paused node does: it may end the client's former entries when it continues."""
-    swarm = _two_nodes()
+    swarm = _started(nodes=True, hosts=4)
     swarm.world.pause(NodeName("a/w0"))
     _pass(swarm, 500)
     assert not reaches_all_workers(swarm.scene, NodeName("a/g1"))
@@ -193,7 +174,7 @@ def test_a_dead_node_excuses_no_leave_of_a_client_that_has_moved() -> None:
 
 
 def test_a_node_detects_a_separation_only_while_it_runs() -> None:
-    swarm = _two_nodes()
+    swarm = _started(nodes=True, hosts=4)
     gateway, near, far = NodeName("a/g0"), NodeName("a/w0"), NodeName("a/w1")
     detection_ms = 2 * swarm.plan.knobs.unreachable_after_ms + 3_000
     swarm.world.kill(far, restart_after_ms=None)

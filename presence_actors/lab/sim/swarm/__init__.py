@@ -20,8 +20,8 @@ With nodes, the checkers make these allowances. With disks, the last three also 
 gateways that run apart.
 
 - While a zombie runs, any intent may be lost, and I13 skips the clients of both incarnations.
-- After a zone has lost all its nodes, it may show remote users as `offline` with `as_of` until the
-  next calm period, and report their leaves while it cannot sync from their zone.
+- After a zone has lost all its nodes, it may report the leaves of remote users while it cannot sync
+  from their zone.
 - If a process stays down for good, I4 waits `unreachable_ms_max` longer for a watcher whose node
   died while it was cut off.
 - I6 allows an older version if the newer one died with an isolated node, or if the reader's node

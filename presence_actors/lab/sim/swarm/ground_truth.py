@@ -34,6 +34,7 @@ __all__ = [
     "is_in_room",
     "is_outside_core",
     "may_be_kicked",
+    "may_be_offline",
     "reaches_all_workers",
     "settled_intent",
     "settles_ms",
@@ -280,10 +281,7 @@ class JustifiedLeaves:
     - The device was out of contact for a grace period.
     - Its gateway was separated from a former home for `unreachable_ms_max`.
     - A shard lost all of its replicas, or no reachable replica has the user's intent.
-    - The reader's zone lost all its nodes, and reports a remote user as `offline` with `as_of`. It
-      may report the user's leave only if it cannot sync from the other zone.
-
-    No fault justifies an `offline` without `as_of` for a device that has long been connected.
+    - The reader's zone lost all its nodes, and cannot sync from the zone of the device.
 
     The decision rests on the actual state of the network and the processes. A justification expires
     once the resulting leave cannot be in flight any more.
@@ -294,8 +292,6 @@ class JustifiedLeaves:
     #: {(device, session): the last time that a leave was justified}. Keyed by session, so that an
     #: earlier fault does not excuse a leave of a later session.
     _endable_ms: dict[tuple[int, str | None], int] = field(default_factory=dict)
-    #: {user: the last time that it was justified to show none of the user's devices}.
-    _absent_ms: dict[str, int] = field(default_factory=dict)
     #: {device: since when replicas may have had no announcement of it from its gateway}.
     _unannounced_since_ms: dict[int, int] = field(default_factory=dict)
     #: {device: the last gateway that announced it to all replicas}.
@@ -311,7 +307,6 @@ class JustifiedLeaves:
                 self._note_unannounced(scene, device, now)
                 if self._is_endable(scene, device, now):
                     self._endable_ms[device.number, device.session] = now
-        self._note_absent(scene, now)
 
     def may_end(
         self,
@@ -346,29 +341,6 @@ class JustifiedLeaves:
         lately_ms = max(since_ms, at_ms - GIVEN_UP_MS)
         return ended_ms >= lately_ms and not _both_up_in_calm(scene, reader, device, at_ms)
 
-    def may_be_offline(
-        self, scene: Scene, frame: StatusFrame, *, reader: Device, since_ms: int, at_ms: int
-    ) -> bool:
-        """Return whether `offline` is justified: like `may_end`, for all of a user's devices."""
-        user = frame.user
-        devices = scene.history.of_user(user)
-        if any(
-            (
-                _both_up_in_calm(scene, reader, device, at_ms)
-                or _needs_mark(scene, frame, device, at_ms)
-            )
-            and not may_be_kicked(scene, device)
-            for device in devices
-        ):
-            return False
-        lately_ms = max(since_ms, at_ms - GIVEN_UP_MS)
-        return self._absent_ms.get(user, NEVER) >= lately_ms or all(
-            self._is_unknown(scene, device, scene.now_ms)
-            or _arrived_across_partition(scene, reader, device)
-            or (frame.as_of is not None and _was_lost_with_zone(scene, reader, device))
-            for device in devices
-        )
-
     def _note_unannounced(self, scene: Scene, device: Device, now: int) -> None:
         """Treat a device as unannounced until it is up and its gateway reaches all workers."""
         if device.down_since_ms is not None:
@@ -386,22 +358,6 @@ class JustifiedLeaves:
             self._announced_by[device.number] = gateway
         elif now - up_ms >= SETTLES_MS and reaches_all_workers(scene, gateway):
             del self._unannounced_since_ms[device.number]
-
-    def _note_absent(self, scene: Scene, now: int) -> None:
-        """Record the users for which each device is gone, may have ended, or has just arrived."""
-        history = scene.history
-        for user in dict.fromkeys(device.persona.user for device in history.devices):
-            if all(self._is_unknown(scene, device, now) for device in history.of_user(user)):
-                self._absent_ms[user] = now
-
-    def _is_unknown(self, scene: Scene, device: Device, now: int) -> bool:
-        return (
-            device.gone_ms is not None
-            or device.number in self._unannounced_since_ms
-            or self._endable_ms.get((device.number, device.session)) == now
-            or now - (device.up_since_ms or now) < SETTLES_MS
-            or may_be_kicked(scene, device)
-        )
 
     def _is_endable(self, scene: Scene, device: Device, now: int) -> bool:
         periods, plan = scene.periods, scene.plan
@@ -429,6 +385,15 @@ class JustifiedLeaves:
         # A device that connects while its user's intent is unavailable stays invisible meanwhile.
         was_unsynced = now - periods.unsynced_ms.get(gateway, NEVER) <= GIVEN_UP_MS
         return was_unsynced and now - device.up_since_ms <= plan.quiet_ms
+
+
+def may_be_offline(scene: Scene, frame: StatusFrame, *, reader: Device, at_ms: int) -> bool:
+    """Return whether the promise allows an `offline`: a connected user needs a fault and a mark."""
+    return not any(
+        _both_up_in_calm(scene, reader, device, at_ms) or _needs_mark(scene, frame, device, at_ms)
+        for device in scene.history.of_user(frame.user)
+        if not may_be_kicked(scene, device)
+    )
 
 
 def may_be_kicked(scene: Scene, device: Device) -> bool:
@@ -465,39 +430,6 @@ def _is_refused(scene: Scene, worker: NodeName) -> bool:
             latest = max(latest, stamp_wall(replica.latest_stamp()))
     bound = latest - plan.knobs.drift_ms_max
     return any(world.now_at(other).wall < bound for other in filter(is_worker, plan.hosts))
-
-
-def _arrived_across_partition(scene: Scene, reader: Device, device: Device) -> bool:
-    """Return whether a device connected while partitioned from the reader's side.
-
-    A user's status travels only between the replicas of the user's shard.
-    """
-    shard = scene.shard_of(f"default/user:{device.persona.user}")
-    workers = [name for name, replica in scene.replicas() if replica.shard == shard]
-    gateways = scene.gateway_of(reader), scene.gateway_of(device)
-    homes, others = (
-        set() if one is None else scene.homes_of(one) & set(workers) for one in gateways
-    )
-    separated = scene.periods.separated_since_ms
-    near, side = list(homes), set(homes)
-    while near:
-        name = near.pop()
-        found = [
-            other
-            for other in workers
-            if other not in side and not {(name, other), (other, name)} & separated.keys()
-        ]
-        near += found
-        side.update(found)
-    if others & side:
-        return False
-    # The partition began when the last link between the sides failed.
-    since = [
-        at_ms
-        for (one, other), at_ms in separated.items()
-        if is_worker(one) and (one in side) != (other in side)
-    ]
-    return (device.up_since_ms or 0) >= max(since, default=0) - SETTLES_MS
 
 
 def _was_lost_with_zone(scene: Scene, reader: Device, device: Device) -> bool:

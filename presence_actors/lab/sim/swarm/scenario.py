@@ -21,7 +21,7 @@ from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_ch
 from presence_actors.lab.sim.swarm.command_checks import CommandCheckState
 from presence_actors.lab.sim.swarm.replica_checks import DiskCheckState, ReplicaCheckState
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Availability, Scene
-from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState, ReachabilityCheckState
+from presence_actors.lab.sim.swarm.watcher_checks import EventCheckState
 from presence_actors.lab.sim.swarm.workload import AppServer, Workload
 from presence_actors.lab.sim.verdict import Tallies, Violation
 
@@ -148,7 +148,6 @@ class Checkers:
     replicas: ReplicaCheckState = field(default_factory=ReplicaCheckState)
     readers: EventCheckState = field(default_factory=EventCheckState)
     commands: CommandCheckState = field(default_factory=CommandCheckState)
-    reach: ReachabilityCheckState = field(default_factory=ReachabilityCheckState)
     disks: DiskCheckState = field(default_factory=DiskCheckState)
     #: {invariant: how often one of its checkers had something to evaluate}.
     by_invariant: dict[str, int] = field(default_factory=dict)
@@ -184,8 +183,6 @@ class Checkers:
         yield "I13", partial(watcher_checks.i13_no_offline_from_unsynced_replicas, scene, readers)
         yield "I16", partial(watcher_checks.i16_operations_are_answered_in_time, scene, readers)
         yield "I18", partial(watcher_checks.i18_no_events_for_invisible_users, scene, readers)
-        yield "I7", partial(watcher_checks.i7_connected_users_are_reachable, scene, self.reach)
-        yield "I8", partial(watcher_checks.i8_partitions_are_reported, scene, self.reach)
         yield "I2", partial(end_checks.i2_the_core_agrees_soon, scene)
         yield "I14", partial(replica_checks.i14_tombstones_are_dropped, scene)
         if scene.plan.app is not None:

@@ -26,7 +26,7 @@ from presence_actors.core.ids import (
     name_of,
     zone_of,
 )
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     HTTP_LEASE_MS_MIN,
     NOTIFICATION_ANSWER_MS_MAX,
@@ -98,7 +98,7 @@ class Workload:
         """Schedule the arrival of each persona."""
         for persona in self._plan.people:
             random = Random(f"{self._plan.seed}/{persona.index}")
-            self._later(persona.arrives_ms, self._arrival(persona, random))
+            self._world.after(persona.arrives_ms, self._arrival(persona, random))
 
     def quiesce(self) -> None:
         """Stop all arrivals and actions, and wake sleeping devices."""
@@ -106,9 +106,6 @@ class Workload:
         for device in self._history.devices:
             if device.client.frozen and device.is_present:
                 self._wake(device)
-
-    def _later(self, span_ms: int, action: Callable[[], None]) -> None:
-        self._world.at(Instant(self._world.instant + span_ms), action)
 
     def _log(self, device: Device, what: str) -> None:
         self._history.log(self._world.elapsed_ms, f"{device.name} {what}")
@@ -140,7 +137,7 @@ class Workload:
     def _schedule_action(self, device: Device, random: Random) -> None:
         pace = device.persona.pace_ms
         span = int(random.expovariate(1 / pace)) + 1
-        self._later(span, lambda: self._act(device, random))
+        self._world.after(span, lambda: self._act(device, random))
 
     def _act(self, device: Device, random: Random) -> None:
         if self._quiet or not device.is_present:
@@ -159,7 +156,7 @@ class Workload:
 
     def _come_back(self, device: Device, random: Random) -> None:
         back = self._arrival(device.persona, random)
-        self._later(int(random.expovariate(1 / device.persona.pace_ms)) + _BACK_MS_MIN, back)
+        self._world.after(int(random.expovariate(1 / device.persona.pace_ms)) + _BACK_MS_MIN, back)
 
     def _ask(self, device: Device, message: Set | Patch | Unset | Sub | Intent | Bye) -> None:
         device.ask(message, self._world.elapsed_ms)
@@ -227,13 +224,13 @@ class Workload:
                 self._bye(device, random)
                 self._come_back(device, random)
 
-        self._later(random.randrange(_FLIGHT_MS_MIN, _FLIGHT_MS_MAX), leave)
+        self._world.after(random.randrange(_FLIGHT_MS_MIN, _FLIGHT_MS_MAX), leave)
 
     def _sleep(self, device: Device, random: Random) -> None:
         self._log(device, "falls asleep")
         device.client.freeze()
         device.down(self._world.elapsed_ms)
-        self._later(random.randrange(500, _STAY_MS_MAX), lambda: self._wake(device))
+        self._world.after(random.randrange(500, _STAY_MS_MAX), lambda: self._wake(device))
 
     def _wake(self, device: Device) -> None:
         if device.client.frozen and device.is_present:
@@ -319,12 +316,12 @@ class AppServer:
             return
         random = Random(f"{self.plan.seed}/acts")
         self.world.notified = self._receive_webhook
-        self._later(app.begins_ms, partial(self._send_random_command, app, random))
+        self.world.after(app.begins_ms, partial(self._send_random_command, app, random))
         for number in range(app.http_devices):
-            self._later(app.begins_ms, partial(self._add_device, app, number, 0, random))
+            self.world.after(app.begins_ms, partial(self._add_device, app, number, 0, random))
         for at_ms, span_ms, mute in app.outages:
-            self._later(at_ms, partial(self._go_down, mute=mute))
-            self._later(at_ms + span_ms, self._come_up)
+            self.world.after(at_ms, partial(self._go_down, mute=mute))
+            self.world.after(at_ms + span_ms, self._come_up)
 
     def quiesce(self) -> None:
         """Stop sending commands, and accept all further webhooks."""
@@ -345,9 +342,6 @@ class AppServer:
                 device.acknowledged_ms = max(device.acknowledged_ms, call.invoked_ms)
 
     # Commands.
-
-    def _later(self, span_ms: int, action: Callable[[], None]) -> None:
-        self.world.at(Instant(self.world.instant + span_ms), action)
 
     def _ask(self, command: Command, random: Random) -> tuple[RequestId, Call]:
         gateway = random.choice(
@@ -378,7 +372,7 @@ class AppServer:
             self.history.add_kick(user, call, None)
         else:
             self._kick_one(random.choice(devices), random)
-        self._later(
+        self.world.after(
             int(random.expovariate(1 / app.pace_ms)) + 1,
             partial(self._send_random_command, app, random),
         )
@@ -417,7 +411,7 @@ class AppServer:
                 self._ask(Withdraw(device.user, device.session), random)
             device.ended_ms = self.world.elapsed_ms
             rest_ms = device.lease_ms + random.randrange(_REST_MS)
-            self._later(
+            self.world.after(
                 rest_ms, partial(self._add_device, app, number, device.generation + 1, random)
             )
             return
@@ -427,7 +421,7 @@ class AppServer:
         command = Publish(device.user, device.session, "online", "meter", rooms, device.lease_ms)
         request, _ = self._ask(command, random)
         self._posts[request] = device
-        self._later(
+        self.world.after(
             device.lease_ms // _POSTS_IN_LEASE, partial(self._post, app, number, device, random)
         )
 
@@ -460,7 +454,7 @@ class AppServer:
                 self.latest_webhooks[notify.user] = worker, notify
         if not self._is_mute:
             answered = NoticeAnswered(notify.shard, notify.id, taken=self._is_up, reason="503")
-            self._later(_ROUND_TRIP_MS, lambda: answer(answered))
+            self.world.after(_ROUND_TRIP_MS, lambda: answer(answered))
 
     @property
     def is_healthy(self) -> bool:
