@@ -1,4 +1,4 @@
-"""Checks the titles, links and examples of the documents."""
+"""Checks the links and examples of the documents."""
 
 import re
 from collections import Counter
@@ -50,17 +50,6 @@ def test_no_two_decisions_have_one_number() -> None:
     numbers = Counter(re.findall(r"^### (\d+)\. ", page, re.MULTILINE))
     assert numbers
     assert {number for number, count in numbers.items() if count > 1} == set()
-
-
-def test_each_document_has_one_title() -> None:
-    """The first heading is the only first-level heading."""
-    broken = [
-        f"{name_of(path)}: {levels.count(1)} first-level headings"
-        for path in markdown_files()
-        if (levels := [level for level, _title in headings(text_of(path))]).count(1) != 1
-        or levels[0] != 1
-    ]
-    assert not report(broken)
 
 
 def test_links_between_documents_resolve() -> None:

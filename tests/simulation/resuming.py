@@ -11,9 +11,7 @@ Only what the client reports to its application is checked. In each round the cl
 to the real state (nothing missed). Every event must change the local state, and each version of an
 entry must arrive at most once and in order (nothing duplicated).
 
-`python -m tests.simulation.resuming SEED` replays the world of a seed.
-
-Two cases are counted but allowed, and only in a round with a partition:
+Two cases are allowed, and only in a round with a partition:
 
 - The entry of a user that reconnected during the partition and may have written on both sides. If
   the watcher also reconnected, only the checksum in a `diff` may repair its view.
@@ -22,7 +20,6 @@ Two cases are counted but allowed, and only in a round with a partition:
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -53,7 +50,7 @@ from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
 
-__all__ = ["Missed", "Trials", "renamed", "run"]
+__all__ = ["Trials", "renamed", "run"]
 
 _SHARDS: Final = 2
 _GATEWAYS: Final = 3
@@ -69,10 +66,6 @@ _STEP_MS: Final = 40
 _PART: Final = KeyRange(start="b", end="d")
 #: The kinds of unusable cursor. An "oldest" cursor is also unusable if it predates the horizon.
 UNUSABLE: Final = ("garbage", "another zone", "another incarnation")
-
-
-class Missed(AssertionError):
-    """A missed or duplicated event. The message begins with the command that reproduces it."""
 
 
 def _rooms() -> list[str]:
@@ -125,7 +118,6 @@ class Trials:
         self.kind = ""
         #: The number of lost connections.
         self.count = 0
-        self.kinds: Counter[str] = Counter()
         self.log: list[str] = []
         self.devices = [self._device(name) for name in (*_NAMES, _NAMES[0])]
         self.invisible = dict.fromkeys(_NAMES, False)
@@ -135,8 +127,6 @@ class Trials:
         self.crossed: set[str] = set()
         self.is_cut = False
         self.hid = False
-        #: The number of unexpected events that a partition explains.
-        self.excused = 0
         self.watchers = [self._watcher(number) for number in range(_WATCHERS)]
         self.world.run(400)
 
@@ -202,7 +192,6 @@ class Trials:
         self._log(f"{name} is killed")
         lost = sum(self._is_at(watcher.client, name) for watcher in self.watchers)
         self.count += lost
-        self.kinds["killed"] += lost
         self.world.kill(name, restart_after_ms=self.random.randrange(20, 400))
 
     @staticmethod
@@ -228,7 +217,7 @@ class Trials:
         self.count += 1
         if self.is_cut:
             self.crossed.add(client.name)
-        self.kinds[self._break(client)] += 1
+        self._break(client)
         if asleep:
             client.freeze()
         elif self.random.random() < 0.4:
@@ -236,14 +225,13 @@ class Trials:
             soon = Instant(self.world.instant + self.random.randrange(1, 160))
             self.world.at(soon, partial(self._lose, watcher))
 
-    def _break(self, client: Client) -> str:
+    def _break(self, client: Client) -> None:
         if self.random.random() < 0.4:
             self.world.drop(client)
-            return "both ends at once"
+            return
         noticed = self.random.choice([0, 3, 30, 300])
         self._log(f"{client.name} loses its connection to {client.link}, noticed after {noticed}")
         self.world.tear(client, noticed_after_ms=noticed)
-        return "with frames in flight"
 
     def _resume_tampered(self, tampered: list[Watcher]) -> None:
         """Reconnect the watchers with altered cursors once replicas and gateways have converged.
@@ -262,7 +250,6 @@ class Trials:
     def _tamper(self, watcher: Watcher) -> None:
         states = watcher.client.machine._presence._rooms
         kind = self.random.choice(["older", "oldest", *UNUSABLE])
-        self.kinds[kind] += 1
         self._log(f"{watcher.client.name} returns with a cursor: {kind}")
         for room in ROOMS:
             own = states[room].cursor
@@ -432,9 +419,7 @@ class Trials:
         events = watcher.client.told
         for at, event in events[watcher.checked :]:
             message = watcher.check_event(event, at, self.departures)
-            if message and self._excused(watcher, event):
-                self.excused += 1
-            elif message:
+            if message and not self._excused(watcher, event):
                 self._fail(f"{watcher.client.name} at {at}: {message}: {event}")
         watcher.checked = len(events)
 
@@ -461,7 +446,7 @@ class Trials:
 
     def _fail(self, message: str) -> None:
         screen = "\n".join(self.log[-40:])
-        raise Missed(f"python -m tests.simulation.resuming {self.seed}\n{screen}\n{message}")
+        raise AssertionError(f"seed {self.seed}\n{screen}\n{message}")
 
 
 def renamed(cursor: str, *, zone: str = "a", incarnation: str = "") -> str:
@@ -478,29 +463,8 @@ def renamed(cursor: str, *, zone: str = "a", incarnation: str = "") -> str:
 
 
 def run(seed: int) -> Trials:
-    """Run one world. Raise `Missed` at the first violation."""
+    """Run one world. Fail at the first violation."""
     trials = Trials(seed)
     for _ in range(_ROUNDS):
         trials.round()
     return trials
-
-
-def main(first: int, last: int) -> int:
-    """Run the worlds of the seeds `first` to `last` and return the number of failures."""
-    wrong, trials, excused = 0, Counter[str](), 0
-    for seed in range(first, last + 1):
-        try:
-            world = run(seed)
-        except Missed as missed:
-            wrong += 1
-            sys.stdout.write(f"{seed} WRONG\n{missed}\n")
-        else:
-            trials += world.kinds
-            trials["all"] += world.count
-            excused += world.excused
-    sys.stdout.write(f"{wrong} worlds wrong, {excused} events excused: {dict(trials)}\n")
-    return wrong
-
-
-if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]), int(sys.argv[-1])) > 0)

@@ -11,7 +11,7 @@ from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHapp
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.vocabulary import ClientMessage, Set, StatusFrame, Sub
+from presence_actors.core.vocabulary import ClientMessage, ServerMessage, Set, StatusFrame, Sub
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 
@@ -22,6 +22,7 @@ __all__ = [
     "agree",
     "arrive",
     "asks",
+    "frames_to",
     "home",
     "in_room",
     "joins",
@@ -113,6 +114,20 @@ def asks(world: World, client: Client, message: ClientMessage, *, within_ms: int
     request = client.ask(message)
     world.run(within_ms)
     return client.answers.get(request)
+
+
+def frames_to(world: World, reader: Client) -> list[str]:
+    """Return a list that collects all further frames sent to the reader."""
+    frames: list[str] = []
+    tell = world._deliver_frame
+
+    def overheard(client: Client, attempt: int, frame: str, message: ServerMessage) -> None:
+        if client is reader:
+            frames.append(frame)
+        tell(client, attempt, frame, message)
+
+    world._deliver_frame = overheard  # type: ignore[method-assign]
+    return frames
 
 
 def in_room(watcher: Client, room: str = ROOM) -> list[str]:

@@ -93,8 +93,10 @@ def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
         arrive(world, name, [0])
     arrive(world, "erik", [1])
     world.run(int(times * HORIZON_MS))
+    assert [leaves(watcher) for watcher in watchers] == [[("carol", "left")], [("frida", "left")]]
     world.heal()
     world.run(3_000)
+    assert [[user for user, _ in leaves(one)[1:]] for one in watchers] == [["frida"], ["carol"]]
     expected = sorted(["alice", "bob", "erik", *newcomers])
     assert [users(world, worker) for worker in (0, 1)] == [expected, expected]
     assert [in_room(watcher) for watcher in watchers] == [expected, expected]

@@ -7,13 +7,13 @@ from typing import Final
 import pytest
 
 from presence_actors.core.effects import LeaveHappened, UpdateHappened
-from presence_actors.core.vocabulary import KeyRange, Patch, ServerMessage, Sub, Unset
-from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.core.vocabulary import KeyRange, Patch, Sub, Unset
 from tests.simulation.steering import (
     ROOM,
     agree,
     arrive,
     asks,
+    frames_to,
     in_room,
     joins,
     leaves,
@@ -24,20 +24,6 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 _B_TO_D: Final = KeyRange(start="b", end="d")
-
-
-def _frames_to(world: World, reader: Client) -> list[str]:
-    """Return a list that collects all further frames sent to the reader."""
-    frames: list[str] = []
-    tell = world._deliver_frame
-
-    def overheard(client: Client, attempt: int, frame: str, message: ServerMessage) -> None:
-        if client is reader:
-            frames.append(frame)
-        tell(client, attempt, frame, message)
-
-    world._deliver_frame = overheard  # type: ignore[method-assign]
-    return frames
 
 
 def test_a_reader_of_a_range_receives_only_the_users_in_it() -> None:
@@ -51,7 +37,7 @@ def test_a_reader_of_a_range_receives_only_the_users_in_it() -> None:
     world = small_world(seed=11)
     people = {name: arrive(world, name, [0, 1]) for name in ("alice", "bob", "dave")}
     reader = world.client("reader", gateways=[1, 0])
-    frames = _frames_to(world, reader)
+    frames = frames_to(world, reader)
     reader.ask(Sub(topics=[ROOM], keys=_B_TO_D))
     world.run(300)
     assert in_room(reader) == ["bob"]
@@ -78,7 +64,7 @@ def test_a_reader_of_a_range_resumes_at_another_gateway_where_it_was() -> None:
     place(world, {0: 0, 1: 1})
     people = {name: arrive(world, name, [1]) for name in ("alice", "bob", "carol")}
     reader = world.client("reader", gateways=[0, 1])
-    frames = _frames_to(world, reader)
+    frames = frames_to(world, reader)
     reader.ask(Sub(topics=[ROOM], keys=_B_TO_D))
     world.run(400)
     told, said = len(reader.told), len(frames)

@@ -120,6 +120,7 @@ def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
         world.run(300)
         assert in_room(watcher) == [f"user{number}"]
         last = client
+    assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
     world.heal()
     world.run(1_000)
     assert leaves(watcher) == [(f"user{number}", "left") for number in range(5)]

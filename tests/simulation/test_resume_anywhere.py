@@ -12,7 +12,7 @@ import pytest
 from crdt import Origin
 from presence_actors.core.effects import JoinHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.vocabulary import Intent, Ok, Patch, ServerMessage, Set, Sub, Unset
+from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
 from presence_actors.lab.sim.cluster.world import Client
 from tests.long_runs import fresh_seeds, long_cases
@@ -23,6 +23,7 @@ from tests.simulation.steering import (
     G,
     W,
     arrive,
+    frames_to,
     in_room,
     joins,
     leaves,
@@ -89,15 +90,7 @@ def test_a_resume_reveals_nothing_about_an_invisible_user() -> None:
     world.run(400)
     eve.ask(Set(topic=ROOM, meta={"n": 1}))
     world.run(400)
-    frames: list[str] = []
-    tell = world._deliver_frame
-
-    def overheard(client: Client, attempt: int, frame: str, message: ServerMessage) -> None:
-        if client is reader:
-            frames.append(frame)
-        tell(client, attempt, frame, message)
-
-    world._deliver_frame = overheard  # type: ignore[method-assign]
+    frames = frames_to(world, reader)
     for step in (Patch(topic=ROOM, meta={"n": 2}), Unset(topic=ROOM), Set(topic=ROOM, meta={})):
         world.drop(reader)
         eve.ask(step)

@@ -159,27 +159,6 @@ def test_a_one_way_link_turns_no_user_offline(deaf: int) -> None:
     assert agree(world)
 
 
-def test_a_third_replica_relays_changes_between_two_partitioned_ones() -> None:
-    """In a triangle with one broken link, joins and leaves reach every replica (P2).
-
-    ```
-    w0 --X-- w2        w0 -- w1 -- w2
-    ```
-    """
-    world = small_world(workers=3, gateways=3)
-    place(world, {0: 0, 1: 1, 2: 2})
-    watcher = watch(world, [0])
-    world.cut([W[0]], [W[2]])
-    alice = arrive(world, "alice", [2])
-    world.run(300)
-    assert in_room(watcher) == ["alice"]
-    world.run(2_000)
-    assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
-    alice.ask(Bye())
-    world.run(400)
-    assert leaves(watcher) == [("alice", "left")]
-
-
 def test_the_silence_of_a_replica_without_known_users_is_reported() -> None:
     """A partitioned replica may have accepted new users, so the view is partial.
 

@@ -8,13 +8,11 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened, UpdateHappened
-from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault
-from tests.long_runs import long_cases
-from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
+from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,
     G,
@@ -26,7 +24,6 @@ from tests.simulation.steering import (
     joins,
     leaves,
     place,
-    replicas,
     small_world,
     statuses,
     watch,
@@ -238,39 +235,3 @@ def test_a_large_room_gets_only_the_net_change_after_a_heal() -> None:
         assert len(joins(watcher)) == 200
         assert leaves(watcher) == []
     assert agree(world)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("times", [0.9, 1.1, *long_cases(10)])
-def test_replicas_converge_after_a_partition_of_any_number_of_horizons(times: float) -> None:
-    """Users that stayed are present, users that left are gone, and lapsed rows are sent again.
-
-    ```
-    w0, g0  alice, bob (leaves) --X (times x horizon)-- w1, g1  carol, dave (leaves)   (heal)
-    ```
-    """
-    world = small_world(knobs=HORIZON_KNOBS)
-    place(world, {0: 0, 1: 1})
-    watchers = [watch(world, [index], name=f"watcher{index}") for index in (0, 1)]
-    people = {
-        name: arrive(world, name, [gateway])
-        for name, gateway in (("alice", 0), ("bob", 0), ("carol", 1), ("dave", 1))
-    }
-    world.cut([W[0], G[0]], [W[1], G[1]])
-    world.run(500)
-    people["bob"].ask(Bye())
-    people["dave"].ask(Bye())
-    world.run(int(times * HORIZON_KNOBS.horizon_ms))
-    assert in_room(watchers[0]) == ["alice", "carol", "dave"]
-    assert in_room(watchers[1]) == ["alice", "bob", "carol"]
-    world.heal()
-    world.run(3_000)
-    for watcher in watchers:
-        assert in_room(watcher) == ["alice", "carol"]
-    assert [user for user, _ in leaves(watchers[0])] == ["bob", "dave"]
-    assert [user for user, _ in leaves(watchers[1])] == ["dave", "bob"]
-    assert agree(world)
-    live = [
-        sorted(row.key[1] for row in one.maps()[PRESENCE].live_rows()) for one in replicas(world)
-    ]
-    assert live[0] == live[1]

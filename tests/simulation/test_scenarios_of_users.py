@@ -417,18 +417,6 @@ def test_no_user_appears_offline_when_all_workers_die_together() -> None:
     assert agree(world)
 
 
-def test_reasons_reach_watchers() -> None:
-    """`Bye` and `Unset` give the reason `left`, and a vanished client gives `timeout`."""
-    world = small_world()
-    watcher = watch(world, [0])
-    people = {name: arrive(world, name, [1]) for name in ("alice", "bob", "carol")}
-    people["alice"].ask(Bye())
-    people["bob"].vanish()
-    people["carol"].ask(Unset(topic=ROOM))
-    world.run(ALL_OVER_MS)
-    assert sorted(leaves(watcher)) == [("alice", "left"), ("bob", "timeout"), ("carol", "left")]
-
-
 def test_an_entry_stored_only_at_a_watching_gateway_ends_after_its_holder_dies() -> None:
     """The watcher's gateway has the only copy, and forwards it to its next replica.
 

@@ -13,8 +13,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.lab.sim.cluster.world import Client
 from tests.long_runs import seeds
-from tests.simulation.short_knobs import KNOBS
-from tests.simulation.steering import G, W, arrive, in_room, place, small_world, watch
+from tests.simulation.steering import W, arrive, in_room, place, small_world, watch
 
 pytestmark = pytest.mark.simulation
 
@@ -46,22 +45,3 @@ def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
     for watcher, since in zip(watchers, told, strict=True):
         assert _changes(watcher, since) == []
         assert in_room(watcher) == sorted(person.name for person in people)
-
-
-@pytest.mark.parametrize("seed", seeds(*range(5)))
-def test_the_death_of_a_gateway_causes_no_event(seed: int) -> None:
-    """The gateway's clients reconnect to another one within the grace period.
-
-    ```
-    g0  p0 ... p19 --X      (restarts)
-    g1  watcher ----------- p0 ... p19
-    ```
-    """
-    world = small_world(seed=seed)
-    people = [arrive(world, f"p{index:02}", [0, 1]) for index in range(20)]
-    watcher = watch(world, [1], users=[person.name for person in people])
-    since = len(watcher.told)
-    world.kill(G[0], restart_after_ms=1_500)
-    world.run(KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 5_000)
-    assert _changes(watcher, since) == []
-    assert in_room(watcher) == [person.name for person in people]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from presence_actors.lab.sim.cluster.world import Trace
+from tests.simulation.steering import arrive, small_world
 
 Note = tuple[int, str, bytes | str | int]
 
@@ -36,3 +37,11 @@ def test_reading_the_hash_does_not_change_it() -> None:
     """This includes traces long enough to be hashed in several batches."""
     notes: list[Note] = [(at_ms, "a/w0", at_ms % 7) for at_ms in range(2_000)]
     assert hash_of(*notes) == hash_of(*notes, read_every=3) == hash_of(*notes, read_every=256)
+
+
+def test_the_trace_tells_runs_apart():
+    first, second = small_world(), small_world()
+    assert first.trace_hash == second.trace_hash
+    arrive(first, "alice", [0])
+    arrive(second, "bob", [0])
+    assert first.trace_hash != second.trace_hash

@@ -6,5 +6,5 @@ Start with `cluster.world`, which drives the production machines, then read `run
 
 A seed must always produce the same run: use no real clock, no I/O, no unseeded randomness and no
 iteration order of sets. Increment `PLAN_VERSION` if a seed draws a different plan. See
-`test_determinism.py`, `test_sim.py` and `test_sim_command.py` in `tests/simulation/`.
+`test_trace.py`, `test_sim.py` and `test_sim_command.py` in `tests/simulation/`.
 """
