@@ -1091,7 +1091,11 @@ class Client extends Emitter {
     // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
     const greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
-    this.#timer = setTimeout(() => this.#lost(this.#attempt, "no welcome"), greetingMs)
+    this.#timer = setTimeout(() => {
+      // A slow gateway may yet open a session for a first hello, which nobody could resume.
+      if (!this.#session) this.#sayBye()
+      this.#lost(this.#attempt, "no welcome")
+    }, greetingMs)
   }
 
   /** Open a gateway's socket. Its possible addresses take turns until one has worked. */

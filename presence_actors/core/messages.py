@@ -152,6 +152,8 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_at: WallMs = WallMs(0)
     #: The newest comes last.
     leases: tuple[Lease, ...] = ()
+    #: The gateways whose lease has run out, and that have no successor, as when a process hangs.
+    vacant: tuple[NodeName, ...] = ()
 
     def started(self, gateway: NodeId, machine: str) -> Roster:
         """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""

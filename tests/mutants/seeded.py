@@ -22,6 +22,7 @@ _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _CHANGES: Final = "tests/simulation/test_changes.py"
 _PROMISE: Final = "tests/simulation/test_promise.py"
+_SICK: Final = "tests/simulation/test_sick_machine.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
@@ -611,6 +612,46 @@ MUTANTS: Final = (
         "pass",
         "tests/simulation/test_overload.py",
         "until_it_is_back and drain",
+    ),
+    Mutant(
+        "show nothing while a server is silent",
+        "presence_actors/core/gateway/topics/statuses.py",
+        "        return self._intent_expiry.aged(view.topic, status)",
+        "        return StatusFrame(user=user, status=UserStatus.UNKNOWN) if self.mark else status",
+        _PROMISE,
+        "sick_machines and 51",
+    ),
+    Mutant(
+        "mark everything while a server is silent",
+        "presence_actors/core/gateway/upstream/health.py",
+        "reach.holders.get(holder) or held_since",
+        "max(reach.holders.values(), default=held_since)",
+        _PROMISE,
+        "sick_machines and 51",
+    ),
+    Mutant(
+        "count a late message from its arrival",
+        "presence_actors/core/shared/clocks.py",
+        "return 0 if reading is None else reading.late_ms",
+        "return 0",
+        _SICK,
+        "late_is_silent",
+    ),
+    Mutant(
+        "keep clients without a lease",
+        "presence_actors/core/shared/doubt_lease.py",
+        "return now - self._renewed_at >= self._lease.ms",
+        "return False",
+        _SICK,
+        "no_clients and cut",
+    ),
+    Mutant(
+        "be ready only with all shards",
+        "presence_actors/core/gateway/upstream/upstreams.py",
+        "if is_useful or not lost",
+        "if not lost",
+        _SICK,
+        "lost_shard",
     ),
     Mutant(
         "take the silence of a gateway for its death",

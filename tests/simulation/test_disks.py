@@ -343,7 +343,7 @@ def test_an_older_intent_from_the_other_side_of_a_partition_does_not_reveal_a_us
     watcher = watch(world, [1], users=["alice"])
     world.heal()
     world.run(3_000)
-    assert (joins(watcher), statuses(watcher, "alice")) == ([], ["offline"])
+    assert (joins(watcher), {*statuses(watcher, "alice")}) == ([], {"offline"})
     assert shown(world, ["alice"])[0].status == "offline"
 
 

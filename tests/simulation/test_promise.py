@@ -1,4 +1,4 @@
-"""The three sentences of the promise, in short schedules and in random plans with their judge."""
+"""The promise, in short schedules and in random plans with their judge."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import PROMISE, draw_outages
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.promise.scenario import Promise
+from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases
 from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses, watch
@@ -291,8 +292,8 @@ REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [10, 11, *long_cases(*REGRESSIONS)])
 def test_the_judge_finds_no_breach(seed: int) -> None:
-    verdict = run_seed(seed, Options(PROMISE, pulse=False))
-    assert verdict.violation is None, f"presence sim --scenario promise --no-pulse --seed {seed}"
+    verdict = Run(Promise(draw_outages(seed))).execute()
+    assert verdict.violation is None
     assert {case.split(", ")[1] for case in verdict.looked} == {
         "native",
         "stock",
@@ -300,6 +301,12 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
         "stream",
         "webhook",
     }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [51, *long_cases(12, 19, 24, 41, 43)])
+def test_the_promise_holds_with_sick_machines(seed: int) -> None:
+    assert run_seed(seed, Options(PROMISE)).violation is None
 
 
 def test_a_restart_behind_a_cut_becomes_known_even_if_no_link_reopens():

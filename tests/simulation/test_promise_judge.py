@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.lab.sim.promise.judge import (
+    ALL,
+    READY,
     STATUS,
+    Block,
     Cut,
     Device,
     Hiding,
@@ -29,7 +32,9 @@ def record_of(*stays: Stay, faults: tuple[tuple[int, int], ...] = ()) -> Record:
 
 def broken(record: Record, interface: Interface, ann: dict[int, Look], **others: dict) -> list:
     """Return the rules that a watcher with these looks breaks, each with its second."""
-    screen = Screen("the watcher", interface)
+    screen = Screen(
+        "the watcher", interface, user="bob", stays=[Stay("z", 0)] * bool(record.troubles)
+    )
     for user, looks in {"ann": ann, **others}.items():
         for second, look in looks.items():
             screen.show(second * S, STATUS, {user: look})
@@ -98,3 +103,22 @@ def test_a_watcher_without_marks_ends_with_the_truth(interface) -> None:
     assert broken(gone, interface, {0: PRESENT, 500: ABSENT}) == []
     assert broken(gone, interface, {0: PRESENT}) == [("final state", 599)]
     assert broken(record_of(Stay("x", 10 * S)), interface, {0: ABSENT}) == [("final state", 599)]
+
+
+@pytest.mark.parametrize("look", [MAYBE_PRESENT, MAYBE_ABSENT, Look.NOTHING])
+def test_only_a_trouble_of_the_two_excuses_doubt_about_a_connected_user(look) -> None:
+    record = record_of(Stay("x", 0), faults=((20 * S, 50 * S),))
+    for trouble, second in {("x", ALL): 55, ("z", "bob"): 55, ("y", ALL): 23}.items():
+        record.troubles = {trouble: record.faults}
+        assert broken(record, NATIVE, {0: PRESENT, 23: look, 56: PRESENT}) == [
+            ("needless doubt", second)
+        ]
+    assert broken(record, NATIVE, {})[0] == ("needless doubt", 5)
+
+
+def test_a_healthy_gateway_is_ready_and_a_confirmed_block_hides() -> None:
+    record = record_of(Stay("x", 0))
+    record.troubles = {("x", READY): [(0, 10 * S)]}
+    record.probes = [(8 * S, "x", False), (9 * S, "y", False)]
+    record.blocks = [Block("ann", "bob", 20 * S, [21 * S])]
+    assert broken(record, NATIVE, {0: PRESENT, 27: ABSENT}) == [("unready", 9), ("revealed", 26)]

@@ -301,6 +301,6 @@ class Orphans:
             and not self._store.is_silent(Origin(node), now, after_ms=after_ms)
             for node in (self._node, *peers)
         )
-        return is_replaced and all(
+        return (is_replaced or self._gateways.is_given_up(origin)) and all(
             map(self._gateways.is_dead, self._store.holders_of(Origin(origin)))
         )

@@ -466,7 +466,10 @@ class SessionMachine:
             if now.instant - self._next_at > _LATE_MS:
                 self._next_at = Instant(now.instant + self._gateways.greeting_ms)
                 return []
-            return self._give_up(now, f"{self._gateways.url} gave no welcome in time")
+            # A slow gateway may yet open a session for a first hello, which nobody could resume.
+            is_first = self._phase is Phase.GREETING and self._handshake.session is None
+            bye = [Say(message=Bye())] if is_first else []
+            return [*bye, *self._give_up(now, f"{self._gateways.url} gave no welcome in time")]
         if self._phase is not Phase.STANDING:
             return []
         if self._heartbeat.is_unanswered(now.instant):

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from presence_actors.core.ids import NodeId
+from presence_actors.core.ids import NodeId, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Lease, Roster
 
@@ -173,7 +173,10 @@ class LeaseKeeper:
                 _has_run_out(one, gateway, unheard_ms, testimonies) for one in leases
             )
 
-        return roster.without([*filter(has_stopped, roster.running)])
+        stopped = [*filter(has_stopped, roster.running)]
+        roster = roster.without(stopped)
+        vacant = {*roster.vacant, *map(name_of, stopped)} - {*map(name_of, roster.running)}
+        return replace(roster, vacant=tuple(sorted(vacant)))
 
 
 def _has_run_out(

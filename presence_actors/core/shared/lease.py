@@ -187,6 +187,11 @@ class StallGuard:
         """Return the earliest time at which input that is read now can have arrived."""
         return self._stalled_at if self.is_active(now) else now
 
+    def is_waking(self, now: Instant, *, after_ms: int) -> bool:
+        """Return whether a stall of at least `after_ms` has ended within twice the span."""
+        woke_at = self.until - self._span_ms
+        return woke_at - self._stalled_at >= after_ms and now < woke_at + 2 * self._span_ms
+
     def is_active(self, now: Instant) -> bool:
         """Return whether expiry is suspended."""
         return now < self.until

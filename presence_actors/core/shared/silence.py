@@ -15,15 +15,16 @@ class Silence:
     A gateway that returns must load the intents of its new sessions before it can announce them.
     Without the delay, those users would be `offline` for certain.
 
-    A silence that returns within `relapse_ms` lingers for that long. Otherwise one stuttering
+    A silence that returns within `relapse_ms` lasts at least that long. Otherwise one stuttering
     server would make the mark blink at every client.
     """
 
-    def __init__(self, *, linger_ms: int, relapse_ms: int = 0) -> None:
+    def __init__(self, *, linger_ms: int, relapse_ms: int = 0, meets_until: int = 0) -> None:
+        #: A silence that ends by then was only the wait for the first contact.
+        self._meets_until = meets_until
         self._relapse_ms = relapse_ms
-        #: When the previous silence ended, and whether the present one came soon after that.
-        self._ended_at: Instant | None = None
-        self._is_relapse = False
+        #: Until when a new silence counts as a relapse, and until when the present one stays.
+        self._wary_until = self._stays_until = 0
         self.linger_ms = linger_ms
         #: When the silence ends. None while a server is silent, and once it has ended.
         self.ends_at: Instant | None = None
@@ -41,13 +42,13 @@ class Silence:
     ) -> None:
         """Set the silent servers, each with its last contact."""
         if silent := sorted(contacts):
-            if self.since is None and self._ended_at is not None:
-                self._is_relapse = now - self._ended_at < self._relapse_ms
+            if not self.lasts and now < max(self._wary_until, self._stays_until):
+                self._stays_until = now + self._relapse_ms
             oldest = min(at for _, at in silent) or WallMs(1)  # Clients take 0 for no mark.
             self.names = list(dict.fromkeys(name for name, _ in silent))
             self.since, self.ends_at = min(oldest, self.since or oldest), None
         elif self.since is not None:
-            linger_ms = self._relapse_ms if self._is_relapse else self.linger_ms
-            self.ends_at = self.ends_at or Instant(now + linger_ms)
+            self.ends_at = self.ends_at or Instant(max(now + self.linger_ms, self._stays_until))
             if may_end and now >= self.ends_at:
-                self.since, self.names, self.ends_at, self._ended_at = None, [], None, now
+                self.since, self.names, self.ends_at = None, [], None
+                self._wary_until = now + self._relapse_ms if now > self._meets_until else 0

@@ -164,6 +164,9 @@ class Queries:
         users = subscriptions.want_users(query.users)
         settled = all(subscriptions.is_settled(view) for view in (*rooms, *users))
         now = self._gateway.now
+        # After a stall, a query may be read before the news that has waited with it.
+        if self._gateway.stall_guard.is_waking(now.instant, after_ms=self._detection_ms):
+            blocks = None
         if not (settled and blocks is not None) and now.instant < query.load_by:
             self._deadlines.renew(event.request, query.load_by)
             return None
@@ -216,15 +219,11 @@ class Queries:
         )
 
     def _with_last_contact(self, part: Part, view: TopicView) -> Part:
-        """Limit `as_of` to the last contact with a replica, while the shard has none.
-
-        After a long stall, a query may also be read before the news that has waited with it.
-        """
-        health, now = self._gateway.upstreams.of(view.topic).health, self._gateway.now
-        stalled_ms = now.instant - self._gateway.stall_guard.unread_since(now.instant)
-        if health.is_current and stalled_ms < self._gateway.knobs.peer_silence_ms:
+        """Limit `as_of` to the last contact with a replica, while the shard has none."""
+        upstream = self._gateway.upstreams.of(view.topic)
+        if upstream.health.is_current:
             return part
-        contact = WallMs(now.wall - stalled_ms) if health.is_current else health.last_contact_wall
+        contact = upstream.health.last_contact_wall
         return msgspec.structs.replace(part, as_of=min(contact, part.as_of or contact))
 
     def _answer_topic(self, view: RoomView, event: QueryReceived, blocks: Blocks) -> TopicAnswer:

@@ -526,6 +526,8 @@ class Subscriptions(TopicTable):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
         yield from self._resumed.frames(view, upstream)
+        # A session that resumes at another gateway causes no diff, but may end its doubt.
+        view.reach_changed |= upstream.health.has_unreachable
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:

@@ -121,7 +121,9 @@ class Upstreams:
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
         self.silence = Silence(
-            linger_ms=context.knobs.peer_silence_ms, relapse_ms=context.knobs.relapse_ms
+            linger_ms=context.knobs.peer_silence_ms,
+            relapse_ms=context.knobs.relapse_ms,
+            meets_until=context.after(context.knobs.relapse_ms // 3),
         )
         #: The shards with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, None] = {}

@@ -12,7 +12,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Roster
 from presence_actors.core.shared.doubt_lease import Testimony
@@ -25,6 +25,9 @@ _OUTAGES: Final = 3
 
 @dataclass(slots=True)
 class _Outages:
+    #: The newest incarnation at a seat, and when any was last heard.
+    node: NodeId
+    heard_at: int
     count: int = 0
     #: When they are forgiven.
     until: int = 0
@@ -51,12 +54,12 @@ class Attendance:
 
     def note_beat(self, gateway: NodeId, now: Instant) -> None:
         """Record a beat. A new incarnation ends an outage, and so does a beat after a gap."""
-        before, self._heard_at[gateway] = self._heard_at.get(gateway), now
-        if (outages := self._outages.get(name_of(gateway))) is None:
-            self._outages[name_of(gateway)] = _Outages()
-        elif before is None or now - before >= self._knobs.unreachable_after_ms:
-            outages.count = outages.count + 1 if now < outages.until else 1
-            outages.until = now + self._knobs.relapse_ms
+        if (its := self._outages.get(name_of(gateway))) is None:
+            its = self._outages[name_of(gateway)] = _Outages(gateway, now)
+        if now - its.heard_at >= self._knobs.unreachable_after_ms or is_newer(gateway, its.node):
+            its.count = its.count + 1 if now < its.until else 1
+            its.node, its.until = gateway, now + self._knobs.relapse_ms
+        self._heard_at[gateway] = its.heard_at = now
 
     def is_unsteady(self, gateway: NodeId, now: Instant) -> bool:
         """Return whether a gateway keeps failing, while most others do not and can stand in."""

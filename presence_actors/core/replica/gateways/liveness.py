@@ -16,7 +16,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, ZoneId, is_newer, zone_of
+from presence_actors.core.ids import NodeId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
@@ -164,6 +164,11 @@ class GatewayLiveness:
         if (roster := self._rosters.get(zone_of(gateway))) is not None:
             return roster.is_dead(gateway)
         return any(is_newer(other, gateway) for other in self._contacts)
+
+    def is_given_up(self, worker: NodeId) -> bool:
+        """Return whether the gateway beside a worker has lost its lease, and is not replaced."""
+        roster = self._rosters.get(zone_of(worker))
+        return roster is not None and name_of(worker).replace("/w", "/g") in roster.vacant
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""

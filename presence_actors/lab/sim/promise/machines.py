@@ -139,10 +139,9 @@ class Machines(World):
         self.after(_REDIAL_MS_MAX, lambda: self.relink(*self._all))
         return _REDIAL_MS_MAX
 
-    def lag(self, cut: Cut, most_ms: int) -> None:
+    def lag(self, cut: Cut, most_ms: int, *, one_way: bool, ramp_ms: int) -> None:
         """Delay the frames between two groups until the cut's end, without changing their order."""
-        pairs = {*_pairs_of(cut, one_way=self._ray.choice([True, True, False]))}
-        self._lags.append((cut, pairs, most_ms, self._ray.choice([1, 3 * most_ms])))
+        self._lags.append((cut, {*_pairs_of(cut, one_way=one_way)}, most_ms, ramp_ms))
 
     def stand_still(self, machine: NodeName, span_ms: int) -> None:
         """Suspend the processes of a machine. Ray notices nothing."""

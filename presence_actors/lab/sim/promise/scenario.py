@@ -95,7 +95,7 @@ class Promise(Scenario):
                 self.log("! all machines are back, removed or past their lease")
                 record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
         for person in self._people:
-            person.rests = True
+            person.rest()
         yield SETTLED_MS + FRESH_MS
         record.end = world.elapsed_ms
         record.cuts += [cut for _, cut in world.replaced]
@@ -158,7 +158,8 @@ class Promise(Scenario):
             cut.end += world.end_cut(cut, one_way=one_way)
 
         if fault.kind is FaultKind.DELAY:
-            world.lag(cut, int(fault.amount))
+            ramp_ms = 3 * int(fault.amount) if fault.at_ms % 2 else 1
+            world.lag(cut, int(fault.amount), one_way=bool(fault.at_ms % 3), ramp_ms=ramp_ms)
         else:
             world.begin_cut(cut, one_way=one_way)
             world.after(fault.span_ms, heal)
@@ -177,6 +178,8 @@ class Promise(Scenario):
             for at_ms in range(0, span_ms, period_ms):
                 still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
                 world.after(at_ms, partial(world.stand_still, machine, still_ms))
+                if not fault.amount:
+                    self.record.stalls.append((now + at_ms, now + at_ms + still_ms))
         else:
             seat = node_seats(machine)[fault.at_ms % 2]
             machine = world.place_of(world.processes[seat])

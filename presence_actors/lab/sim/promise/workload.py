@@ -126,8 +126,7 @@ class Person:
         self._client: Client | None = None
         self._device = Device(persona.user)
         self._gateway: Process | None = None
-        #: Set once the person is to do nothing more.
-        self.rests = False
+        self._rests = False
         world.after(persona.arrives_ms, self._act)
 
     def note_connection(self, event: SessionEvent | None = None) -> None:
@@ -146,8 +145,14 @@ class Person:
             self._log(f"is at {gateway.name} on machine {stays[-1].machine}")
         self._gateway = gateway
 
+    def rest(self) -> None:
+        """Do nothing more. Those who come and go vanish, so that some lease runs out."""
+        self._rests = True
+        if self._client is not None and self._persona.behaviour is Behaviour.CHURNER:
+            self._go(self._client, says_bye=False)
+
     def _act(self) -> None:
-        if self.rests:
+        if self._rests:
             return
         persona, random = self._persona, self._random
         if self._client is None or self._client.machine.phase is Phase.ENDED:

@@ -749,7 +749,7 @@ def test_an_attempt_without_a_welcome_times_out() -> None:
     client.dials()
     client.at += 60_000
     assert client.happens(DeadlineReached()) == []
-    assert client.waits() == [CloseConnection(4000, "ws://a gave no welcome in time")]
+    assert client.waits() == [Say(Bye()), CloseConnection(4000, "ws://a gave no welcome in time")]
     assert client.waits() == [OpenConnection("ws://b")]
 
 

@@ -1,0 +1,244 @@
+"""Sentence 4 of the promise: what one sick machine costs the others, and how that ends."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.core.commands import CheckAccess, Hide, RevokeToken
+from presence_actors.core.events import ActRequested
+from presence_actors.core.ids import user_topic
+from presence_actors.core.shared.placement import placed_on, shard_of
+from presence_actors.core.shared.rules import ALL
+from presence_actors.core.vocabulary import Bye, Identity, Intent
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.promise.judge import Cut, Look
+from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.plans import draw_outages
+from tests.long_runs import long_cases
+from tests.simulation.steering import ROOM, in_room, leaves, status_frames
+from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
+
+
+def machines(*, nodes: bool = True) -> Machines:
+    """Return four machines under Ray, with a lease of a minute."""
+    shape = {"zones": ["a"], "workers": 4, "gateways": 4, "shards": 4, "replicas": 2}
+    plan = replace(draw_outages(1), nodes=nodes, knobs=Knobs(unreachable_ms_max=60_000), **shape)
+    world = Machines(plan, lambda _: None)
+    world.run(6_000)
+    return world
+
+
+def unready(world: World) -> list[str | None]:
+    return [world.gateway(index).unready for index in range(world.config.gateways)]
+
+
+def lose_shard(world: World, topic: str) -> list[int]:
+    """Kill the nodes with the replicas of a topic, and return the others."""
+    lost = placed_on(shard_of(topic, shards=world.config.shards), world.directory("a").layout)
+    for name in lost:
+        world.kill(name, restart_after_ms=None)
+    return [index for index in range(world.config.nodes) if f"a/w{index}" not in lost]
+
+
+@pytest.mark.parametrize("nodes", [True, *long_cases(False)], ids=["nodes", "apart"])
+@pytest.mark.parametrize("lagging", ["a/w3 sends", "a/w1 receives"])
+def test_late_is_silent(lagging: str, nodes: bool) -> None:
+    world, (machine, verb) = machines(nodes=nodes), lagging.split()
+    clients, alice = sign_in(world, [3]), watcher(world)
+    sides = [[machine], [one for one in MACHINES if one != machine]][
+        :: 1 if verb == "sends" else -1
+    ]
+    cut = Cut(*sides, world.elapsed_ms)
+    world.lag(cut, 8_000, one_way=True, ramp_ms=24_000)
+    world.run(25_000)
+    for client in clients:
+        client.ask(Bye())
+    world.run(5_000)
+    assert Look.PRESENT not in looks(alice)
+    assert [why is not None for why in unready(world)] == [one == machine for one in MACHINES]
+    cut.end = world.elapsed_ms
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 15_000)
+
+
+def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
+    world = machines()
+    sign_in(world, [3], USERS[1:])
+    alice = watcher(world)
+    told = len(alice.told)
+    world.lag(Cut(MACHINES[3:], MACHINES[:3], world.elapsed_ms), 500, one_way=False, ramp_ms=1)
+    world.run(15_000)
+    assert (alice.told[told:], unready(world)) == ([], [None] * 4)
+
+
+@pytest.mark.parametrize("ahead_ms", [-5_000, 3_600_000, *long_cases(5_000, -3_600_000)])
+def test_one_wrong_clock_causes_no_mark_even_if_its_node_restarts(ahead_ms: int) -> None:
+    world = cluster()
+    alice = watcher(world)
+    world.set_clock("a/w3", ahead_ms=ahead_ms)
+    sign_in(world, [3])
+    world.run(5_000)
+    world.kill("a/w3", restart_after_ms=100)
+    world.run(8_000)
+    assert looks(alice) == {Look.PRESENT}
+    assert not any(frame.as_of for user in USERS for frame in status_frames(alice, user))
+    assert alice.machine.view(ROOM).quality == "complete"
+
+
+@pytest.mark.parametrize("fault", ["stall", "crash"])
+def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault: str) -> None:
+    world = cluster()
+    alice = watcher(world)
+    for _ in range(5):
+        world.pause("a/w3") if fault == "stall" else world.kill("a/w3", restart_after_ms=4_000)
+        world.run(4_000)
+        world.resume("a/w3")
+        world.run(1_000 if fault == "stall" else 4_000)
+    assert unready(world) == [None, None, None, "unsteady"]
+    assert [one.as_of is None for one in status_frames(alice, USERS[0])][3:] in ([], [False])
+    world.run(32_000)
+    assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 4)
+
+
+def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:
+    world = cluster()
+    for _ in range(4):
+        world.stall(4_000)
+        world.run(1_000)
+    assert unready(world) == [None] * 4
+
+
+def test_a_query_that_waited_out_a_stall_gets_no_old_answer() -> None:
+    world = cluster()
+    (client,), _ = sign_in(world, [3], USERS[:1]), watcher(world)
+    world.pause("a/w1")
+    world.after(100, lambda: client.ask(Bye()))
+    assert world.query(1, topics=[], users=USERS[:1]) is None
+    world.run(6_000)
+    world.resume("a/w1")
+    world.run(1_100)
+    assert [one.users[0].status for one in world.answers.values()] == ["offline"]
+
+
+def test_a_first_hello_that_was_abandoned_leaves_no_session() -> None:
+    world = cluster()
+    alice = watcher(world)
+    world.pause("a/w3")
+    (client,) = sign_in(world, [3, 2], USERS[:1])
+    world.run(8_000)
+    client.ask(Bye())
+    world.resume("a/w3")
+    world.run(5_000)
+    assert looks(alice) == {Look.ABSENT}
+
+
+def test_a_session_that_resumes_at_a_healthy_gateway_is_reachable_in_its_room() -> None:
+    world = cluster()
+    (client,), alice = sign_in(world, [3, 2], USERS[:1]), watcher(world)
+    cut_off(world, "a/w3")
+    world.run(5_000)
+    assert alice.machine.view(ROOM).unreachable
+    world.drop(client)
+    world.run(3_000)
+    assert not alice.machine.view(ROOM).unreachable
+
+
+# --- doubt has a lease
+
+
+@pytest.mark.parametrize("fault", ["power", "cut", "stall"])
+def test_the_doubt_about_a_machine_ends_once_it_can_have_no_clients(fault: str) -> None:
+    world = machines()
+    (client,), alice = sign_in(world, [3], USERS[:1]), watcher(world)
+    old, client.route = world.gateway(3), "a/g1"
+    if fault == "power":
+        world.power_off("a/w3")
+    elif fault == "cut":
+        world.begin_cut(Cut(MACHINES[3:], MACHINES[:3], 0))
+    else:
+        world.stand_still("a/w3", 90_000)
+    world.run(59_000)
+    assert (Look.ABSENT in looks(alice), old.has_lapsed) == (False, False)
+    world.run(25_000)
+    assert looks(alice) == {Look.PRESENT, Look.ABSENT}
+    assert (client.link[0], leaves(alice)) == ("a/g1", [])
+    if fault == "stall":
+        world.run(6_001)
+        assert old.unready == "lapsed"
+        assert world.run_until(lambda: old.ready, 15_000)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "zones", "side", "stopped"),
+    [
+        (4, "a", ["a/w0"], []),
+        (2, "a", ["a/w1"], []),
+        (4, "a", MACHINES[2:], [2, 3]),
+        pytest.param(3, "ab", ["b/"], [], marks=pytest.mark.long),
+    ],
+    ids=["the head", "one of two", "two of four", "a zone"],
+)
+def test_without_head_and_majority_on_one_side_the_doubt_stays(nodes, zones, side, stopped) -> None:
+    world = cluster(nodes, zones=zones, knobs=Knobs(unreachable_ms_max=60_000))
+    alice = watcher(world, 0)
+    cut_off(world, *side)
+    world.run(85_000)
+    assert [index for index in range(nodes) if world.gateway(index).has_lapsed] == stopped
+    assert Look.ABSENT not in looks(alice)
+    world.heal()
+    assert world.run_until(lambda: unready(world) == [None] * nodes, 5_000)
+
+
+# --- ready means useful
+
+
+def test_a_lost_shard_keeps_gateways_ready_and_a_new_one_borrows_its_revocations() -> None:
+    world = World(ClusterConfig(nodes=5, shards=8), seed=1, check_every=500)
+    world.run(2_000)
+    for number in range(510):
+        world.act("a/g0", RevokeToken(f"stolen{number}", world.now.wall + 600_000))
+    world.run(1_000)
+    new, *others = lose_shard(world, user_topic("default", ALL))
+    world.kill(f"a/w{new}", restart_after_ms=100)
+    world.run(8_000)
+    assert all(world.gateway(index).ready for index in others)
+    assert not any(world.gateway(index).inspect().is_whole for index in others)
+    for token in ("stolen0", "stolen99", "good"):
+        identity = Identity("default", "ann", issued=world.now.wall, token_id=token)
+        world.tell(f"a/g{new}", ActRequested(token, "default", CheckAccess(), identity))
+        world.run(1_100)
+        refusal = world.acted[token].refusal
+        assert (refusal and refusal.code) == (None if token == "good" else "unauthorized")
+
+
+def test_a_watcher_without_its_own_shard_gets_all_leaves_but_those_of_who_blocked_it() -> None:
+    world = World(ClusterConfig(nodes=5, shards=8), seed=1, check_every=500)
+    world.run(2_000)
+
+    def home(topic: str) -> set[str]:
+        return {*placed_on(shard_of(topic, shards=8), world.directory("a").layout)}
+
+    lost = home(user_topic("default", "alice"))
+    assert home(f"default/{ROOM}") != lost
+    first, second, _ = (index for index in range(5) if f"a/w{index}" not in lost)
+    users = [one for one in USERS if home(user_topic("default", one)) != lost][:4]
+    (hiding, leaving, blocking, _), alice = sign_in(world, [first], users), watcher(world, first)
+    world.act("a/g0", Hide(blocking.name, ["alice"]))
+    world.run(1_000)
+    lose_shard(world, user_topic("default", "alice"))
+    alice.route, events = f"a/g{second}", []
+    world.drop(alice)
+    world.run(8_000)
+    assert (len(in_room(alice)), looks(alice)) == (3, {Look.NOTHING})
+    alice.observer = events.append
+    hiding.ask(Intent(status="invisible"))
+    for client in (leaving, blocking):
+        client.ask(Bye())
+    world.run(3_000)
+    assert in_room(alice) == users[3:]
+    assert repr(blocking.name) not in repr(events)
