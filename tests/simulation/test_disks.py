@@ -40,7 +40,8 @@ def started(seed: int = 1, **options) -> World:
 
 def until_ready(world: World) -> None:
     def is_ready() -> bool:
-        return all(one.alive and one.machine.inspect().ready for one in world.processes.values())
+        views = ((one.alive, one.machine.inspect()) for one in world.processes.values())
+        return all(alive and getattr(view, "is_whole", view.ready) for alive, view in views)
 
     for _ in range(200):
         world.run(100)

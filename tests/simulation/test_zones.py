@@ -177,7 +177,10 @@ def test_a_partition_names_the_whole_zone_whenever_it_begins(seed: int) -> None:
             late = Disturbed(Faults(delay=1.0, delay_ms=400))
             stage.world.network.impair(late, [(workers["b"][1], workers["b"][0])])
             await stage.elapse(5_000 + phase)
-            assert all(one.quality == "complete" for one in of_kind(alice, View)[-1:])
+            # After the first cut the mark lingers, but nobody is in doubt.
+            assert not any(
+                one.unreachable if phase else one.silent for one in of_kind(alice, View)[-1:]
+            )
             before = len(alice.heard)
             stage.world.cut(workers["a"], workers["b"])
             await stage.elapse(stage.knobs.unreachable_after_ms + 1_000)

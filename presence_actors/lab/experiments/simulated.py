@@ -531,7 +531,7 @@ class _Player:
 
     def _are_gateways_ready(self) -> bool:
         machines = (process.machine for process in self._world.processes.values())
-        return all(one.ready for one in machines if isinstance(one, GatewayMachine))
+        return all(one.inspect().is_whole for one in machines if isinstance(one, GatewayMachine))
 
     def _has_initial_state(self) -> bool:
         return self._recorder.shows_initial and not _count_lost_bulk(self._world, self._schedule)
