@@ -25,9 +25,9 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
 
-def machines(*, nodes: bool = True) -> Machines:
+def machines(*, nodes: bool = True, zones: str = "a") -> Machines:
     """Return four machines under Ray, with a lease of a minute."""
-    shape = {"zones": ["a"], "workers": 4, "gateways": 4, "shards": 4, "replicas": 2}
+    shape = {"zones": [*zones], "workers": 4, "gateways": 4, "shards": 4, "replicas": 2}
     plan = replace(draw_outages(1), nodes=nodes, knobs=Knobs(unreachable_ms_max=60_000), **shape)
     world = Machines(plan, lambda _: None)
     world.run(6_000)
@@ -64,6 +64,16 @@ def test_late_is_silent(lagging: str, nodes: bool) -> None:
     assert [why is not None for why in unready(world)] == [one == machine for one in MACHINES]
     cut.end = world.elapsed_ms
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 15_000)
+
+
+def test_zones_gossip_around_a_lagging_bridge() -> None:
+    world = machines(zones="ab")
+    sign_in(world, [1])
+    alice = watcher(world, 1, "b")
+    others = [name for name in world.processes if name != "a/w0"]
+    world.lag(Cut(others, ["a/w0"], world.elapsed_ms), 4_000, one_way=True, ramp_ms=12_000)
+    world.run(14_000)
+    assert looks(alice) == {Look.PRESENT}
 
 
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:

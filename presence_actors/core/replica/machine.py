@@ -245,7 +245,7 @@ class ReplicaMachine:
     def _on_gossip(
         self, sender: NodeId, message: GossipDelta | GossipPromise, late_ms: int
     ) -> None:
-        peer = self._gossip.note_message(sender, message, self._context.now)
+        peer = self._gossip.note_message(sender, message, self._context.now, late_ms)
         if peer is None or message.receiver not in (None, self._context.node):
             return
         if isinstance(message, GossipDelta):

@@ -52,6 +52,8 @@ class Peer:
         "heard_stamp",
         "hears",
         "is_eager",
+        "is_late",
+        "is_slow",
         "is_standby",
         "kept",
         "lacks_records",
@@ -70,6 +72,8 @@ class Peer:
         self.last_message_at: Instant | None = None
         #: False if the peer's last gossip was a greeting. A link may fail in one direction only.
         self.receives_from_us = False
+        #: Whether its last promise came late, and whether either direction of the link is late.
+        self.is_late = self.is_slow = False
         self.ready = False
         #: The zones to which the peer is the bridge of its own zone.
         self.bridges: tuple[ZoneId, ...] = ()
@@ -115,7 +119,8 @@ class Gossip:
     only if one end is the other's partner. Otherwise all pairs would repair a partition at once.
 
     A leaving or resting replica comes last as a bridge and as the zone's leader. Another replica
-    so takes over while it still runs.
+    so takes over while it still runs. Nobody relies on a bridge or partner behind a slow link if
+    there is another way. Otherwise one lagging machine would put its whole zone in doubt.
     """
 
     def __init__(
@@ -205,7 +210,7 @@ class Gossip:
         return idle
 
     def note_message(
-        self, node: NodeId, message: GossipDelta | GossipPromise, now: Now
+        self, node: NodeId, message: GossipDelta | GossipPromise, now: Now, late_ms: int = 0
     ) -> Peer | None:
         """Record gossip and return its peer, or None for an unknown node or an old incarnation."""
         peer = self._peers.get(name_of(node))
@@ -230,6 +235,8 @@ class Gossip:
             peer.bridges, peer.lacks_records = message.bridges, message.lacks_records
             peer.hears, peer.wants = message.hears, message.wants
             peer.is_standby = message.is_standby
+            peer.is_late = 2 * late_ms >= self._silence_ms
+            peer.is_slow = peer.is_late or message.hears_late
             peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
@@ -343,7 +350,7 @@ class Gossip:
         return [
             name
             for name, peer in self._local
-            if zone in peer.bridges and self._is_connected(peer, now)
+            if zone in peer.bridges and self._is_connected(peer, now) and not peer.is_slow
         ]
 
     def _recipients(self, bridges: tuple[ZoneId, ...], now: Now) -> list[tuple[NodeName, Peer]]:
@@ -358,7 +365,7 @@ class Gossip:
             lasting = [one for one in self._bridging_peers(zone, now) if one not in self.retiring]
             probes = zone in bridges or not lasting
             for name, peer in peers:
-                is_found = self._is_connected(peer, now)
+                is_found = self._is_connected(peer, now) and not peer.is_slow
                 # Acknowledgements do not count. Otherwise two non-bridges would gossip forever.
                 is_requested = (
                     peer.requested_at is not None
@@ -377,8 +384,8 @@ class Gossip:
         peers = self._remote[zone]
         if now.instant < self._reserved_until.get(zone, now.instant):
             peers = peers[:1] if self.is_zone_leader(now) else []
-        connected = (one for one, peer in peers if self._is_connected(peer, now))
-        return name != next(connected, None)
+        connected = [(peer.is_slow, one) for one, peer in peers if self._is_connected(peer, now)]
+        return not connected or name != min(connected)[1]
 
     def all_restarted(self) -> bool:
         """Return whether every local peer has reported that it is not synced, or there is none."""
@@ -467,6 +474,7 @@ class Gossip:
                 wants=None if is_local else _wants(seen, (self._zone, zone_of(name), *hears)),
                 is_standby=is_standby,
                 late_ms=delays or {},
+                hears_late=peer.is_late,
             )
             messages.append((name, promise))
         return messages

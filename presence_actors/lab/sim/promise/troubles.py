@@ -60,9 +60,7 @@ class Troubles:
             if not is_new and why != "draining":
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
             # After all replicas of a room have restarted, it is `starting` until clients are back.
-            may_wait = world.started_ms[one.node] and age_ms <= knobs.returns_ms(
-                knobs.reconnect_ms_max
-            )
+            may_wait = record.faults and age_ms <= knobs.returns_ms(knobs.reconnect_ms_max)
             for room in ROOMS if may_wait and one.gateway.inspect().awaits_clients_until else ():
                 self._add(world.place_of(one), room)
         world.after(_ROUND_MS, self._round)

@@ -186,6 +186,7 @@ class Person:
 
     def _go(self, client: Client, *, says_bye: bool) -> None:
         self._log("signs off" if says_bye else "vanishes")
+        self._note_unanswered(client)
         if says_bye and self._gateway is not None:
             self._device.stays[-1].has_left = True
             client.ask(Bye())
@@ -197,9 +198,16 @@ class Person:
         self._client = None
         self.note_connection()
 
+    def _note_unanswered(self, client: Client) -> None:
+        """Record a hello whose connection is about to break as a device that vanishes."""
+        if client.machine.phase is Phase.GREETING:
+            now = self._world.elapsed_ms
+            self._record.devices.append(Device(self._persona.user, [Stay("", now, now)]))
+
     def _roam(self, client: Client) -> None:
         client.route = self._random.choice(self._persona.gateways)
         self._log(f"roams to {client.route}")
+        self._note_unanswered(client)
         self._world.tear(client, noticed_after_ms=self._random.choice([1, 1, 30_000]))
         # A load balancer leads to the next gateway if this one is down.
         self._world.after(2_000, lambda: setattr(client, "route", None))
