@@ -6,13 +6,14 @@ would be slow and flaky. The guards fail such a test at once, and name the folde
 
 import asyncio
 import gc
+import inspect
 import os
 import signal
 import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -91,6 +92,20 @@ def pytest_configure(config: pytest.Config) -> None:
         from tests.unit_coverage import UnitCoverage  # noqa: PLC0415  # only `--cov` needs it
 
         config.pluginmanager.register(UnitCoverage())
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run an `async def` test with its fixture `play`, or without one on a new asyncio loop."""
+    test, fixtures = pyfuncitem.obj, pyfuncitem.funcargs
+    if not inspect.iscoroutinefunction(test):
+        return None
+    story = partial(test, **{name: fixtures[name] for name in inspect.signature(test).parameters})
+    if "play" in fixtures:
+        fixtures["play"](story)
+    else:
+        asyncio.run(story())
+    return True
 
 
 def _refuse(call: str, belongs: str) -> NoReturn:

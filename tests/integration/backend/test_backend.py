@@ -83,84 +83,78 @@ def test_2500_ids_with_commas_and_emoji_come_back_whole(kind):
 
 
 @both
-def test_each_command_has_its_effect(kind):
-    async def story():
-        async with running(kind) as (cluster, backend):
-            token = backend.token("bob", users=[], token_id="t1")
-            async with connect(cluster.urls[0], token) as bob:
-                session = await call(backend.publish, "ann", "a", rooms={"x/y": {}}, lease_s=9)
-                assert session.lease_ms == 9_000
-                permit = backend.permit("bob", users=["ann"], join=["x/y"])
-                shown = await bob.watch(["ann"], permit=permit)
-                await bob.join("x/y")
-                assert list((await call(backend.room, "x/y")).who()) == ["ann", "bob"]
+async def test_each_command_has_its_effect(kind):
+    async with running(kind) as (cluster, backend):
+        token = backend.token("bob", users=[], token_id="t1")
+        async with connect(cluster.urls[0], token) as bob:
+            session = await call(backend.publish, "ann", "a", rooms={"x/y": {}}, lease_s=9)
+            assert session.lease_ms == 9_000
+            permit = backend.permit("bob", users=["ann"], join=["x/y"])
+            shown = await bob.watch(["ann"], permit=permit)
+            await bob.join("x/y")
+            assert list((await call(backend.room, "x/y")).who()) == ["ann", "bob"]
 
-                async def sees(status):
-                    async with asyncio.timeout(20):
-                        return await anext(one async for one in shown if one.status == status)
+            async def sees(status):
+                async with asyncio.timeout(20):
+                    return await anext(one async for one in shown if one.status == status)
 
-                soon = dt.timedelta(minutes=1)
-                await call(backend.set_intent, "ann", "dnd", text="in class", until=soon)
-                assert (await sees("dnd")).text == "in class"
-                await call(backend.block, "ann", "bob", "eve")
-                await sees("offline")
-                await call(backend.unblock, "ann", "bob")
-                await sees("dnd")
-                assert await call(backend.blocked, "ann") == ["eve"]
-                await call(backend.set_intent, "ann")
-                await sees("online")
-                await call(backend.withdraw, "ann", "a")
-                await sees("offline")
+            soon = dt.timedelta(minutes=1)
+            await call(backend.set_intent, "ann", "dnd", text="in class", until=soon)
+            assert (await sees("dnd")).text == "in class"
+            await call(backend.block, "ann", "bob", "eve")
+            await sees("offline")
+            await call(backend.unblock, "ann", "bob")
+            await sees("dnd")
+            assert await call(backend.blocked, "ann") == ["eve"]
+            await call(backend.set_intent, "ann")
+            await sees("online")
+            await call(backend.withdraw, "ann", "a")
+            await sees("offline")
 
-                events = bob.events()
-                await call(backend.revoke, "bob", room="x/y", users=["ann"])
-                ended = (one.topic async for one in events if hasattr(one, "action"))
-                assert {"room:x/y", "user:ann"} <= {await anext(ended) for _ in range(3)}
-                await ended.aclose()
-                await call(backend.kick, "bob", reason="go & sleep")
-                with pytest.raises(SessionLost, match="go & sleep"):
-                    [one async for one in events]
-            await call(backend.revoke_token, "t1", until=dt.timedelta(hours=1))
-            with pytest.raises(UsageError, match="revoked"):
-                await connect(cluster.urls[0], token).open()
-            with pytest.raises(RequestRefused, match="status"):
-                await call(backend.set_intent, "ann", "asleep")
-            with pytest.raises(RequestRefused, match="give the key"):
-                await call(kind(cluster.urls, key=b"x" * 32).absent, ["ann"])
-            assert (await call(backend.forget, "ann")).done
-            assert await call(backend.blocked, "ann") == []
-
-    asyncio.run(story())
+            events = bob.events()
+            await call(backend.revoke, "bob", room="x/y", users=["ann"])
+            ended = (one.topic async for one in events if hasattr(one, "action"))
+            assert {"room:x/y", "user:ann"} <= {await anext(ended) for _ in range(3)}
+            await ended.aclose()
+            await call(backend.kick, "bob", reason="go & sleep")
+            with pytest.raises(SessionLost, match="go & sleep"):
+                [one async for one in events]
+        await call(backend.revoke_token, "t1", until=dt.timedelta(hours=1))
+        with pytest.raises(UsageError, match="revoked"):
+            await connect(cluster.urls[0], token).open()
+        with pytest.raises(RequestRefused, match="status"):
+            await call(backend.set_intent, "ann", "asleep")
+        with pytest.raises(RequestRefused, match="give the key"):
+            await call(kind(cluster.urls, key=b"x" * 32).absent, ["ann"])
+        assert (await call(backend.forget, "ann")).done
+        assert await call(backend.blocked, "ann") == []
 
 
 @both
-def test_changes_and_calls_go_on_when_their_gateway_dies(kind):
-    async def story():
-        async with running(kind) as (cluster, backend):
-            events = backend.changes(rooms=["x"], users=["ann"])
+async def test_changes_and_calls_go_on_when_their_gateway_dies(kind):
+    async with running(kind) as (cluster, backend):
+        events = backend.changes(rooms=["x"], users=["ann"])
 
-            async def first(wanted, **fields):
-                while True:
-                    event = await following(events)
-                    if isinstance(event, wanted) and all(
-                        getattr(event, name) == value for name, value in fields.items()
-                    ):
-                        return event
+        async def first(wanted, **fields):
+            while True:
+                event = await following(events)
+                if isinstance(event, wanted) and all(
+                    getattr(event, name) == value for name, value in fields.items()
+                ):
+                    return event
 
-            async with connect(cluster.urls[1], backend.token("ann")) as ann, asyncio.timeout(20):
-                await first(Status, status="online")
-                room = await ann.join("x")
-                await first(Join)
-                assert await call(backend.absent, ["ann"]) == []
-                await cluster.kill_gateway(0)
-                await first(Interrupted)
-                await room.leave()
-                await first(Connected, gateway=backend.urls[1], resumed=True)
-                assert (await first(Leave)).user == "ann"
-                assert await call(backend.absent, ["ann"]) == []
-            await call(events.close if kind is Backend else events.aclose)
-
-    asyncio.run(story())
+        async with connect(cluster.urls[1], backend.token("ann")) as ann, asyncio.timeout(20):
+            await first(Status, status="online")
+            room = await ann.join("x")
+            await first(Join)
+            assert await call(backend.absent, ["ann"]) == []
+            await cluster.kill_gateway(0)
+            await first(Interrupted)
+            await room.leave()
+            await first(Connected, gateway=backend.urls[1], resumed=True)
+            assert (await first(Leave)).user == "ann"
+            assert await call(backend.absent, ["ann"]) == []
+        await call(events.close if kind is Backend else events.aclose)
 
 
 def test_pages_of_the_online_users_continue_at_any_gateway_and_replica(monkeypatch):

@@ -84,45 +84,42 @@ async def chat_app(folder: Path) -> AsyncIterator[str]:
             await backend.communicate()
 
 
-def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) -> None:
-    async def story() -> None:
-        async with (
-            chat_app(tmp_path) as url,
-            Chromium(browser_program, tmp_path / "profile") as browser,
-        ):
-            await browser.open(f"{url}/blocks?as=alice")
-            await browser.until(
-                "an empty page of the chat's origin", "location.search && !!document.body"
-            )
-            alice, bob, carol = users = [Chat(browser, user) for user in ("alice", "bob", "carol")]
-            await asyncio.gather(*(user.open() for user in users))
-            await alice.has("#friend-bob[data-status=online]")
-            await bob.has("#friend-alice[data-status=online]")
-            await bob.reads("#here", "Here: alice, bob, carol")
+async def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) -> None:
+    async with (
+        chat_app(tmp_path) as url,
+        Chromium(browser_program, tmp_path / "profile") as browser,
+    ):
+        await browser.open(f"{url}/blocks?as=alice")
+        await browser.until(
+            "an empty page of the chat's origin", "location.search && !!document.body"
+        )
+        alice, bob, carol = users = [Chat(browser, user) for user in ("alice", "bob", "carol")]
+        await asyncio.gather(*(user.open() for user in users))
+        await alice.has("#friend-bob[data-status=online]")
+        await bob.has("#friend-alice[data-status=online]")
+        await bob.reads("#here", "Here: alice, bob, carol")
 
-            for user in users:
-                await user.click("#rooms [value=design]")
-            await carol.reads("#here", "This room is private, and you have no permit for it.")
-            await bob.reads("#here", "Here: alice, bob")
-            await alice.write("<b>hello</b>")
-            await bob.reads("#typing", "alice is typing…")
-            await alice.click("form button")
-            await bob.reads("#messages", "alice<b>hello</b>")
+        for user in users:
+            await user.click("#rooms [value=design]")
+        await carol.reads("#here", "This room is private, and you have no permit for it.")
+        await bob.reads("#here", "Here: alice, bob")
+        await alice.write("<b>hello</b>")
+        await bob.reads("#typing", "alice is typing…")
+        await alice.click("form button")
+        await bob.reads("#messages", "alice<b>hello</b>")
 
-            await alice.click("#friend-bob button")
-            await bob.has("#friend-alice[data-status=offline][data-certain=true]")
-            await bob.reads("#here", "Here: bob")
-            await carol.has("#friend-alice[data-status=online]")
-            await alice.send("not for bob")
+        await alice.click("#friend-bob button")
+        await bob.has("#friend-alice[data-status=offline][data-certain=true]")
+        await bob.reads("#here", "Here: bob")
+        await carol.has("#friend-alice[data-status=online]")
+        await alice.send("not for bob")
 
-            await alice.reads("#friend-bob button", "Unblock")
-            await alice.click("#friend-bob button")
-            await bob.has("#friend-alice[data-status=online]")
-            await bob.reads("#here", "Here: alice, bob")
-            await bob.send("welcome back")
-            await bob.reads("#messages", "bobwelcome backalice<b>hello</b>")
-            # The backend refused carol's permit, and the empty page has no icon.
-            expected = re.compile(r"/permit\?as=carol|/favicon\.ico")
-            assert [one for one in browser.complaints if not expected.search(one)] == []
-
-    asyncio.run(story())
+        await alice.reads("#friend-bob button", "Unblock")
+        await alice.click("#friend-bob button")
+        await bob.has("#friend-alice[data-status=online]")
+        await bob.reads("#here", "Here: alice, bob")
+        await bob.send("welcome back")
+        await bob.reads("#messages", "bobwelcome backalice<b>hello</b>")
+        # The backend refused carol's permit, and the empty page has no icon.
+        expected = re.compile(r"/permit\?as=carol|/favicon\.ico")
+        assert [one for one in browser.complaints if not expected.search(one)] == []

@@ -45,31 +45,28 @@ _BUSY: Final = """[...document.querySelectorAll("#people tr[data-status=dnd]")].
   [...row.querySelectorAll(".name b, .name i, .chip")].map((part) => part.textContent))"""
 
 
-def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) -> None:
-    async def look() -> None:
-        async with AsyncExitStack() as stack:
-            cluster = await stack.enter_async_context(QuickZone())
-            page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
-            await page.show(width=1280, height=900)
-            await page.open(f"http{cluster.urls[0].removeprefix('ws')}/?rooms=Room%2C+large,lobby")
-            await page.until("both rooms are known", _BOTH_EMPTY)
-            for name in NAMES:
-                device = "phone" if name == TURNS_AROUND else "d" * 32
-                client = connect(cluster.urls, f"dev:{name}", device=device)
-                await stack.enter_async_context(client)
-                await client.join(ROOM)
-            rows = f"document.querySelectorAll('#people tr').length === {len(NAMES)}"
-            await page.until("all are there", rows)
-            expected = [TURNS_AROUND, " came into ", ROOM, " · ", "phone"]
-            assert await page.look(_LINE) == expected
-            assert await page.look(_BURST) == []
-            await page.screenshot(tmp_path / "wide.png")
-            await page.show(width=390, height=900)
-            assert await page.look(_BURST) == []
-            await page.screenshot(tmp_path / "narrow.png")
-            assert page.complaints == []
-
-    asyncio.run(look())
+async def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(QuickZone())
+        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+        await page.show(width=1280, height=900)
+        await page.open(f"http{cluster.urls[0].removeprefix('ws')}/?rooms=Room%2C+large,lobby")
+        await page.until("both rooms are known", _BOTH_EMPTY)
+        for name in NAMES:
+            device = "phone" if name == TURNS_AROUND else "d" * 32
+            client = connect(cluster.urls, f"dev:{name}", device=device)
+            await stack.enter_async_context(client)
+            await client.join(ROOM)
+        rows = f"document.querySelectorAll('#people tr').length === {len(NAMES)}"
+        await page.until("all are there", rows)
+        expected = [TURNS_AROUND, " came into ", ROOM, " · ", "phone"]
+        assert await page.look(_LINE) == expected
+        assert await page.look(_BURST) == []
+        await page.screenshot(tmp_path / "wide.png")
+        await page.show(width=390, height=900)
+        assert await page.look(_BURST) == []
+        await page.screenshot(tmp_path / "narrow.png")
+        assert page.complaints == []
 
 
 def test_the_page_shows_names_and_texts_unchanged(browser_program, tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -27,26 +26,23 @@ _READ = """
 """
 
 
-def test_a_page_reads_from_a_gateway_that_allows_its_origin(
+async def test_a_page_reads_from_a_gateway_that_allows_its_origin(
     browser_program: str, tmp_path: Path
 ) -> None:
-    async def look() -> None:
-        async with (
-            Gateway() as home,
-            Gateway(key=KEY, allowed_origins=[home.url]) as gateway,
-            Gateway(key=KEY) as closed,
-            Chromium(browser_program, tmp_path / "profile") as page,
-        ):
-            token = mint("alice", key=KEY)
-            await page.open(f"{home.url}/healthz")
-            await page.look(_READ.format(url=gateway.url, token=token))
-            connection = (await gateway.machine.until(ClientConnected)).connection
-            gateway.perform(Deliver([connection], Snap(topic="room:lobby", state=[])))
-            await page.until("the page has read both", "window.read && window.heard")
-            assert await page.look("window.read") == [200, True]
-            await page.open(f"{home.url}/healthz")
-            await page.look(_READ.format(url=closed.url, token=token))
-            await page.until("the page was refused", "window.read")
-            assert "Failed to fetch" in await page.look("window.read")
-
-    asyncio.run(look())
+    async with (
+        Gateway() as home,
+        Gateway(key=KEY, allowed_origins=[home.url]) as gateway,
+        Gateway(key=KEY) as closed,
+        Chromium(browser_program, tmp_path / "profile") as page,
+    ):
+        token = mint("alice", key=KEY)
+        await page.open(f"{home.url}/healthz")
+        await page.look(_READ.format(url=gateway.url, token=token))
+        connection = (await gateway.machine.until(ClientConnected)).connection
+        gateway.perform(Deliver([connection], Snap(topic="room:lobby", state=[])))
+        await page.until("the page has read both", "window.read && window.heard")
+        assert await page.look("window.read") == [200, True]
+        await page.open(f"{home.url}/healthz")
+        await page.look(_READ.format(url=closed.url, token=token))
+        await page.until("the page was refused", "window.read")
+        assert "Failed to fetch" in await page.look("window.read")

@@ -211,23 +211,21 @@ async def _sees_the_heal(visit: Visit) -> None:
     assert [event for event in news if event[0] == "status"] == [["status", "bert: online → dnd"]]
 
 
-def test_the_page_shows_a_partition(zones: TwoZones, browser_program: str, tmp_path: Path) -> None:
+async def test_the_page_shows_a_partition(
+    zones: TwoZones, browser_program: str, tmp_path: Path
+) -> None:
     """A partition causes no joins or leaves: only `unreachable`, a banner, then the net change.
 
     zone a   page, alice, anna  ---- x x ----  heal: no banner, and the net change
     zone b   bert, bea          ---- x x       bert is busy, bea has moved
     """
-
-    async def look() -> None:
-        async with Visit(zones, browser_program, tmp_path) as visit:
-            await visit.begin()
-            people = await _sees_the_users(visit)
-            await visit.screenshot("before")
-            await _sees_a_partition(visit, people)
-            await visit.screenshot("during")
-            await _fits_a_phone_and_dark_mode(visit)
-            await _sees_the_heal(visit)
-            await visit.screenshot("after")
-            assert visit.page.complaints == []
-
-    asyncio.run(look())
+    async with Visit(zones, browser_program, tmp_path) as visit:
+        await visit.begin()
+        people = await _sees_the_users(visit)
+        await visit.screenshot("before")
+        await _sees_a_partition(visit, people)
+        await visit.screenshot("during")
+        await _fits_a_phone_and_dark_mode(visit)
+        await _sees_the_heal(visit)
+        await visit.screenshot("after")
+        assert visit.page.complaints == []

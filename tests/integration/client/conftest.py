@@ -375,3 +375,9 @@ def cluster() -> Cluster:
                 await gateway.stop()
 
     return start
+
+
+@pytest.fixture
+def play():
+    """Return a function that runs a scenario with a timeout."""
+    return lambda scenario: asyncio.run(asyncio.wait_for(scenario(), 30))

@@ -45,25 +45,21 @@ ROOT = Path(__file__).parents[3]
         ),
     ],
 )
-def test_an_example_shows_what_its_docstring_says_and_ends(
+async def test_an_example_shows_what_its_docstring_says_and_ends(
     cluster: Cluster, name: str, lines: list[str]
 ) -> None:
     """The example prints every expected line, and exits without an error."""
-
-    async def scenario() -> None:
-        async with cluster(1) as gateways, asyncio.timeout(60):
-            process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                str(ROOT / "examples" / name),
-                gateways[0].url,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
-                # Lets the examples run from a checkout that is not installed.
-                env={**os.environ, "PYTHONPATH": str(ROOT)},
-            )
-            out, err = await process.communicate()
-        printed = [line.rstrip() for line in out.decode().splitlines()]
-        assert (process.returncode, err.decode()) == (0, "")
-        assert [line for line in lines if line not in printed] == []
-
-    asyncio.run(scenario())
+    async with cluster(1) as gateways, asyncio.timeout(60):
+        process = await asyncio.create_subprocess_exec(
+            sys.executable,
+            str(ROOT / "examples" / name),
+            gateways[0].url,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            # Lets the examples run from a checkout that is not installed.
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+        )
+        out, err = await process.communicate()
+    printed = [line.rstrip() for line in out.decode().splitlines()]
+    assert (process.returncode, err.decode()) == (0, "")
+    assert [line for line in lines if line not in printed] == []

@@ -12,7 +12,7 @@ from tests.integration.quick_zone import QuickZone
 pytestmark = pytest.mark.sockets
 
 
-def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
+async def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
     """The room lists only the users in the range, and the range survives a reconnect."""
 
     async def scenario() -> None:
@@ -45,8 +45,5 @@ def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
             with pytest.raises(UsageError, match="end must be greater than start"):
                 await zoe.observe("hall", keys=("b", "a"))
 
-    async def bounded() -> None:
-        async with asyncio.timeout(30):
-            await scenario()
-
-    asyncio.run(bounded())
+    async with asyncio.timeout(30):
+        await scenario()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from presence_actors import Ended, LoggedOut, UsageError, connect
@@ -14,56 +12,47 @@ from tests.integration.quick_zone import QuickZone
 
 
 @pytest.mark.parametrize(("user", "namespace"), [("ben", "default"), ("ann", "other")])
-def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
-    async def story() -> None:
-        next_login = mint(user, key=KEY, namespace=namespace)
-        token = mint("ann", key=KEY)
-        async with (
-            QuickZone(workers=1, token_key=KEY) as cluster,
-            connect(cluster.urls, lambda: token) as ann,
-            connect(cluster.urls[1], next_login) as other,
-        ):
-            await ann.set_intent("dnd", text="at the doctor")
-            await ann.join("ward", {"bed": 7})
-            token, events = next_login, ann.events()
-            await ann.drop()
-            assert "another user" in (await first(events, Ended, code=4403)).reason
-            status = (await other.watch([user])).statuses[user]
-            assert (status.status, status.text) == ("online", "")
-            assert user not in (await other.observe("ward")).who()
-
-    asyncio.run(story())
+async def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
+    next_login = mint(user, key=KEY, namespace=namespace)
+    token = mint("ann", key=KEY)
+    async with (
+        QuickZone(workers=1, token_key=KEY) as cluster,
+        connect(cluster.urls, lambda: token) as ann,
+        connect(cluster.urls[1], next_login) as other,
+    ):
+        await ann.set_intent("dnd", text="at the doctor")
+        await ann.join("ward", {"bed": 7})
+        token, events = next_login, ann.events()
+        await ann.drop()
+        assert "another user" in (await first(events, Ended, code=4403)).reason
+        status = (await other.watch([user])).statuses[user]
+        assert (status.status, status.text) == ("online", "")
+        assert user not in (await other.observe("ward")).who()
 
 
 @pytest.mark.parametrize("gateway", [0, 1])
 @pytest.mark.slow
-def test_a_login_in_the_second_of_a_logout_gets_in(gateway):
-    async def story() -> None:
-        async with (
-            QuickZone(workers=1, token_key=KEY) as cluster,
-            connect(cluster.urls, same_second := mint(ALICE, key=KEY)) as before,
-        ):
-            events, tokens = before.events(), [same_second]
-            await cluster.drivers[0].command(DEFAULT, Revoke(ALICE))
-            await first(events, Ended, code=4401)
-            async with connect(
-                cluster.urls[gateway], lambda: tokens.pop() if tokens else mint(ALICE, key=KEY)
-            ) as alice:
-                assert ALICE in (await alice.join("lobby")).who()
-
-    asyncio.run(story())
+async def test_a_login_in_the_second_of_a_logout_gets_in(gateway):
+    async with (
+        QuickZone(workers=1, token_key=KEY) as cluster,
+        connect(cluster.urls, same_second := mint(ALICE, key=KEY)) as before,
+    ):
+        events, tokens = before.events(), [same_second]
+        await cluster.drivers[0].command(DEFAULT, Revoke(ALICE))
+        await first(events, Ended, code=4401)
+        async with connect(
+            cluster.urls[gateway], lambda: tokens.pop() if tokens else mint(ALICE, key=KEY)
+        ) as alice:
+            assert ALICE in (await alice.join("lobby")).who()
 
 
 @pytest.mark.slow
-def test_a_first_connection_fails_with_the_cause():
+async def test_a_first_connection_fails_with_the_cause():
     def logged_out() -> str:
         raise LoggedOut
 
-    async def story() -> None:
-        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
-            with pytest.raises(LoggedOut, match="logged out"):
-                await connect(cluster.urls, logged_out).open()
-            with pytest.raises(UsageError, match="refused the token"):
-                await connect(cluster.urls, lambda: "no token", timeout_s=1.5).open()
-
-    asyncio.run(story())
+    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+        with pytest.raises(LoggedOut, match="logged out"):
+            await connect(cluster.urls, logged_out).open()
+        with pytest.raises(UsageError, match="refused the token"):
+            await connect(cluster.urls, lambda: "no token", timeout_s=1.5).open()

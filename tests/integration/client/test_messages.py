@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
 from typing import Any
 
 import aiohttp
@@ -26,130 +25,116 @@ from tests.integration.client.conftest import Cluster
 from tests.integration.client.test_permits import KEY, first
 from tests.integration.quick_zone import QuickZone
 
-pytestmark = pytest.mark.sockets
+pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("play")]
 
 LOBBY = "room:lobby"
 
 
-def run(story: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(story, 30))
-
-
 @pytest.mark.parametrize("encoding", ["json", "msgpack"])
-def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(encoding: str) -> None:
+async def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(
+    encoding: str,
+) -> None:
     realtime = pytest.importorskip("realtime", reason="the lowest versions leave out stock clients")
 
-    async def story() -> None:
-        async with (
-            QuickZone() as cluster,
-            connect(cluster.urls[0], "dev:alice", encoding=encoding) as alice,
-            connect(cluster.urls[1], "dev:bob") as bobs_phone,
-            aiohttp.ClientSession() as http,
-        ):
-            room = await alice.join("lobby")
-            await room.listen()
-            bob = realtime.AsyncRealtimeClient(f"{cluster.urls[1]}/realtime/v1", "dev:bob")
-            inbox: asyncio.Queue[Any] = asyncio.Queue()
-            channel = bob.channel("lobby").on_broadcast("cursor", inbox.put_nowait)
-            await channel.subscribe(lambda state, _: inbox.put_nowait(state))
-            assert await inbox.get() == "SUBSCRIBED"
+    async with (
+        QuickZone() as cluster,
+        connect(cluster.urls[0], "dev:alice", encoding=encoding) as alice,
+        connect(cluster.urls[1], "dev:bob") as bobs_phone,
+        aiohttp.ClientSession() as http,
+    ):
+        room = await alice.join("lobby")
+        await room.listen()
+        bob = realtime.AsyncRealtimeClient(f"{cluster.urls[1]}/realtime/v1", "dev:bob")
+        inbox: asyncio.Queue[Any] = asyncio.Queue()
+        channel = bob.channel("lobby").on_broadcast("cursor", inbox.put_nowait)
+        await channel.subscribe(lambda state, _: inbox.put_nowait(state))
+        assert await inbox.get() == "SUBSCRIBED"
 
-            await room.send("cursor", {"x": "🙂"})
-            assert (await inbox.get())["payload"] == {"x": "🙂"}
-            await channel.send_broadcast("cursor", {"x": 2})
-            assert await first(room, Message) == Message(LOBBY, "cursor", {"x": 2}, "bob")
+        await room.send("cursor", {"x": "🙂"})
+        assert (await inbox.get())["payload"] == {"x": "🙂"}
+        await channel.send_broadcast("cursor", {"x": 2})
+        assert await first(room, Message) == Message(LOBBY, "cursor", {"x": 2}, "bob")
 
-            await bobs_phone.set_intent("invisible")
-            await channel.send_broadcast("cursor", {"x": 3})
-            assert await first(room, Message) == Message(LOBBY, "cursor", {"x": 3}, None)
+        await bobs_phone.set_intent("invisible")
+        await channel.send_broadcast("cursor", {"x": 3})
+        assert await first(room, Message) == Message(LOBBY, "cursor", {"x": 3}, None)
 
-            url = f"http{cluster.urls[1][2:]}/realtime/v1/api/broadcast"
-            body = {"messages": [{"topic": "lobby", "event": "deployed", "payload": [1]}]}
-            async with http.post(url, json=body, headers={"apikey": "dev:carol"}):
-                assert await first(room, Message) == Message(LOBBY, "deployed", [1], None)
-            await bob.close()
-
-    run(story())
+        url = f"http{cluster.urls[1][2:]}/realtime/v1/api/broadcast"
+        body = {"messages": [{"topic": "lobby", "event": "deployed", "payload": [1]}]}
+        async with http.post(url, json=body, headers={"apikey": "dev:carol"}):
+            assert await first(room, Message) == Message(LOBBY, "deployed", [1], None)
+        await bob.close()
 
 
-def test_a_throttle_ends_with_the_latest_message_and_listening_survives_a_reconnect() -> None:
-    async def story() -> None:
-        async with (
-            QuickZone() as cluster,
-            connect(cluster.urls[0], "dev:alice") as alice,
-            connect(cluster.urls[1], "dev:bob") as bob,
-        ):
-            hers, his = await alice.observe("lobby"), await bob.join("lobby")
-            await hers.listen()
-            events = alice.events()
-            await alice.drop()
-            await first(events, Connected)
-            await alice.watch(["bob"])  # By then the gateway has loaded her intent.
-            await hers.send("own", echo=True)
-            assert await first(hers, Message) == Message(LOBBY, "own", None, "alice")
-            for x in range(1_000):
-                await his.send("cursor", x, throttle_ms=50)
-            await first(hers, Message, payload=999)
-            for payload, cause in [({1j}, "payload"), (2**60, "2\\^53"), ("x" * 70_000, "bytes")]:
-                with pytest.raises(UsageError, match=cause):
-                    await his.send("cursor", payload)
-            with pytest.raises(UsageError, match="throttle_ms"):
-                await his.send("cursor", throttle_ms=-1)
-            await his.leave()
-            with pytest.raises(UsageError, match="no longer watched"):
-                await his.keystroke()
-
-    run(story())
+async def test_a_throttle_ends_with_the_latest_message_and_listening_survives_a_reconnect() -> None:
+    async with (
+        QuickZone() as cluster,
+        connect(cluster.urls[0], "dev:alice") as alice,
+        connect(cluster.urls[1], "dev:bob") as bob,
+    ):
+        hers, his = await alice.observe("lobby"), await bob.join("lobby")
+        await hers.listen()
+        events = alice.events()
+        await alice.drop()
+        await first(events, Connected)
+        await alice.watch(["bob"])  # By then the gateway has loaded her intent.
+        await hers.send("own", echo=True)
+        assert await first(hers, Message) == Message(LOBBY, "own", None, "alice")
+        for x in range(1_000):
+            await his.send("cursor", x, throttle_ms=50)
+        await first(hers, Message, payload=999)
+        for payload, cause in [({1j}, "payload"), (2**60, "2\\^53"), ("x" * 70_000, "bytes")]:
+            with pytest.raises(UsageError, match=cause):
+                await his.send("cursor", payload)
+        with pytest.raises(UsageError, match="throttle_ms"):
+            await his.send("cursor", throttle_ms=-1)
+        await his.leave()
+        with pytest.raises(UsageError, match="no longer watched"):
+            await his.keystroke()
 
 
-def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
+async def test_talking_needs_the_permission_say_which_a_permit_can_give() -> None:
     token = mint("alice", key=KEY, join=["lobby"])
     permit = mint_permit("alice", key=KEY, say=["lobby"])
 
-    async def story() -> None:
-        async with (
-            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
-            connect(cluster.urls, token) as alice,
-            aiohttp.ClientSession() as http,
-            http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as raw,
-        ):
-            room = await alice.join("lobby")
-            await room.listen()
-            with pytest.raises(UsageError, match="allows broadcasting"):
-                await room.send("wave")
-            await room.keystroke()
-            assert (await first(room, Refused)).action == "say"
-            await raw.send_json({"type": "hello", "token": token})
-            assert (await raw.receive_json())["caps"] == ["messages"]
-            await raw.send_json({"type": "say", "topic": "lobby", "event": "a", "permit": permit})
-            assert (await first(room, Message)).event == "a"
-
-    run(story())
+    async with (
+        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        connect(cluster.urls, token) as alice,
+        aiohttp.ClientSession() as http,
+        http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as raw,
+    ):
+        room = await alice.join("lobby")
+        await room.listen()
+        with pytest.raises(UsageError, match="allows broadcasting"):
+            await room.send("wave")
+        await room.keystroke()
+        assert (await first(room, Refused)).action == "say"
+        await raw.send_json({"type": "hello", "token": token})
+        assert (await raw.receive_json())["caps"] == ["messages"]
+        await raw.send_json({"type": "say", "topic": "lobby", "event": "a", "permit": permit})
+        assert (await first(room, Message)).event == "a"
 
 
 @pytest.mark.slow
-def test_a_room_can_be_counted_and_joined_without_its_members() -> None:
-    async def story() -> None:
-        async with (
-            QuickZone() as cluster,
-            connect(cluster.urls[0], "dev:alice") as alice,
-            connect(cluster.urls[1], "dev:bob") as bob,
-        ):
-            room = await alice.observe("lobby", counts=True)
-            assert room.count == Count(LOBBY, 0, 0)
-            assert await alice.join("lobby") is room
-            await bob.join("lobby")
-            assert await first(room, Count, users=2) == room.count
-            assert room.who() == {}
-            assert await alice.observe("lobby") is room
-            assert (list(room.who()), room.count) == (["alice", "bob"], Count(LOBBY, 2, 2))
-            with pytest.raises(UsageError, match=r"room\.count"):
-                await alice.observe("lobby", counts=True)
-
-    run(story())
+async def test_a_room_can_be_counted_and_joined_without_its_members() -> None:
+    async with (
+        QuickZone() as cluster,
+        connect(cluster.urls[0], "dev:alice") as alice,
+        connect(cluster.urls[1], "dev:bob") as bob,
+    ):
+        room = await alice.observe("lobby", counts=True)
+        assert room.count == Count(LOBBY, 0, 0)
+        assert await alice.join("lobby") is room
+        await bob.join("lobby")
+        assert await first(room, Count, users=2) == room.count
+        assert room.who() == {}
+        assert await alice.observe("lobby") is room
+        assert (list(room.who()), room.count) == (["alice", "bob"], Count(LOBBY, 2, 2))
+        with pytest.raises(UsageError, match=r"room\.count"):
+            await alice.observe("lobby", counts=True)
 
 
-def test_the_blocking_client_has_messages_typing_and_counts() -> None:
+async def test_the_blocking_client_has_messages_typing_and_counts() -> None:
     def program(urls: list[str]) -> None:
         with (
             blocking.connect(urls[0], "dev:alice") as alice,
@@ -166,22 +151,16 @@ def test_the_blocking_client_has_messages_typing_and_counts() -> None:
             assert hers.stream.get(20) == Typing(LOBBY, [])
             hers.unlisten()
 
-    async def story() -> None:
-        async with QuickZone() as cluster:
-            await asyncio.to_thread(program, cluster.urls)
-
-    run(story())
+    async with QuickZone() as cluster:
+        await asyncio.to_thread(program, cluster.urls)
 
 
-def test_an_older_gateway_gives_a_clear_error_and_presence_goes_on(cluster: Cluster) -> None:
-    async def story() -> None:
-        async with cluster(1) as (older,), connect(older.url, "dev:alice") as alice:
-            room = await alice.join("lobby")
-            for call in (room.listen(), room.send("wave"), room.keystroke()):
-                with pytest.raises(RemoteProtocolError, match="no messages or typing; upgrade"):
-                    await call
-            await room.update(mood="fine")
-            await room.leave()
-            assert not {type(one).__name__ for one in older.received} & {"Listen", "Speak"}
-
-    run(story())
+async def test_an_older_gateway_gives_a_clear_error_and_presence_goes_on(cluster: Cluster) -> None:
+    async with cluster(1) as (older,), connect(older.url, "dev:alice") as alice:
+        room = await alice.join("lobby")
+        for call in (room.listen(), room.send("wave"), room.keystroke()):
+            with pytest.raises(RemoteProtocolError, match="no messages or typing; upgrade"):
+                await call
+        await room.update(mood="fine")
+        await room.leave()
+        assert not {type(one).__name__ for one in older.received} & {"Listen", "Speak"}

@@ -68,7 +68,7 @@ def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(enco
 
 
 @pytest.mark.slow
-def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
+async def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
     permits: list[str] = []
 
     def fetch() -> str:
@@ -84,14 +84,11 @@ def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
             assert (status.status, status.reason, friends.users) == ("unknown", "forbidden", [])
             assert len(permits) == 2
 
-    async def story() -> None:
-        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
-            await asyncio.to_thread(program, cluster.urls[0])
-
-    asyncio.run(story())
+    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+        await asyncio.to_thread(program, cluster.urls[0])
 
 
-def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
+async def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
     names = ["bob"]
 
     def fetch() -> str:
@@ -109,53 +106,44 @@ def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
             assert (list(friends.statuses), list(other.statuses)) == (["bob"], ["friend 0"])
             assert alice.inspect().users == 2
 
-    async def story() -> None:
-        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
-            await asyncio.to_thread(program, cluster.urls[0])
-
-    asyncio.run(story())
+    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+        await asyncio.to_thread(program, cluster.urls[0])
 
 
-def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder() -> None:
-    async def story() -> None:
-        async with (
-            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
-            aiohttp.ClientSession() as http,
-            http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as socket,
-        ):
+async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder() -> None:
+    async with (
+        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        aiohttp.ClientSession() as http,
+        http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as socket,
+    ):
 
-            async def answer(**frame: object) -> dict[str, Any]:
-                await socket.send_json({"id": 1, **frame})
-                while "id" not in (reply := await socket.receive_json(timeout=20)):
-                    pass
-                return reply
+        async def answer(**frame: object) -> dict[str, Any]:
+            await socket.send_json({"id": 1, **frame})
+            while "id" not in (reply := await socket.receive_json(timeout=20)):
+                pass
+            return reply
 
-            good = permit()
-            await socket.send_json({"type": "hello", "token": login()})
-            refusal = await answer(type="sub", topics=["news", "team"])
-            assert (refusal["target"], refusal["action"]) == ("room:team", "watch")
-            assert "topic" not in refusal, "released clients would take it for room data"
-            for bad in (good[:-4], permit("eve")):
-                assert (await answer(type="set", topic="team", permit=bad))["code"] == "forbidden"
-            assert (await answer(type="sub", users=["bob"], permit=good))["type"] == "ok"
-            assert (await answer(type="set", topic="team", permit=good))["type"] == "ok"
-            assert good not in repr(cluster.drivers[0].host.record())
-
-    asyncio.run(story())
+        good = permit()
+        await socket.send_json({"type": "hello", "token": login()})
+        refusal = await answer(type="sub", topics=["news", "team"])
+        assert (refusal["target"], refusal["action"]) == ("room:team", "watch")
+        assert "topic" not in refusal, "released clients would take it for room data"
+        for bad in (good[:-4], permit("eve")):
+            assert (await answer(type="set", topic="team", permit=bad))["code"] == "forbidden"
+        assert (await answer(type="sub", users=["bob"], permit=good))["type"] == "ok"
+        assert (await answer(type="set", topic="team", permit=good))["type"] == "ok"
+        assert good not in repr(cluster.drivers[0].host.record())
 
 
-def test_a_broadcast_over_http_needs_the_permission_to_say() -> None:
-    async def story() -> None:
-        async with (
-            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
-            aiohttp.ClientSession() as http,
-        ):
-            url = f"{cluster.urls[0].replace('ws', 'http')}/realtime/v1/api/broadcast"
-            body = {"messages": [{"topic": "team", "event": "e", "private": True}]}
-            may_say = mint_permit(ALICE, key=KEY, say=["team"])
-            for shown, status in [("", 403), (permit(), 403), ("bad", 403), (may_say, 202)]:
-                headers = {"apikey": login(), "Presence-Permit": shown}
-                async with http.post(url, json=body, headers=headers) as response:
-                    assert response.status == status
-
-    asyncio.run(story())
+async def test_a_broadcast_over_http_needs_the_permission_to_say() -> None:
+    async with (
+        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        aiohttp.ClientSession() as http,
+    ):
+        url = f"{cluster.urls[0].replace('ws', 'http')}/realtime/v1/api/broadcast"
+        body = {"messages": [{"topic": "team", "event": "e", "private": True}]}
+        may_say = mint_permit(ALICE, key=KEY, say=["team"])
+        for shown, status in [("", 403), (permit(), 403), ("bad", 403), (may_say, 202)]:
+            headers = {"apikey": login(), "Presence-Permit": shown}
+            async with http.post(url, json=body, headers=headers) as response:
+                assert response.status == status

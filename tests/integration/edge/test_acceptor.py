@@ -61,39 +61,31 @@ class _Guest(asyncio.Protocol):
 
 
 @pytest.mark.parametrize(("iteration_s", "most"), [(0, 3), (1 / 512, 7)])
-def test_connections_are_accepted_a_few_per_iteration(iteration_s: float, most: int) -> None:
+async def test_connections_are_accepted_a_few_per_iteration(iteration_s: float, most: int) -> None:
     """The event loop can serve other connections in between. A long iteration earns more."""
-
-    async def story() -> None:
-        with House(per_turn=3) as house:
-            house.acceptor._clock = itertools.count(0, iteration_s).__next__
-            house.come(30)
-            house.acceptor.start()
-            seen = await house.until(30)
-            assert max(after - before for before, after in pairwise(seen)) == most
-
-    asyncio.run(story())
+    with House(per_turn=3) as house:
+        house.acceptor._clock = itertools.count(0, iteration_s).__next__
+        house.come(30)
+        house.acceptor.start()
+        seen = await house.until(30)
+        assert max(after - before for before, after in pairwise(seen)) == most
 
 
-def test_closing_keeps_accepted_connections_open() -> None:
+async def test_closing_keeps_accepted_connections_open() -> None:
     """The kernel refuses new ones."""
-
-    async def story() -> None:
-        with House(per_turn=3) as house:
-            house.acceptor.start()
-            house.come(2)
-            await house.until(2)
-            address = house.listener.getsockname()
-            house.acceptor.close()
-            with pytest.raises(ConnectionRefusedError):
-                socket.create_connection(address)
-            first = house.inside[0]
-            assert isinstance(first, asyncio.Transport)
-            first.write(b"still here")
-            assert await asyncio.to_thread(house.outside[0].recv, 64) == b"still here"
-            house.acceptor.close()
-
-    asyncio.run(story())
+    with House(per_turn=3) as house:
+        house.acceptor.start()
+        house.come(2)
+        await house.until(2)
+        address = house.listener.getsockname()
+        house.acceptor.close()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(address)
+        first = house.inside[0]
+        assert isinstance(first, asyncio.Transport)
+        first.write(b"still here")
+        assert await asyncio.to_thread(house.outside[0].recv, 64) == b"still here"
+        house.acceptor.close()
 
 
 async def _filled(house: House, monkeypatch: pytest.MonkeyPatch) -> _Full:
@@ -106,36 +98,32 @@ async def _filled(house: House, monkeypatch: pytest.MonkeyPatch) -> _Full:
     return full
 
 
-def test_accepting_pauses_while_descriptors_are_exhausted(
+async def test_accepting_pauses_while_descriptors_are_exhausted(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The acceptor does not spin, and logs once per pause."""
     monkeypatch.setattr("presence_actors.edge.sockets.listener._PAUSE_S", 0.05)
 
-    async def story() -> None:
-        with House(per_turn=3) as house:
-            full = await _filled(house, monkeypatch)
-            for _ in range(20):
-                await asyncio.sleep(0)
-            assert (full.asked, house.inside) == (1, [])
-            monkeypatch.setattr(house.acceptor, "_listener", house.listener)
-            await house.until(1)
-            assert [record.levelname for record in caplog.records] == ["WARNING"]
-
-    asyncio.run(story())
+    with House(per_turn=3) as house:
+        full = await _filled(house, monkeypatch)
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert (full.asked, house.inside) == (1, [])
+        monkeypatch.setattr(house.acceptor, "_listener", house.listener)
+        await house.until(1)
+        assert [record.levelname for record in caplog.records] == ["WARNING"]
 
 
-def test_an_acceptor_closed_during_a_pause_stays_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_acceptor_closed_during_a_pause_stays_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("presence_actors.edge.sockets.listener._PAUSE_S", 0.02)
 
-    async def story() -> None:
-        with House(per_turn=3) as house:
-            full = await _filled(house, monkeypatch)
-            house.acceptor.close()
-            await asyncio.sleep(0.05)
-            assert full.asked == 1
-
-    asyncio.run(story())
+    with House(per_turn=3) as house:
+        full = await _filled(house, monkeypatch)
+        house.acceptor.close()
+        await asyncio.sleep(0.05)
+        assert full.asked == 1
 
 
 class _Full:

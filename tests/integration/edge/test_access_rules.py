@@ -96,7 +96,7 @@ def issued_ago(seconds: int, user: str, **claims: object) -> str:
     return jwt.encode({"sub": user, "aud": "presence", **times, **claims}, KEY, algorithm="HS256")
 
 
-def test_a_missing_permission_is_named_and_a_permit_supplies_it() -> None:
+async def test_a_missing_permission_is_named_and_a_permit_supplies_it() -> None:
     beat = {"session": "door", "rooms": {"lobby": {}, "team": {}}}
     cases = [
         ("GET /v1/topics/team", None, "room:team", "watch"),
@@ -106,23 +106,20 @@ def test_a_missing_permission_is_named_and_a_permit_supplies_it() -> None:
         ("POST /v1/heartbeat", beat, "room:team", "join"),
     ]
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            for request, body, topic, action in cases:
-                for permits in ([FRIENDS, TEAM], [f"{FRIENDS}, {TEAM}"]):
-                    await api.done(request, body, token=LIMITED, permits=permits)
-                status, error = await api.ask(request, body, token=LIMITED)
-                assert (status, error["code"]) == (403, "forbidden"), request
-                assert (error["target"], error["action"]) == (topic, action)
-            in_url = f"topics=team&users=alice&permit={TEAM}&permit={FRIENDS}"
-            async with api.send(f"GET /v1/events?{in_url}", token=LIMITED) as stream:
-                assert (await next_event(stream, "snap"))["topic"] == "room:team"
-            assert (await api.ask(f"GET /v1/topics/team?permit={TEAM}", token=LIMITED))[0] == 400
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        for request, body, topic, action in cases:
+            for permits in ([FRIENDS, TEAM], [f"{FRIENDS}, {TEAM}"]):
+                await api.done(request, body, token=LIMITED, permits=permits)
+            status, error = await api.ask(request, body, token=LIMITED)
+            assert (status, error["code"]) == (403, "forbidden"), request
+            assert (error["target"], error["action"]) == (topic, action)
+        in_url = f"topics=team&users=alice&permit={TEAM}&permit={FRIENDS}"
+        async with api.send(f"GET /v1/events?{in_url}", token=LIMITED) as stream:
+            assert (await next_event(stream, "snap"))["topic"] == "room:team"
+        assert (await api.ask(f"GET /v1/topics/team?permit={TEAM}", token=LIMITED))[0] == 400
 
 
-def test_a_bad_permit_is_refused_with_the_cause() -> None:
+async def test_a_bad_permit_is_refused_with_the_cause() -> None:
     cases = [
         (mint_permit("eve", key=KEY, join=["team"]), 403, "same sub and ns"),
         (mint_permit("bob", key=KEY, namespace="other", join=["team"]), 403, "same sub and ns"),
@@ -131,165 +128,135 @@ def test_a_bad_permit_is_refused_with_the_cause() -> None:
         (",".join(map(str, range(PERMITS_MAX + 1))), 400, f"at most {PERMITS_MAX}"),
     ]
 
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            for permit, expected, cause in cases:
-                status, error, _ = await gateway.get(
-                    "/v1/topics/team", Authorization=f"Bearer {LIMITED}", Presence_Permit=permit
-                )
-                assert status == expected
-                assert cause in error["message"]
-            assert (await gateway.get("/v1/topics/team", Authorization=f"Bearer {TEAM}"))[0] == 401
-            assert gateway.machine.events == []
-
-    asyncio.run(story())
+    async with Gateway(key=KEY) as gateway:
+        for permit, expected, cause in cases:
+            status, error, _ = await gateway.get(
+                "/v1/topics/team", Authorization=f"Bearer {LIMITED}", Presence_Permit=permit
+            )
+            assert status == expected
+            assert cause in error["message"]
+        assert (await gateway.get("/v1/topics/team", Authorization=f"Bearer {TEAM}"))[0] == 401
+        assert gateway.machine.events == []
 
 
-def test_a_cache_does_not_reuse_an_answer_without_its_permit() -> None:
-    async def story() -> None:
-        async with cluster_api() as api, api.send("GET /v1/topics/team") as response:
-            assert "Presence-Permit" in ",".join(response.headers.getall("Vary"))
-
-    asyncio.run(story())
+async def test_a_cache_does_not_reuse_an_answer_without_its_permit() -> None:
+    async with cluster_api() as api, api.send("GET /v1/topics/team") as response:
+        assert "Presence-Permit" in ",".join(response.headers.getall("Vary"))
 
 
-def test_counters_need_the_read_scope_if_the_token_is_limited() -> None:
+async def test_counters_need_the_read_scope_if_the_token_is_limited() -> None:
     reader = mint("monitor", key=KEY, scopes=[Scope.READ], users=[])
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            for token, may in ((LIMITED, False), (BOB, True), (reader, True)):
-                assert (await api.ask("GET /v1/stats", token=token))[0] == (200 if may else 403)
-                assert ("machine" in await api.done("GET /readyz", token=token)) == may
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        for token, may in ((LIMITED, False), (BOB, True), (reader, True)):
+            assert (await api.ask("GET /v1/stats", token=token))[0] == (200 if may else 403)
+            assert ("machine" in await api.done("GET /readyz", token=token)) == may
 
 
-def test_a_block_hides_a_user_from_one_watcher_until_it_is_lifted() -> None:
-    async def story() -> None:
-        async with cluster_api() as api:
-            await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
-            await api.until_status("alice", "online", token=BOB)
-            block = {"user": "alice", "watcher": "bob", "hidden": True}
-            assert await api.done("PUT /v1/users/alice/hidden-from/bob") == block
-            await api.until_status("alice", "offline", token=BOB)
-            assert (await api.done("GET /v1/topics/lobby", token=BOB))["entries"] == []
-            await api.until("GET /v1/topics/lobby", lambda room: room["entries"])
-            lifted = await api.done("DELETE /v1/users/alice/hidden-from/bob")
-            assert lifted == {**block, "hidden": False}
-            await api.until_status("alice", "online", token=BOB)
-            assert (await api.ask("PUT /v1/users/alice/hidden-from/alice"))[0] == 400
-
-    asyncio.run(story())
+async def test_a_block_hides_a_user_from_one_watcher_until_it_is_lifted() -> None:
+    async with cluster_api() as api:
+        await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
+        await api.until_status("alice", "online", token=BOB)
+        block = {"user": "alice", "watcher": "bob", "hidden": True}
+        assert await api.done("PUT /v1/users/alice/hidden-from/bob") == block
+        await api.until_status("alice", "offline", token=BOB)
+        assert (await api.done("GET /v1/topics/lobby", token=BOB))["entries"] == []
+        await api.until("GET /v1/topics/lobby", lambda room: room["entries"])
+        lifted = await api.done("DELETE /v1/users/alice/hidden-from/bob")
+        assert lifted == {**block, "hidden": False}
+        await api.until_status("alice", "online", token=BOB)
+        assert (await api.ask("PUT /v1/users/alice/hidden-from/alice"))[0] == 400
 
 
-def test_blocks_change_in_bulk_and_are_listed_at_another_gateway() -> None:
+async def test_blocks_change_in_bulk_and_are_listed_at_another_gateway() -> None:
     path = "/v1/users/alice/hidden-from"
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            assert await api.done(f"GET {path}") == {"user": "alice", "hidden_from": []}
-            await api.done(f"PATCH {path}", {"add": ["eve", "bob"]})
-            changed = await api.done(f"PATCH {path}", {"add": ["a/b"], "remove": ["bob", "never"]})
-            assert changed == {"user": "alice", "added": ["a/b"], "removed": ["bob", "never"]}
-            await api.until(f"GET {path}", lambda body: body["hidden_from"] == ["a/b", "eve"])
-            await api.done(f"DELETE {path}/a%2Fb")
-            await api.until(f"GET {path}", lambda body: body["hidden_from"] == ["eve"])
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        assert await api.done(f"GET {path}") == {"user": "alice", "hidden_from": []}
+        await api.done(f"PATCH {path}", {"add": ["eve", "bob"]})
+        changed = await api.done(f"PATCH {path}", {"add": ["a/b"], "remove": ["bob", "never"]})
+        assert changed == {"user": "alice", "added": ["a/b"], "removed": ["bob", "never"]}
+        await api.until(f"GET {path}", lambda body: body["hidden_from"] == ["a/b", "eve"])
+        await api.done(f"DELETE {path}/a%2Fb")
+        await api.until(f"GET {path}", lambda body: body["hidden_from"] == ["eve"])
 
 
-def test_last_seen_is_for_everybody_or_nobody() -> None:
+async def test_last_seen_is_for_everybody_or_nobody() -> None:
     path, alice = "/v1/users/alice/privacy", "GET /v1/users?ids=alice"
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            assert await api.done(f"GET {path}") == {"user": "alice", "last_seen": "everybody"}
-            await api.done("PUT /v1/users/alice/presence/desk", {})
-            await api.done("DELETE /v1/users/alice/presence/desk")
-            await api.until(alice, lambda body: "last_seen" in body["users"][0], token=BOB)
-            private = await api.done(f"PUT {path}", {"last_seen": "nobody"})
-            assert private == {"user": "alice", "last_seen": "nobody"}
-            await api.until(f"GET {path}", private.__eq__)
-            await api.until(alice, lambda body: "last_seen" not in body["users"][0], token=BOB)
-            await api.done(f"PUT {path}", {"last_seen": "everybody"})
-            await api.until(alice, lambda body: "last_seen" in body["users"][0], token=BOB)
-            assert (await api.ask(f"PUT {path}", {"last_seen": "friends"}))[0] == 400
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        assert await api.done(f"GET {path}") == {"user": "alice", "last_seen": "everybody"}
+        await api.done("PUT /v1/users/alice/presence/desk", {})
+        await api.done("DELETE /v1/users/alice/presence/desk")
+        await api.until(alice, lambda body: "last_seen" in body["users"][0], token=BOB)
+        private = await api.done(f"PUT {path}", {"last_seen": "nobody"})
+        assert private == {"user": "alice", "last_seen": "nobody"}
+        await api.until(f"GET {path}", private.__eq__)
+        await api.until(alice, lambda body: "last_seen" not in body["users"][0], token=BOB)
+        await api.done(f"PUT {path}", {"last_seen": "everybody"})
+        await api.until(alice, lambda body: "last_seen" in body["users"][0], token=BOB)
+        assert (await api.ask(f"PUT {path}", {"last_seen": "friends"}))[0] == 400
 
 
-def test_every_route_that_takes_a_token_refuses_a_revoked_one() -> None:
+async def test_every_route_that_takes_a_token_refuses_a_revoked_one() -> None:
     stolen = mint("shop", key=KEY, scopes=list(Scope), token_id="stolen")
     revocation = {"jti": "stolen", "exp": int(time.time()) + 3_600}
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            assert await api.done("POST /v1/revocations", revocation) == revocation
-            await api.until_revoked(stolen)
-            for operation in ROUTES:
-                if operation.scope:
-                    url, body = FINE[operation.method, operation.path]
-                    request = f"{operation.method.upper()} {url}"
-                    status, error = await api.ask(request, body, token=stolen)
-                    assert status == 401, request
-                    assert error["code"] == "unauthorized"
-            assert "machine" not in await api.done("GET /readyz", token=stolen)
-            await api.done("GET /v1/topics/lobby")
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        assert await api.done("POST /v1/revocations", revocation) == revocation
+        await api.until_revoked(stolen)
+        for operation in ROUTES:
+            if operation.scope:
+                url, body = FINE[operation.method, operation.path]
+                request = f"{operation.method.upper()} {url}"
+                status, error = await api.ask(request, body, token=stolen)
+                assert status == 401, request
+                assert error["code"] == "unauthorized"
+        assert "machine" not in await api.done("GET /readyz", token=stolen)
+        await api.done("GET /v1/topics/lobby")
 
 
 @pytest.mark.parametrize("user", [{"user": "bob"}, {}])
-def test_a_revocation_spares_later_tokens(user: dict[str, str]) -> None:
-    async def story() -> None:
-        async with cluster_api() as api:
-            revocation = {**user, "issued_before": int(time.time()) - 100}
-            fresh = issued_ago(0, "shop", scope=Scope.REVOKE)
-            assert await api.done("POST /v1/revocations", revocation, token=fresh) == revocation
-            await api.until_revoked(issued_ago(200, "bob"))
-            await api.done("GET /v1/topics/lobby", token=issued_ago(50, "bob"))
-            status, _ = await api.ask("GET /v1/topics/lobby", token=issued_ago(200, "alice"))
-            assert status == (200 if user else 401)
-
-    asyncio.run(story())
+async def test_a_revocation_spares_later_tokens(user: dict[str, str]) -> None:
+    async with cluster_api() as api:
+        revocation = {**user, "issued_before": int(time.time()) - 100}
+        fresh = issued_ago(0, "shop", scope=Scope.REVOKE)
+        assert await api.done("POST /v1/revocations", revocation, token=fresh) == revocation
+        await api.until_revoked(issued_ago(200, "bob"))
+        await api.done("GET /v1/topics/lobby", token=issued_ago(50, "bob"))
+        status, _ = await api.ask("GET /v1/topics/lobby", token=issued_ago(200, "alice"))
+        assert status == (200 if user else 401)
 
 
-def test_a_stream_loses_a_revoked_room_and_ends_with_its_token() -> None:
-    async def story() -> None:
-        async with (
-            cluster_api() as api,
-            api.send("GET /v1/events?topics=lobby,team", None, LIMITED, [TEAM]) as stream,
-        ):
-            await next_event(stream, "snap")
-            revocation = {"user": "bob", "room": "te*", "users": ["eve"]}
-            assert (await api.done("POST /v1/revocations", revocation))["users"] == ["eve"]
-            lost = await next_event(stream, "err")
-            assert (lost["code"], lost["target"]) == ("forbidden", "room:team")
-            assert (await api.ask("GET /v1/users?ids=eve", token=BOB))[0] == 403
-            assert (await api.ask("GET /v1/topics/team", token=LIMITED, permits=[TEAM]))[0] == 403
-            await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
-            assert (await next_event(stream, "diff"))["topic"] == "room:lobby"
-            await api.done("POST /v1/revocations", {"user": "bob"})
-            assert (await next_event(stream, "close"))["code"] == 4401
-
-    asyncio.run(story())
+async def test_a_stream_loses_a_revoked_room_and_ends_with_its_token() -> None:
+    async with (
+        cluster_api() as api,
+        api.send("GET /v1/events?topics=lobby,team", None, LIMITED, [TEAM]) as stream,
+    ):
+        await next_event(stream, "snap")
+        revocation = {"user": "bob", "room": "te*", "users": ["eve"]}
+        assert (await api.done("POST /v1/revocations", revocation))["users"] == ["eve"]
+        lost = await next_event(stream, "err")
+        assert (lost["code"], lost["target"]) == ("forbidden", "room:team")
+        assert (await api.ask("GET /v1/users?ids=eve", token=BOB))[0] == 403
+        assert (await api.ask("GET /v1/topics/team", token=LIMITED, permits=[TEAM]))[0] == 403
+        await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
+        assert (await next_event(stream, "diff"))["topic"] == "room:lobby"
+        await api.done("POST /v1/revocations", {"user": "bob"})
+        assert (await next_event(stream, "close"))["code"] == 4401
 
 
-def test_a_kick_revokes_only_if_asked_and_with_both_scopes() -> None:
+async def test_a_kick_revokes_only_if_asked_and_with_both_scopes() -> None:
     kick = "DELETE /v1/users/alice/sessions"
 
-    async def story() -> None:
-        async with cluster_api() as api:
-            for scope in (Scope.KICK, Scope.REVOKE):
-                half = mint("shop", key=KEY, scopes=[scope])
-                assert (await api.ask(f"{kick}?revoke=true", token=half))[0] == 403
-            assert (await api.ask(f"{kick}?revoke=yes"))[0] == 400
-            assert (await api.ask(f"{kick}/0123456789abcdef?revoke=true"))[0] == 400
-            await api.done(f"{kick}?revoke=false")
-            await api.done("POST /v1/heartbeat", {"session": "desk"}, token=ALICE)
-            await api.done(f"{kick}?revoke=true")
-            await api.until_revoked(ALICE)
-            await api.until_status("alice", "offline")
-
-    asyncio.run(story())
+    async with cluster_api() as api:
+        for scope in (Scope.KICK, Scope.REVOKE):
+            half = mint("shop", key=KEY, scopes=[scope])
+            assert (await api.ask(f"{kick}?revoke=true", token=half))[0] == 403
+        assert (await api.ask(f"{kick}?revoke=yes"))[0] == 400
+        assert (await api.ask(f"{kick}/0123456789abcdef?revoke=true"))[0] == 400
+        await api.done(f"{kick}?revoke=false")
+        await api.done("POST /v1/heartbeat", {"session": "desk"}, token=ALICE)
+        await api.done(f"{kick}?revoke=true")
+        await api.until_revoked(ALICE)
+        await api.until_status("alice", "offline")

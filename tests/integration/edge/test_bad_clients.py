@@ -41,94 +41,70 @@ LONG = "x" * 129
         pytest.param('{"type":"unset","topic":"user:bob"}', "forbidden", id="a user's topic"),
     ],
 )
-def test_an_invalid_frame_gets_an_error_and_keeps_the_connection(
+async def test_an_invalid_frame_gets_an_error_and_keeps_the_connection(
     play: Play, frame: str, code: str
 ) -> None:
     """Only `bad_frame` is reported to the machine. Other clients are unaffected."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, connection = await gateway.greet()
-            await client.say(frame)
-            answer = await client.hear()
-            assert (answer["type"], answer["code"]) == ("err", code)
-            expected = [ClientRefused(connection)] if code == "bad_frame" else []
-            assert gateway.machine.told(ClientRefused) == expected
-            assert await client.is_served()
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, connection = await gateway.greet()
+        await client.say(frame)
+        answer = await client.hear()
+        assert (answer["type"], answer["code"]) == ("err", code)
+        expected = [ClientRefused(connection)] if code == "bad_frame" else []
+        assert gateway.machine.told(ClientRefused) == expected
+        assert await client.is_served()
 
 
-def test_an_error_carries_the_request_id(play: Play) -> None:
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await gateway.greet()
-            await client.say('{"type":"set","id":"q7","topic":7}')
-            assert (await client.hear())["id"] == "q7"
-
-    play(story)
+async def test_an_error_carries_the_request_id(play: Play) -> None:
+    async with Gateway() as gateway:
+        client, _ = await gateway.greet()
+        await client.say('{"type":"set","id":"q7","topic":7}')
+        assert (await client.hear())["id"] == "q7"
 
 
-def test_a_binary_frame_is_a_bad_frame(play: Play) -> None:
+async def test_a_binary_frame_is_a_bad_frame(play: Play) -> None:
     """This protocol has text frames only."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, _ = await gateway.greet()
-            await client.socket.send_bytes(b'{"type":"ping"}')
-            assert (await client.hear())["code"] == "bad_frame"
-            assert await client.is_served()
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, _ = await gateway.greet()
+        await client.socket.send_bytes(b'{"type":"ping"}')
+        assert (await client.hear())["code"] == "bad_frame"
+        assert await client.is_served()
 
 
-def test_an_unknown_optional_type_is_ignored(play: Play) -> None:
+async def test_an_unknown_optional_type_is_ignored(play: Play) -> None:
     """It gets no reply, and does not count as a bad frame."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await gateway.greet()
-            await client.say('{"type":"wave","opt":1}')
-            assert await client.is_served()
-            assert gateway.machine.told(ClientRefused) == []
-
-    play(story)
+    async with Gateway() as gateway:
+        client, _ = await gateway.greet()
+        await client.say('{"type":"wave","opt":1}')
+        assert await client.is_served()
+        assert gateway.machine.told(ClientRefused) == []
 
 
-def test_the_sixth_bad_frame_is_one_too_many(play: Play) -> None:
+async def test_the_sixth_bad_frame_is_one_too_many(play: Play) -> None:
     """Five are tolerated, and valid frames in between do not reset the count."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, connection = await gateway.greet()
-            for _ in range(BAD_FRAMES_MAX):
-                await client.say("{")
-                assert (await client.hear())["code"] == "bad_frame"
-                assert await client.is_served()
+    async with Gateway() as gateway, witness(gateway):
+        client, connection = await gateway.greet()
+        for _ in range(BAD_FRAMES_MAX):
             await client.say("{")
             assert (await client.hear())["code"] == "bad_frame"
-            assert (await client.end())[0] == 4400
-            assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
-
-    play(story)
-
-
-def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
-    """A client is not faulty for being newer than its gateway, or for an invalid request."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await gateway.greet()
-            for _ in range(3 * BAD_FRAMES_MAX):
-                await client.say('{"type":"wave"}')
-                assert (await client.hear())["code"] == "unknown_type"
-                await client.say('{"type":"set","id":7,"status":"busy"}')
-                refused = await client.hear()
-                assert (refused["code"], refused["id"]) == ("bad_frame", 7)
             assert await client.is_served()
+        await client.say("{")
+        assert (await client.hear())["code"] == "bad_frame"
+        assert (await client.end())[0] == 4400
+        assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
 
-    play(story)
+
+async def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
+    """A client is not faulty for being newer than its gateway, or for an invalid request."""
+    async with Gateway() as gateway:
+        client, _ = await gateway.greet()
+        for _ in range(3 * BAD_FRAMES_MAX):
+            await client.say('{"type":"wave"}')
+            assert (await client.hear())["code"] == "unknown_type"
+            await client.say('{"type":"set","id":7,"status":"busy"}')
+            refused = await client.hear()
+            assert (refused["code"], refused["id"]) == ("bad_frame", 7)
+        assert await client.is_served()
 
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 3_000_000])
@@ -183,66 +159,50 @@ async def hear_the_end(client: Client, code: str, closing: int) -> None:
         pytest.param('{"type":"bye"}', "unauthorized", 4401, id="bye before hello"),
     ],
 )
-def test_a_client_that_fails_to_authenticate_gets_an_error_and_is_closed(
+async def test_a_client_that_fails_to_authenticate_gets_an_error_and_is_closed(
     play: Play, hello: str, code: str, closing: int
 ) -> None:
     """The machine receives no event."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            client = await gateway.connect()
-            await client.say(hello)
-            await hear_the_end(client, code, closing)
-            assert gateway.machine.events == []
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        client = await gateway.connect()
+        await client.say(hello)
+        await hear_the_end(client, code, closing)
+        assert gateway.machine.events == []
 
 
-def test_an_expired_token_has_its_own_error_code(play: Play) -> None:
+async def test_an_expired_token_has_its_own_error_code(play: Play) -> None:
     """The client can then fetch a new token and reconnect."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            client = await gateway.connect()
-            await client.say(Hello(token=expired_token("alice")))
-            await hear_the_end(client, "token_expired", 4401)
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        client = await gateway.connect()
+        await client.say(Hello(token=expired_token("alice")))
+        await hear_the_end(client, "token_expired", 4401)
 
 
-def test_a_later_hello_without_a_valid_token_keeps_the_old_token(play: Play) -> None:
+async def test_a_later_hello_without_a_valid_token_keeps_the_old_token(play: Play) -> None:
     """Only a valid new token is reported to the machine."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            client = await gateway.connect()
-            await client.say(Hello(token=mint("alice", key=KEY)))
-            assert (await client.hear())["type"] == "welcome"
-            for token, code in [(None, "bad_frame"), (expired_token("alice"), "token_expired")]:
-                await client.say(Hello(token=token))
-                assert (await client.hear())["code"] == code
-            await client.say(Hello(token=mint("alice", key=KEY)))
-            await client.say(Ping())
-            assert (await client.hear())["type"] == "pong"
-            assert len(gateway.machine.told(TokenRenewed)) == 1
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        client = await gateway.connect()
+        await client.say(Hello(token=mint("alice", key=KEY)))
+        assert (await client.hear())["type"] == "welcome"
+        for token, code in [(None, "bad_frame"), (expired_token("alice"), "token_expired")]:
+            await client.say(Hello(token=token))
+            assert (await client.hear())["code"] == code
+        await client.say(Hello(token=mint("alice", key=KEY)))
+        await client.say(Ping())
+        assert (await client.hear())["type"] == "pong"
+        assert len(gateway.machine.told(TokenRenewed)) == 1
 
 
-def test_bad_frames_before_hello_are_answered_and_counted(play: Play) -> None:
+async def test_bad_frames_before_hello_are_answered_and_counted(play: Play) -> None:
     """They do not reach the machine, and do not hold the connection open for ever."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client = await gateway.connect()
-            for _ in range(BAD_FRAMES_MAX):
-                await client.say("{")
-                assert (await client.hear())["code"] == "bad_frame"
+    async with Gateway() as gateway:
+        client = await gateway.connect()
+        for _ in range(BAD_FRAMES_MAX):
             await client.say("{")
-            await hear_the_end(client, "bad_frame", 4400)
-            assert gateway.machine.events == []
-
-    play(story)
+            assert (await client.hear())["code"] == "bad_frame"
+        await client.say("{")
+        await hear_the_end(client, "bad_frame", 4400)
+        assert gateway.machine.events == []
 
 
 def test_s_preauth_a_client_without_hello_times_out(play: Play) -> None:
@@ -278,35 +238,27 @@ def test_s_preauth_silent_connections_have_a_limit(play: Play) -> None:
     play(story)
 
 
-def test_frames_after_bye_are_dropped(play: Play) -> None:
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            await client.say(Bye())
-            await client.say(Ping())
-            await client.say("{")
-            assert (await client.end())[0] == 1000
-            assert gateway.machine.told(ClientSent)[-1] == ClientSent(connection, Bye())
-            assert gateway.machine.told(ClientRefused) == []
-
-    play(story)
+async def test_frames_after_bye_are_dropped(play: Play) -> None:
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        await client.say(Bye())
+        await client.say(Ping())
+        await client.say("{")
+        assert (await client.end())[0] == 1000
+        assert gateway.machine.told(ClientSent)[-1] == ClientSent(connection, Bye())
+        assert gateway.machine.told(ClientRefused) == []
 
 
 @pytest.mark.parametrize(
     "protocols", [(), ("presence.v2.json",), ("phoenix",), ("PRESENCE.V1.JSON",)], ids=str
 )
-def test_without_a_common_protocol_there_is_no_connection(
+async def test_without_a_common_protocol_there_is_no_connection(
     play: Play, protocols: tuple[str, ...]
 ) -> None:
     """It is refused with 400 before the upgrade."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            assert await gateway.refusal(protocols=protocols) == 400
-            assert await gateway.refusal(protocols=(*protocols, "presence.v1.json")) == 101
-
-    play(story)
+    async with Gateway() as gateway:
+        assert await gateway.refusal(protocols=protocols) == 400
+        assert await gateway.refusal(protocols=(*protocols, "presence.v1.json")) == 101
 
 
 @pytest.mark.parametrize(
@@ -353,41 +305,33 @@ def test_s_cswsh_an_open_gateway_answers_to_loopback_names_only(play: Play) -> N
     play(story)
 
 
-def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:
+async def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:
     """Tokens protect such a gateway, and it does not know its public name."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            assert await gateway.refusal(headers={"Host": "presence.example"}) == 101
-            assert (await gateway.get("/healthz", Host="presence.example"))[0] == 200
-            token = mint("alice", key=KEY)
-            status, _, _ = await gateway.get("/v1/stats", Authorization=f"Bearer {token}")
-            assert status == 200
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        assert await gateway.refusal(headers={"Host": "presence.example"}) == 101
+        assert (await gateway.get("/healthz", Host="presence.example"))[0] == 200
+        token = mint("alice", key=KEY)
+        status, _, _ = await gateway.get("/v1/stats", Authorization=f"Bearer {token}")
+        assert status == 200
 
 
-def test_a_plain_request_to_the_socket_path_gets_426(play: Play) -> None:
+async def test_a_plain_request_to_the_socket_path_gets_426(play: Play) -> None:
     """Opening the URL in a browser shows an explanation."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            status, body, headers = await gateway.get("/ws")
-            assert (status, headers["Upgrade"]) == (426, "websocket")
-            assert "WebSocket" in body["message"]
-            async with gateway.http.get(
-                f"{gateway.url}/ws",
-                headers={
-                    "Upgrade": "websocket",
-                    "Connection": "Upgrade",
-                    "Sec-WebSocket-Protocol": "presence.v1.json",
-                    "Sec-WebSocket-Version": "5",
-                },
-            ) as response:
-                assert response.status == 426
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        status, body, headers = await gateway.get("/ws")
+        assert (status, headers["Upgrade"]) == (426, "websocket")
+        assert "WebSocket" in body["message"]
+        async with gateway.http.get(
+            f"{gateway.url}/ws",
+            headers={
+                "Upgrade": "websocket",
+                "Connection": "Upgrade",
+                "Sec-WebSocket-Protocol": "presence.v1.json",
+                "Sec-WebSocket-Version": "5",
+            },
+        ) as response:
+            assert response.status == 426
+        assert gateway.driver.connections == 0
 
 
 def test_garbage_instead_of_http_is_refused(play: Play, caplog: pytest.LogCaptureFixture) -> None:
@@ -406,20 +350,16 @@ def test_garbage_instead_of_http_is_refused(play: Play, caplog: pytest.LogCaptur
     assert "Traceback" not in caplog.text
 
 
-def test_a_protocol_error_of_websocket_ends_the_connection(play: Play) -> None:
+async def test_a_protocol_error_of_websocket_ends_the_connection(play: Play) -> None:
     """A frame with reserved bits is against RFC 6455: 1002."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, connection = await gateway.greet()
-            inner = client.socket._response.connection
-            assert inner is not None
-            assert inner.transport is not None
-            inner.transport.write(bytes((0xF1, 0x80, 0, 0, 0, 0)))
-            assert (await client.end())[0] in (1002, aiohttp.WSCloseCode.ABNORMAL_CLOSURE)
-            assert await gateway.machine.until(ClientDisconnected) == ClientDisconnected(connection)
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, connection = await gateway.greet()
+        inner = client.socket._response.connection
+        assert inner is not None
+        assert inner.transport is not None
+        inner.transport.write(bytes((0xF1, 0x80, 0, 0, 0, 0)))
+        assert (await client.end())[0] in (1002, aiohttp.WSCloseCode.ABNORMAL_CLOSURE)
+        assert await gateway.machine.until(ClientDisconnected) == ClientDisconnected(connection)
 
 
 @pytest.mark.parametrize(

@@ -60,56 +60,48 @@ async def proxied(folder: Path, *gateways: Gateway) -> AsyncIterator[Outside]:
         yield Outside(url, tls[0], http)
 
 
-def test_clients_find_a_gateway_behind_nginx(tmp_path: Path) -> None:
+async def test_clients_find_a_gateway_behind_nginx(tmp_path: Path) -> None:
     """Same-origin clients connect over TLS, and nginx skips a draining gateway.
 
     Event streams pass through without buffering.
     """
-
-    async def story() -> None:
-        async with (
-            Gateway(key=KEY) as emptied,
-            Gateway(key=KEY) as gateway,
-            proxied(tmp_path, emptied, gateway) as outside,
-        ):
-            emptied.driver.drain("as the story has it")
-            for _ in range(4):
-                client = await outside.connect()
-                await client.say(Hello(token=mint("ann", key=KEY)))
-                assert (await client.hear())["type"] == "welcome"
-                assert await client.is_served()
-            async with outside.get("/v1/events?users=bob") as events:
-                assert await events.content.readline() == b"retry: 2000\n"
-                await events.content.readline()
-                told = await gateway.machine.until(ClientConnected, 5)
-                bob = StatusFrame(user=UserId("bob"), status=UserStatus.ONLINE)
-                gateway.perform(Deliver([told.connection], bob))
-                async with asyncio.timeout(STEP_SECONDS):
-                    assert await events.content.readline() == b"event: status\n"
-
-    asyncio.run(story())
+    async with (
+        Gateway(key=KEY) as emptied,
+        Gateway(key=KEY) as gateway,
+        proxied(tmp_path, emptied, gateway) as outside,
+    ):
+        emptied.driver.drain("as the story has it")
+        for _ in range(4):
+            client = await outside.connect()
+            await client.say(Hello(token=mint("ann", key=KEY)))
+            assert (await client.hear())["type"] == "welcome"
+            assert await client.is_served()
+        async with outside.get("/v1/events?users=bob") as events:
+            assert await events.content.readline() == b"retry: 2000\n"
+            await events.content.readline()
+            told = await gateway.machine.until(ClientConnected, 5)
+            bob = StatusFrame(user=UserId("bob"), status=UserStatus.ONLINE)
+            gateway.perform(Deliver([told.connection], bob))
+            async with asyncio.timeout(STEP_SECONDS):
+                assert await events.content.readline() == b"event: status\n"
 
 
-def test_clients_behind_a_proxy_are_limited_per_address(tmp_path: Path) -> None:
+async def test_clients_behind_a_proxy_are_limited_per_address(tmp_path: Path) -> None:
     """Too many silent connections from one address do not lock out other addresses."""
-
-    async def story() -> None:
-        limits = EdgeLimits(unauthenticated_per_address_max=2)
-        async with (
-            Gateway(key=KEY, limits=limits) as gateway,
-            Gateway(key=KEY, limits=limits) as other,
-            proxied(tmp_path, gateway, other) as outside,
-        ):
-            # Two at each gateway.
-            silent = [await outside.connect(forwarded_for="192.0.2.7") for _ in range(4)]
-            with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
-                await outside.connect(forwarded_for="1.1.1.1, 192.0.2.7")
-            silent.append(await outside.connect(forwarded_for="192.0.2.8"))
-            assert not any(client.socket.closed for client in silent)
-            for client in silent:
-                await client.socket.close()
-
-    asyncio.run(story())
+    limits = EdgeLimits(unauthenticated_per_address_max=2)
+    async with (
+        Gateway(key=KEY, limits=limits) as gateway,
+        Gateway(key=KEY, limits=limits) as other,
+        proxied(tmp_path, gateway, other) as outside,
+    ):
+        # Two at each gateway.
+        silent = [await outside.connect(forwarded_for="192.0.2.7") for _ in range(4)]
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
+            await outside.connect(forwarded_for="1.1.1.1, 192.0.2.7")
+        silent.append(await outside.connect(forwarded_for="192.0.2.8"))
+        assert not any(client.socket.closed for client in silent)
+        for client in silent:
+            await client.socket.close()
 
 
 async def _join_and_ask(url: str, room: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -139,67 +131,58 @@ def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
     ],
     ids=["the usual prefix", "another name for the socket"],
 )
-def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
-    async def story():
-        async with (
-            QuickZone(workers=1) as cluster,
-            run_nginx(tmp_path, cluster.urls, edits=edits) as url,
-        ):
-            await _join_and_ask(f"{url}/live", "lobby", capsys)
-
-    asyncio.run(story())
+async def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
+    async with (
+        QuickZone(workers=1) as cluster,
+        run_nginx(tmp_path, cluster.urls, edits=edits) as url,
+    ):
+        await _join_and_ask(f"{url}/live", "lobby", capsys)
 
 
-def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path):
-    async def story():
-        headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
-        door = {"session": "door", "rooms": {"lobby": {}}}
-        async with (
-            QuickZone(workers=1) as cluster,
-            run_nginx(tmp_path, cluster.urls) as url,
-            aiohttp.ClientSession(headers=headers, raise_for_status=True) as http,
-            asyncio.timeout(STEP_SECONDS),
-        ):
-            leaving = cluster.urls[0].replace("ws", "http")
-            await (await http.post(f"{leaving}/v1/heartbeat", json=door)).read()
-            old = await http.get(f"{leaving}/v1/events?topics=lobby")
-            await old.content.readuntil(b"event: snap")
-            cluster.drivers[0].drain("as the story has it")
-            assert re.findall("event: (.*)", await old.text())[-2:] == ["beat", "close"]
-            # Once a stream is open, nginx prefers the draining gateway: it has fewer connections.
-            streams = [await http.get(f"{url}/v1/events?topics=lobby") for _ in range(2)]
-            await (await http.post(f"{url}/v1/heartbeat", json=door)).read()
-            async with connect(url, "dev:bob") as bob:
-                await bob.join("lobby")
-                for stream in streams:
-                    async with stream:
-                        events = await stream.content.readuntil(b'"bob"')
-                    assert events.count(b'"ann"') == 1
-                    assert b"leaves" not in events
-
-    asyncio.run(story())
+async def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path):
+    headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
+    door = {"session": "door", "rooms": {"lobby": {}}}
+    async with (
+        QuickZone(workers=1) as cluster,
+        run_nginx(tmp_path, cluster.urls) as url,
+        aiohttp.ClientSession(headers=headers, raise_for_status=True) as http,
+        asyncio.timeout(STEP_SECONDS),
+    ):
+        leaving = cluster.urls[0].replace("ws", "http")
+        await (await http.post(f"{leaving}/v1/heartbeat", json=door)).read()
+        old = await http.get(f"{leaving}/v1/events?topics=lobby")
+        await old.content.readuntil(b"event: snap")
+        cluster.drivers[0].drain("as the story has it")
+        assert re.findall("event: (.*)", await old.text())[-2:] == ["beat", "close"]
+        # Once a stream is open, nginx prefers the draining gateway: it has fewer connections.
+        streams = [await http.get(f"{url}/v1/events?topics=lobby") for _ in range(2)]
+        await (await http.post(f"{url}/v1/heartbeat", json=door)).read()
+        async with connect(url, "dev:bob") as bob:
+            await bob.join("lobby")
+            for stream in streams:
+                async with stream:
+                    events = await stream.content.readuntil(b'"bob"')
+                assert events.count(b'"ann"') == 1
+                assert b"leaves" not in events
 
 
-def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
-    async def story():
-        async with (
-            QuickZone(workers=1) as cluster,
-            run_nginx(tmp_path, cluster.urls, edits={"least_conn": "ip_hash"}) as url,
-            aiohttp.ClientSession(url) as http,
-        ):
+async def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
+    async with (
+        QuickZone(workers=1) as cluster,
+        run_nginx(tmp_path, cluster.urls, edits={"least_conn": "ip_hash"}) as url,
+        aiohttp.ClientSession(url) as http,
+    ):
 
-            async def poll(method, token, frame=None):
-                query = {"vsn": "2.0.0", "token": token}
-                response = await http.request(method, "/socket/longpoll", params=query, json=frame)
-                return await response.json()
+        async def poll(method, token, frame=None):
+            query = {"vsn": "2.0.0", "token": token}
+            response = await http.request(method, "/socket/longpoll", params=query, json=frame)
+            return await response.json()
 
-            for driver in cluster.drivers:
-                driver.drain("as the story has it")
-                begun = await poll("GET", "dev:ann")
-                assert begun["status"] == 410
-                beat = [None, "1", "phoenix", "heartbeat", {}]
-                assert await poll("POST", begun["token"], beat) == {"status": 200}
-                assert "phx_reply" in (await poll("GET", begun["token"]))["messages"][0]
-                driver.end_drain()
-
-    asyncio.run(story())
+        for driver in cluster.drivers:
+            driver.drain("as the story has it")
+            begun = await poll("GET", "dev:ann")
+            assert begun["status"] == 410
+            beat = [None, "1", "phoenix", "heartbeat", {}]
+            assert await poll("POST", begun["token"], beat) == {"status": 200}
+            assert "phx_reply" in (await poll("GET", begun["token"]))["messages"][0]
+            driver.end_drain()

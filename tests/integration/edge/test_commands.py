@@ -96,167 +96,139 @@ class Shop:
         return socket
 
 
-def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
+async def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
     """Native clients get the reason and a final close code; Phoenix channels are closed."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            desk = await shop.client("alice", gateway=0)
-            tablet = await shop.phoenix("alice", gateway=1)
-            bob = await shop.client("bob", gateway=1)
-            await shop.until_room(["alice", "alice", "bob"])
-            status, body = await shop.ask("DELETE", "/v1/users/alice/sessions?reason=spam")
-            assert status == 200
-            assert body == {"user": "alice", "until": body["until"]}
-            heard = await desk.hear()
-            assert (heard["type"], heard["code"], heard["message"]) == ("err", "kicked", "spam")
-            assert await desk.end() == (4403, "kicked")
-            frames = [json.loads(frame.data) async for frame in tablet if frame.data]
-            assert frames[-1][1:] == ["1", "room:lobby", "phx_close", {}]
-            assert tablet.close_code == 4403
-            await shop.until_room(["bob"])
-            assert await bob.is_served()
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        desk = await shop.client("alice", gateway=0)
+        tablet = await shop.phoenix("alice", gateway=1)
+        bob = await shop.client("bob", gateway=1)
+        await shop.until_room(["alice", "alice", "bob"])
+        status, body = await shop.ask("DELETE", "/v1/users/alice/sessions?reason=spam")
+        assert status == 200
+        assert body == {"user": "alice", "until": body["until"]}
+        heard = await desk.hear()
+        assert (heard["type"], heard["code"], heard["message"]) == ("err", "kicked", "spam")
+        assert await desk.end() == (4403, "kicked")
+        frames = [json.loads(frame.data) async for frame in tablet if frame.data]
+        assert frames[-1][1:] == ["1", "room:lobby", "phx_close", {}]
+        assert tablet.close_code == 4403
+        await shop.until_room(["bob"])
+        assert await bob.is_served()
 
 
-def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
+async def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
     """The application gets `SessionLost`."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            client = connect(cluster.urls, "dev:alice")
-            await client.open()
-            await client.join("lobby", {})
-            await shop.until_room(["alice"])
-            await shop.ask("DELETE", "/v1/users/alice/sessions?reason=spam", gateway=1)
-            await shop.until_room([])
-            with pytest.raises(SessionLost, match="spam"):
-                await client.join("yard", {})
-            await client.close()
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        client = connect(cluster.urls, "dev:alice")
+        await client.open()
+        await client.join("lobby", {})
+        await shop.until_room(["alice"])
+        await shop.ask("DELETE", "/v1/users/alice/sessions?reason=spam", gateway=1)
+        await shop.until_room([])
+        with pytest.raises(SessionLost, match="spam"):
+            await client.join("yard", {})
+        await client.close()
 
 
-def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
+async def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
     """The user's other sessions stay."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            first = await shop.client("alice", gateway=0)
-            await shop.until_room(["alice"])
-            (entry,) = await shop.room()
-            second = await shop.client("alice", gateway=0)
-            await shop.until_room(["alice", "alice"])
-            path = f"/v1/users/alice/sessions/{entry['ref']}"
-            assert (await shop.ask("DELETE", path, gateway=1))[0] == 200
-            assert await first.end() == (4403, "kicked")
-            await shop.until_room(["alice"])
-            assert await second.is_served()
-            # The kick is idempotent.
-            assert (await shop.ask("DELETE", path))[0] == 200
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        first = await shop.client("alice", gateway=0)
+        await shop.until_room(["alice"])
+        (entry,) = await shop.room()
+        second = await shop.client("alice", gateway=0)
+        await shop.until_room(["alice", "alice"])
+        path = f"/v1/users/alice/sessions/{entry['ref']}"
+        assert (await shop.ask("DELETE", path, gateway=1))[0] == 200
+        assert await first.end() == (4403, "kicked")
+        await shop.until_room(["alice"])
+        assert await second.is_served()
+        # The kick is idempotent.
+        assert (await shop.ask("DELETE", path))[0] == 200
 
 
-def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
+async def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
     """The intent applies to all devices until it expires or is cleared."""
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        watcher = await shop.client("bob", gateway=1)
+        await shop.client("alice", gateway=1)
+        await watcher.say(Sub(users=["alice"]))
 
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            watcher = await shop.client("bob", gateway=1)
-            await shop.client("alice", gateway=1)
-            await watcher.say(Sub(users=["alice"]))
+        async def shows(status: str) -> None:
+            while (await watcher.hear()).get("status") != status:
+                pass
 
-            async def shows(status: str) -> None:
-                while (await watcher.hear()).get("status") != status:
-                    pass
-
-            await shows("online")
-            path = "/v1/users/alice/intent"
-            body = {"status": "dnd", "text": "in class", "for": "1h"}
-            status, chosen = await shop.ask("PUT", path, body)
-            assert (status, chosen["status"], chosen["text"]) == (200, "dnd", "in class")
-            await shows("dnd")
-            assert (await shop.ask("DELETE", path, gateway=1))[0] == 200
-            await shows("online")
-            assert (await shop.ask("PUT", path, {"status": "invisible"}))[0] == 200
-            await shows("offline")
-
-    play(story)
+        await shows("online")
+        path = "/v1/users/alice/intent"
+        body = {"status": "dnd", "text": "in class", "for": "1h"}
+        status, chosen = await shop.ask("PUT", path, body)
+        assert (status, chosen["status"], chosen["text"]) == (200, "dnd", "in class")
+        await shows("dnd")
+        assert (await shop.ask("DELETE", path, gateway=1))[0] == 200
+        await shows("online")
+        assert (await shop.ask("PUT", path, {"status": "invisible"}))[0] == 200
+        await shows("offline")
 
 
-def test_an_app_server_publishes_an_http_session(play: Play) -> None:
+async def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     """The session lasts as long as it is renewed, at any gateway."""
-
-    async def story() -> None:
-        async with QuickZone(knobs=Knobs()) as cluster, Shop(cluster) as shop:
-            path = "/v1/users/alice/presence/calendar"
-            body = {"rooms": {"lobby": {"until": "5pm"}}, "status": "dnd", "lease": "5s"}
-            status, carried = await shop.ask("PUT", path, body)
-            assert status == 200
-            assert (carried["session"], carried["lease_ms"]) == ("calendar", 5_000)
-            assert carried["beat_ms"] == 2_500
-            await shop.until_room(["alice"])
-            assert (await shop.ask("PUT", path, body, gateway=1))[1] == carried
-            (entry,) = await shop.room()
-            assert (entry["status"], entry["meta"]) == ("dnd", {"until": "5pm"})
-            assert entry["since"] == carried["since"]
-            ended = await shop.ask("DELETE", path, gateway=0)
-            assert ended == (200, {"user": "alice", "session": "calendar"})
-            await shop.until_room([])
-
-    play(story)
+    async with QuickZone(knobs=Knobs()) as cluster, Shop(cluster) as shop:
+        path = "/v1/users/alice/presence/calendar"
+        body = {"rooms": {"lobby": {"until": "5pm"}}, "status": "dnd", "lease": "5s"}
+        status, carried = await shop.ask("PUT", path, body)
+        assert status == 200
+        assert (carried["session"], carried["lease_ms"]) == ("calendar", 5_000)
+        assert carried["beat_ms"] == 2_500
+        await shop.until_room(["alice"])
+        assert (await shop.ask("PUT", path, body, gateway=1))[1] == carried
+        (entry,) = await shop.room()
+        assert (entry["status"], entry["meta"]) == ("dnd", {"until": "5pm"})
+        assert entry["since"] == carried["since"]
+        ended = await shop.ask("DELETE", path, gateway=0)
+        assert ended == (200, {"user": "alice", "session": "calendar"})
+        await shop.until_room([])
 
 
 @pytest.mark.slow
-def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Play) -> None:
+async def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Play) -> None:
     """The token identifies the user."""
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        body = {"session": "door", "rooms": {"lobby": {}}, "lease": "5s"}
 
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            body = {"session": "door", "rooms": {"lobby": {}}, "lease": "5s"}
+        async def beat(gateway: int) -> dict[str, Any]:
+            status, carried = await shop.ask(
+                "POST", "/v1/heartbeat", body, gateway=gateway, token="dev:alice"
+            )
+            assert status == 200, carried
+            return dict(carried)
 
-            async def beat(gateway: int) -> dict[str, Any]:
-                status, carried = await shop.ask(
-                    "POST", "/v1/heartbeat", body, gateway=gateway, token="dev:alice"
-                )
-                assert status == 200, carried
-                return dict(carried)
-
-            first = await beat(0)
-            await shop.until_room(["alice"])
-            for turn in range(4):
-                assert await beat(turn % 2) == first
-            path = "/v1/heartbeat?session=door"
-            assert (await shop.ask("DELETE", path, token="dev:alice"))[0] == 200
-            await shop.until_room([])
-            await beat(1)
-            await shop.until_room(["alice"])
-            started = asyncio.get_running_loop().time()
-            await shop.until_room([])
-            assert asyncio.get_running_loop().time() - started > 4
-
-    play(story)
+        first = await beat(0)
+        await shop.until_room(["alice"])
+        for turn in range(4):
+            assert await beat(turn % 2) == first
+        path = "/v1/heartbeat?session=door"
+        assert (await shop.ask("DELETE", path, token="dev:alice"))[0] == 200
+        await shop.until_room([])
+        await beat(1)
+        await shop.until_room(["alice"])
+        started = asyncio.get_running_loop().time()
+        await shop.until_room([])
+        assert asyncio.get_running_loop().time() - started > 4
 
 
-def test_a_kicked_http_session_gets_409_for_its_next_heartbeat(play: Play) -> None:
+async def test_a_kicked_http_session_gets_409_for_its_next_heartbeat(play: Play) -> None:
     """It cannot continue under the same name."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            body = {"session": "door", "rooms": {"lobby": {}}}
-            await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice")
-            await shop.until_room(["alice"])
-            await shop.ask("DELETE", "/v1/users/alice/sessions", gateway=1)
-            await shop.until_room([])
-            for gateway in (0, 1):
-                status, refused = await shop.ask(
-                    "POST", "/v1/heartbeat", body, gateway=gateway, token="dev:alice"
-                )
-                assert (status, refused["code"]) == (409, "kicked")
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        body = {"session": "door", "rooms": {"lobby": {}}}
+        await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice")
+        await shop.until_room(["alice"])
+        await shop.ask("DELETE", "/v1/users/alice/sessions", gateway=1)
+        await shop.until_room([])
+        for gateway in (0, 1):
+            status, refused = await shop.ask(
+                "POST", "/v1/heartbeat", body, gateway=gateway, token="dev:alice"
+            )
+            assert (status, refused["code"]) == (409, "kicked")
 
 
 ACTS = [
@@ -270,42 +242,34 @@ ACTS = [
 
 
 @pytest.mark.parametrize(("method", "path", "body", "scope"), ACTS)
-def test_a_command_requires_its_scope(
+async def test_a_command_requires_its_scope(
     play: Play, method: str, path: str, body: object, scope: Scope
 ) -> None:
     """Users and app servers with all other scopes are refused; nothing reaches the machine."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            others = [other for other in Scope if other is not scope]
-            for token, status, code in (
-                (None, 401, "unauthorized"),
-                ("dev-server:shop", 401, "unauthorized"),
-                (mint("bob", key=KEY), 403, "forbidden"),
-                (mint("shop", key=KEY, scopes=others), 403, "forbidden"),
-            ):
-                headers = {} if token is None else {"Authorization": f"Bearer {token}"}
-                async with gateway.http.request(
-                    method, gateway.url + path, json=body, headers=headers
-                ) as answer:
-                    assert (answer.status, (await answer.json())["code"]) == (status, code)
-            assert gateway.machine.events == []
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        others = [other for other in Scope if other is not scope]
+        for token, status, code in (
+            (None, 401, "unauthorized"),
+            ("dev-server:shop", 401, "unauthorized"),
+            (mint("bob", key=KEY), 403, "forbidden"),
+            (mint("shop", key=KEY, scopes=others), 403, "forbidden"),
+        ):
+            headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+            async with gateway.http.request(
+                method, gateway.url + path, json=body, headers=headers
+            ) as answer:
+                assert (answer.status, (await answer.json())["code"]) == (status, code)
+        assert gateway.machine.events == []
 
 
-def test_a_command_requires_a_token_at_an_open_gateway(play: Play) -> None:
+async def test_a_command_requires_a_token_at_an_open_gateway(play: Play) -> None:
     """A cross-origin page can send requests there, but not the Authorization header."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            for method, path, body, _scope in ACTS:
-                assert (await shop.ask(method, path, body, token=None))[0] == 401
-                assert (await shop.ask(method, path, body, token="dev:bob"))[0] == 403
-            body = {"session": "door"}
-            assert (await shop.ask("POST", "/v1/heartbeat", body, token=None))[0] == 401
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        for method, path, body, _scope in ACTS:
+            assert (await shop.ask(method, path, body, token=None))[0] == 401
+            assert (await shop.ask(method, path, body, token="dev:bob"))[0] == 403
+        body = {"session": "door"}
+        assert (await shop.ask("POST", "/v1/heartbeat", body, token=None))[0] == 401
 
 
 @pytest.mark.parametrize(
@@ -333,58 +297,46 @@ def test_a_command_requires_a_token_at_an_open_gateway(play: Play) -> None:
         pytest.param("PUT", "/v1/users/bob/intent", b" " * 900_000, 413, "too_big", id="huge"),
     ],
 )
-def test_a_bad_request_gets_one_clear_error_and_does_nothing(
+async def test_a_bad_request_gets_one_clear_error_and_does_nothing(
     play: Play, method: str, path: str, body: object, status: int, code: str
 ) -> None:
     """The error is JSON with a code and a message, as for reads."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-            headers = {"Authorization": f"Bearer {SERVER}"}
-            async with gateway.http.request(
-                method, gateway.url + path, data=data, headers=headers
-            ) as answer:
-                found = await answer.json()
-                assert (answer.status, found["code"]) == (status, code)
-                assert found["message"]
-            assert gateway.machine.events == []
-
-    play(story)
+    async with Gateway() as gateway:
+        data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
+        headers = {"Authorization": f"Bearer {SERVER}"}
+        async with gateway.http.request(
+            method, gateway.url + path, data=data, headers=headers
+        ) as answer:
+            found = await answer.json()
+            assert (answer.status, found["code"]) == (status, code)
+            assert found["message"]
+        assert gateway.machine.events == []
 
 
 @pytest.mark.usefixtures("no_refill")
-def test_http_heartbeats_are_rate_limited(play: Play) -> None:
+async def test_http_heartbeats_are_rate_limited(play: Play) -> None:
     """All devices of a user share the limit. Other users are unaffected."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            body = {"session": "door"}
-            found = [
-                await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice") for _ in range(30)
-            ]
-            statuses = [status for status, _ in found]
-            assert statuses[:20] == [200] * 20
-            assert 429 in statuses
-            assert {answer["code"] for status, answer in found if status == 429} == {"rate_limited"}
-            assert (await shop.ask("POST", "/v1/heartbeat", body, token="dev:bob"))[0] == 200
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        body = {"session": "door"}
+        found = [
+            await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice") for _ in range(30)
+        ]
+        statuses = [status for status, _ in found]
+        assert statuses[:20] == [200] * 20
+        assert 429 in statuses
+        assert {answer["code"] for status, answer in found if status == 429} == {"rate_limited"}
+        assert (await shop.ask("POST", "/v1/heartbeat", body, token="dev:bob"))[0] == 200
 
 
-def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
+async def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
     """It still accepts kicks."""
-
-    async def story() -> None:
-        async with QuickZone() as cluster, Shop(cluster) as shop:
-            cluster.drivers[0].drain("an operator empties it")
-            path = "/v1/users/alice/presence/door"
-            status, refused = await shop.ask("PUT", path, {})
-            assert (status, refused["code"]) == (503, "unavailable")
-            assert (await shop.ask("PUT", path, {}, gateway=1))[0] == 200
-            assert (await shop.ask("DELETE", "/v1/users/alice/sessions"))[0] == 200
-
-    play(story)
+    async with QuickZone() as cluster, Shop(cluster) as shop:
+        cluster.drivers[0].drain("an operator empties it")
+        path = "/v1/users/alice/presence/door"
+        status, refused = await shop.ask("PUT", path, {})
+        assert (status, refused["code"]) == (503, "unavailable")
+        assert (await shop.ask("PUT", path, {}, gateway=1))[0] == 200
+        assert (await shop.ask("DELETE", "/v1/users/alice/sessions"))[0] == 200
 
 
 def test_the_app_server_example_prints_its_documented_output() -> None:

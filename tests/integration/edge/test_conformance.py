@@ -47,43 +47,31 @@ async def expect_failure(gateway: Gateway, *sent: bytes, code: int) -> None:
 
 
 @pytest.mark.parametrize("size", [21, 125, 126, 127, 65_535, CLIENT_FRAME_BYTES_MAX])
-def test_a_text_of_any_length_is_read(play: Play, size: int) -> None:
+async def test_a_text_of_any_length_is_read(play: Play, size: int) -> None:
     """Covers each length encoding, and the largest accepted size."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | TEXT, QUESTION.ljust(size)))
-            assert b'"t":5' in (await raw.frame()).payload
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | TEXT, QUESTION.ljust(size)))
+        assert b'"t":5' in (await raw.frame()).payload
 
 
-def test_a_frame_that_comes_in_single_bytes_is_read(play: Play) -> None:
+async def test_a_frame_that_comes_in_single_bytes_is_read(play: Play) -> None:
     """Header, mask and payload may arrive separately."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            await raw.send_slowly(frame(FINAL | TEXT, QUESTION.ljust(300)))
-            assert b'"t":5' in (await raw.frame()).payload
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        await raw.send_slowly(frame(FINAL | TEXT, QUESTION.ljust(300)))
+        assert b'"t":5' in (await raw.frame()).payload
 
 
-def test_a_binary_message_is_distinguished_from_text(play: Play) -> None:
+async def test_a_binary_message_is_distinguished_from_text(play: Play) -> None:
     """Both unfragmented and fragmented."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | BINARY, QUESTION))
-            assert b"binary" in (await raw.frame()).payload
-            raw.send(frame(BINARY, QUESTION[:4]) + frame(FINAL | CONTINUATION, QUESTION[4:]))
-            assert b"binary" in (await raw.frame()).payload
-            assert await raw.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | BINARY, QUESTION))
+        assert b"binary" in (await raw.frame()).payload
+        raw.send(frame(BINARY, QUESTION[:4]) + frame(FINAL | CONTINUATION, QUESTION[4:]))
+        assert b"binary" in (await raw.frame()).payload
+        assert await raw.is_served()
 
 
 @pytest.mark.parametrize(
@@ -104,15 +92,13 @@ def test_a_binary_message_is_distinguished_from_text(play: Play) -> None:
         pytest.param(frame(TEXT, b"x") + frame(FINAL | TEXT, b"y"), id="a text within a text"),
     ],
 )
-def test_a_frame_that_breaks_the_protocol_ends_the_connection(play: Play, wrong: bytes) -> None:
+async def test_a_frame_that_breaks_the_protocol_ends_the_connection(
+    play: Play, wrong: bytes
+) -> None:
     """The close code is 1002, as the standard requires. Other clients are unaffected."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            await expect_failure(gateway, wrong, code=1002)
-            assert Ping(t=5) not in [sent.message for sent in gateway.machine.told(ClientSent)]
-
-    play(story)
+    async with Gateway() as gateway:
+        await expect_failure(gateway, wrong, code=1002)
+        assert Ping(t=5) not in [sent.message for sent in gateway.machine.told(ClientSent)]
 
 
 @pytest.mark.parametrize(
@@ -125,135 +111,104 @@ def test_a_frame_that_breaks_the_protocol_ends_the_connection(play: Play, wrong:
         ),
     ],
 )
-def test_picows_rejects_violations_that_aiohttp_tolerates(
+async def test_picows_rejects_violations_that_aiohttp_tolerates(
     play: Play, sockets: SocketLibrary, wrong: bytes
 ) -> None:
     """These harm only their sender, so aiohttp's leniency is acceptable."""
     if sockets is SocketLibrary.AIOHTTP:
         pytest.skip("aiohttp takes frames without a mask, and codes that never stand in a frame")
 
-    async def story() -> None:
-        async with Gateway() as gateway:
-            await expect_failure(gateway, wrong, code=1002)
-
-    play(story)
+    async with Gateway() as gateway:
+        await expect_failure(gateway, wrong, code=1002)
 
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 1 << 40])
-def test_an_oversized_frame_is_refused_by_its_header(play: Play, size: int) -> None:
+async def test_an_oversized_frame_is_refused_by_its_header(play: Play, size: int) -> None:
     """A client that keeps sending can still read the close frame."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            head = bytes((FINAL | TEXT, 0xFF)) + size.to_bytes(8, "big") + bytes(4)
-            await expect_failure(gateway, head, b"x" * 500_000, code=1009)
-
-    play(story)
+    async with Gateway() as gateway:
+        head = bytes((FINAL | TEXT, 0xFF)) + size.to_bytes(8, "big") + bytes(4)
+        await expect_failure(gateway, head, b"x" * 500_000, code=1009)
 
 
-def test_input_after_an_invalid_frame_is_discarded(play: Play) -> None:
+async def test_input_after_an_invalid_frame_is_discarded(play: Play) -> None:
     """A client may keep sending until the connection closes."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | 3, b""))
-            for _ in range(50):
-                raw.send(text(QUESTION.decode()))
-            assert await raw.end() == 1002
-            await gateway.machine.until(ClientDisconnected)
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | 3, b""))
+        for _ in range(50):
+            raw.send(text(QUESTION.decode()))
+        assert await raw.end() == 1002
+        await gateway.machine.until(ClientDisconnected)
+        assert gateway.driver.connections == 0
 
 
 # ---------------------------------------------------------------------------------------- pings
 
 
 @pytest.mark.parametrize("payload", [b"", b"hello", b"\x00\xff\xfe", b"x" * 125])
-def test_a_ping_is_answered_with_its_payload(play: Play, payload: bytes) -> None:
+async def test_a_ping_is_answered_with_its_payload(play: Play, payload: bytes) -> None:
     """Any payload is echoed, up to the standard's limit."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(3 * frame(FINAL | PING, payload))
-            for _ in range(3):
-                assert await raw.frame() == (FINAL | PONG, payload)
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(3 * frame(FINAL | PING, payload))
+        for _ in range(3):
+            assert await raw.frame() == (FINAL | PONG, payload)
 
 
-def test_an_unsolicited_pong_is_ignored(play: Play) -> None:
+async def test_an_unsolicited_pong_is_ignored(play: Play) -> None:
     """It may serve as a one-way heartbeat."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | PONG, b"unasked"))
-            assert await raw.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | PONG, b"unasked"))
+        assert await raw.is_served()
 
 
-def test_a_client_that_answers_pings_stays_and_a_silent_one_goes(play: Play) -> None:
+async def test_a_client_that_answers_pings_stays_and_a_silent_one_goes(play: Play) -> None:
     """A broken link is detectable only by its silence."""
-
-    async def story() -> None:
-        async with Gateway(lease_ms=150) as gateway:
-            lively = await gateway.connect(autoping=True)
-            listening = asyncio.create_task(lively.socket.receive())
-            raw = await RawSocket.open(gateway)
-            assert (await raw.frame()).first == FINAL | PING
-            await gateway.machine.until(ClientDisconnected)
-            assert gateway.driver.connections == 1
-            assert not listening.done()
-            listening.cancel()
-
-    play(story)
+    async with Gateway(lease_ms=150) as gateway:
+        lively = await gateway.connect(autoping=True)
+        listening = asyncio.create_task(lively.socket.receive())
+        raw = await RawSocket.open(gateway)
+        assert (await raw.frame()).first == FINAL | PING
+        await gateway.machine.until(ClientDisconnected)
+        assert gateway.driver.connections == 1
+        assert not listening.done()
+        listening.cancel()
 
 
 # ------------------------------------------------------------------------------------- fragments
 
 
 @pytest.mark.parametrize("count", [2, 5, 21])
-def test_a_fragmented_text_is_reassembled(play: Play, count: int) -> None:
+async def test_a_fragmented_text_is_reassembled(play: Play, count: int) -> None:
     """Fragments may be empty, and interleaved with pings."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            size = len(QUESTION) // count
-            cuts = [QUESTION[n * size : (n + 1) * size] for n in range(count - 1)]
-            last = QUESTION[(count - 1) * size :]
-            raw.send(frame(TEXT, cuts[0]))
-            for index, piece in enumerate(cuts[1:]):
-                raw.send(frame(FINAL | PING, b"%d" % index) + frame(CONTINUATION, piece))
-                assert await raw.frame() == (FINAL | PONG, b"%d" % index)
-            raw.send(frame(CONTINUATION) + frame(FINAL | CONTINUATION, last))
-            assert b'"t":5' in (await raw.frame()).payload
-            assert await raw.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        size = len(QUESTION) // count
+        cuts = [QUESTION[n * size : (n + 1) * size] for n in range(count - 1)]
+        last = QUESTION[(count - 1) * size :]
+        raw.send(frame(TEXT, cuts[0]))
+        for index, piece in enumerate(cuts[1:]):
+            raw.send(frame(FINAL | PING, b"%d" % index) + frame(CONTINUATION, piece))
+            assert await raw.frame() == (FINAL | PONG, b"%d" % index)
+        raw.send(frame(CONTINUATION) + frame(FINAL | CONTINUATION, last))
+        assert b'"t":5' in (await raw.frame()).payload
+        assert await raw.is_served()
 
 
 # ----------------------------------------------------------------------------------------- UTF-8
 
 
-def test_a_character_may_span_fragments(play: Play) -> None:
+async def test_a_character_may_span_fragments(play: Play) -> None:
     """Only the whole text must be valid UTF-8."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            words = '{"type":"set","id":1,"topic":"room:κόσμε😀"}'.encode()
-            for index in range(len(words)):
-                raw.send(frame(CONTINUATION if index else TEXT, words[index : index + 1]))
-            raw.send(frame(FINAL | CONTINUATION))
-            assert b'"ok"' in (await raw.frame()).payload
-            assert '"topic":"room:κόσμε😀"'.encode() in words
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        words = '{"type":"set","id":1,"topic":"room:κόσμε😀"}'.encode()
+        for index in range(len(words)):
+            raw.send(frame(CONTINUATION if index else TEXT, words[index : index + 1]))
+        raw.send(frame(FINAL | CONTINUATION))
+        assert b'"ok"' in (await raw.frame()).payload
+        assert '"topic":"room:κόσμε😀"'.encode() in words
 
 
 @pytest.mark.parametrize(
@@ -267,15 +222,11 @@ def test_a_character_may_span_fragments(play: Play) -> None:
     ],
 )
 @pytest.mark.parametrize("pieces", [1, 2])
-def test_invalid_utf_8_closes_with_1007(play: Play, words: bytes, pieces: int) -> None:
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            whole = frame(FINAL | TEXT, words)
-            cut = frame(TEXT, words[:1]) + frame(FINAL | CONTINUATION, words[1:])
-            await expect_failure(gateway, whole if pieces == 1 else cut, code=1007)
-
-    play(story)
+async def test_invalid_utf_8_closes_with_1007(play: Play, words: bytes, pieces: int) -> None:
+    async with Gateway() as gateway:
+        whole = frame(FINAL | TEXT, words)
+        cut = frame(TEXT, words[:1]) + frame(FINAL | CONTINUATION, words[1:])
+        await expect_failure(gateway, whole if pieces == 1 else cut, code=1007)
 
 
 # --------------------------------------------------------------------------------------- closing
@@ -293,22 +244,18 @@ def test_invalid_utf_8_closes_with_1007(play: Play, words: bytes, pieces: int) -
         pytest.param(b"\x03\xe8" + b"x" * 123, id="the longest reason"),
     ],
 )
-def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> None:
+async def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> None:
     """The reply has the same code or 1000, and ends the stream. Later frames are ignored."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | CLOSE, payload) + text(QUESTION.decode()))
-            answer = await raw.frame()
-            assert answer.first == FINAL | CLOSE
-            # aiohttp replies with 1000 to any close code.
-            said = int.from_bytes(payload[:2], "big") if payload else None
-            assert answer.code in (said, 1000)
-            await gateway.machine.until(ClientDisconnected)
-            assert Ping(t=5) not in [sent.message for sent in gateway.machine.told(ClientSent)]
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | CLOSE, payload) + text(QUESTION.decode()))
+        answer = await raw.frame()
+        assert answer.first == FINAL | CLOSE
+        # aiohttp replies with 1000 to any close code.
+        said = int.from_bytes(payload[:2], "big") if payload else None
+        assert answer.code in (said, 1000)
+        await gateway.machine.until(ClientDisconnected)
+        assert Ping(t=5) not in [sent.message for sent in gateway.machine.told(ClientSent)]
 
 
 @pytest.mark.parametrize(
@@ -322,116 +269,90 @@ def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> Non
         pytest.param(b"\x03\xe8\xff", 1007, id="a reason that is not UTF-8"),
     ],
 )
-def test_an_invalid_close_frame_gets_an_error_code(play: Play, payload: bytes, code: int) -> None:
+async def test_an_invalid_close_frame_gets_an_error_code(
+    play: Play, payload: bytes, code: int
+) -> None:
     """The disconnect does not count as orderly."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(frame(FINAL | CLOSE, payload))
-            assert await raw.end() == code
-            assert (await gateway.machine.until(ClientDisconnected)).orderly is False
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(frame(FINAL | CLOSE, payload))
+        assert await raw.end() == code
+        assert (await gateway.machine.until(ClientDisconnected)).orderly is False
 
 
-def test_the_closing_handshake_completes_when_the_client_answers(play: Play) -> None:
+async def test_the_closing_handshake_completes_when_the_client_answers(play: Play) -> None:
     """The client receives the close code, and the stream ends after its reply."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(text('{"type":"bye"}'))
-            assert await raw.end() == 1000
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(text('{"type":"bye"}'))
+        assert await raw.end() == 1000
+        assert gateway.driver.connections == 0
 
 
-def test_a_client_that_is_closed_and_does_not_answer_is_cut_off(play: Play) -> None:
+async def test_a_client_that_is_closed_and_does_not_answer_is_cut_off(play: Play) -> None:
     """The timeout is `close_ms`."""
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.send(text('{"type":"bye"}'))
-            assert (await raw.frame()).first == FINAL | CLOSE
-            with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
-                await raw.body(1)
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.send(text('{"type":"bye"}'))
+        assert (await raw.frame()).first == FINAL | CLOSE
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+            await raw.body(1)
+        assert gateway.driver.connections == 0
 
 
-def test_a_half_closed_connection_is_disconnected(play: Play) -> None:
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.open(gateway)
-            raw.say_no_more()
-            assert (await gateway.machine.until(ClientDisconnected)).orderly is False
-            assert await raw.end() in (None, 1000, 1006)
-
-    play(story)
+async def test_a_half_closed_connection_is_disconnected(play: Play) -> None:
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        raw.say_no_more()
+        assert (await gateway.machine.until(ClientDisconnected)).orderly is False
+        assert await raw.end() in (None, 1000, 1006)
 
 
-def test_a_client_that_vanishes_is_reported_once(play: Play) -> None:
+async def test_a_client_that_vanishes_is_reported_once(play: Play) -> None:
     """A reset is not an orderly disconnect."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            raw = await RawSocket.open(gateway)
-            raw.vanish()
-            assert (await gateway.machine.until(ClientDisconnected)).orderly is False
-            await asyncio.sleep(0.05)
-            assert len(gateway.machine.told(ClientDisconnected)) == 1
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        raw = await RawSocket.open(gateway)
+        raw.vanish()
+        assert (await gateway.machine.until(ClientDisconnected)).orderly is False
+        await asyncio.sleep(0.05)
+        assert len(gateway.machine.told(ClientDisconnected)) == 1
 
 
 # ------------------------------------------------------------------------------- slow and greedy
 
 
-def test_a_client_that_reads_nothing_has_a_bounded_backlog_and_is_closed(play: Play) -> None:
+async def test_a_client_that_reads_nothing_has_a_bounded_backlog_and_is_closed(play: Play) -> None:
     """The bound holds however much is sent. Other clients are unaffected."""
-
-    async def story() -> None:
-        limits = EdgeLimits(unsent_bytes_max=200_000, close_ms=100)
-        async with Gateway(limits=limits) as gateway, witness(gateway):
-            raw = await RawSocket.open(gateway)
-            connection = gateway.machine.told(ClientConnected)[-1].connection
-            raw.hear_nothing()
-            worst = 0
-            async with asyncio.timeout(STEP_SECONDS):
-                while client := gateway.driver._clients.get(connection):
-                    gateway.perform(Deliver([connection], Ok(id="x" * 50_000)))
-                    worst = max(worst, client.conn.unsent_bytes)
-                    await asyncio.sleep(0)
-            assert 0 < worst < 400_000
-            assert gateway.driver.counts["too_slow"] == 1
-
-    play(story)
+    limits = EdgeLimits(unsent_bytes_max=200_000, close_ms=100)
+    async with Gateway(limits=limits) as gateway, witness(gateway):
+        raw = await RawSocket.open(gateway)
+        connection = gateway.machine.told(ClientConnected)[-1].connection
+        raw.hear_nothing()
+        worst = 0
+        async with asyncio.timeout(STEP_SECONDS):
+            while client := gateway.driver._clients.get(connection):
+                gateway.perform(Deliver([connection], Ok(id="x" * 50_000)))
+                worst = max(worst, client.conn.unsent_bytes)
+                await asyncio.sleep(0)
+        assert 0 < worst < 400_000
+        assert gateway.driver.counts["too_slow"] == 1
 
 
-def test_pongs_do_not_pile_up_for_a_client_that_reads_nothing(play: Play) -> None:
+async def test_pongs_do_not_pile_up_for_a_client_that_reads_nothing(play: Play) -> None:
     """Otherwise a client could fill the gateway's memory at no cost."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            raw = await RawSocket.open(gateway)
-            (conn,) = [
-                client.conn
-                for client in gateway.driver._clients.values()
-                if client.id == gateway.machine.told(ClientConnected)[-1].connection
-            ]
-            raw.hear_nothing()
-            worst = 0
-            for _ in range(400):
-                raw.send(100 * frame(FINAL | PING, b"x" * 125))
-                await asyncio.sleep(0.001)
-                worst = max(worst, conn.unsent_bytes)
-            # 5 MB of pings were sent. aiohttp applies backpressure only beyond about 250 kB.
-            assert worst < 300_000
-            raw.vanish()
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        raw = await RawSocket.open(gateway)
+        (conn,) = [
+            client.conn
+            for client in gateway.driver._clients.values()
+            if client.id == gateway.machine.told(ClientConnected)[-1].connection
+        ]
+        raw.hear_nothing()
+        worst = 0
+        for _ in range(400):
+            raw.send(100 * frame(FINAL | PING, b"x" * 125))
+            await asyncio.sleep(0.001)
+            worst = max(worst, conn.unsent_bytes)
+        # 5 MB of pings were sent. aiohttp applies backpressure only beyond about 250 kB.
+        assert worst < 300_000
+        raw.vanish()

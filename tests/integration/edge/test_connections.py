@@ -20,150 +20,112 @@ from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, wi
 pytestmark = pytest.mark.sockets
 
 
-def test_an_authenticated_client_is_served(play: Play) -> None:
+async def test_an_authenticated_client_is_served(play: Play) -> None:
     """The machine receives the identity, then the hello without the token."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            assert gateway.machine.events == [
-                ClientConnected(connection, Identity("default", "alice")),  # type: ignore[arg-type]
-                ClientSent(connection, Hello()),
-            ]
-            assert client.socket.protocol == "presence.v1.json"
-            assert await client.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        assert gateway.machine.events == [
+            ClientConnected(connection, Identity("default", "alice")),  # type: ignore[arg-type]
+            ClientSent(connection, Hello()),
+        ]
+        assert client.socket.protocol == "presence.v1.json"
+        assert await client.is_served()
 
 
-def test_a_token_may_come_in_the_header(play: Play) -> None:
+async def test_a_token_may_come_in_the_header(play: Play) -> None:
     """Server programs use the header. A token in the hello takes precedence."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            headers = {"Authorization": f"Bearer {mint('bob', key=KEY, namespace='shop')}"}
-            for hello, user in ((Hello(), "bob"), (Hello(token=mint("eve", key=KEY)), "eve")):
-                client = await gateway.connect(headers=headers)
-                await client.say(hello)
-                assert (await client.hear())["type"] == "welcome"
-                assert gateway.machine.told(ClientConnected)[-1].identity.user == user
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        headers = {"Authorization": f"Bearer {mint('bob', key=KEY, namespace='shop')}"}
+        for hello, user in ((Hello(), "bob"), (Hello(token=mint("eve", key=KEY)), "eve")):
+            client = await gateway.connect(headers=headers)
+            await client.say(hello)
+            assert (await client.hear())["type"] == "welcome"
+            assert gateway.machine.told(ClientConnected)[-1].identity.user == user
 
 
-def test_the_deliveries_of_one_event_arrive_in_order(play: Play) -> None:
+async def test_the_deliveries_of_one_event_arrive_in_order(play: Play) -> None:
     """Each client receives exactly its own messages."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            alice, first = await gateway.greet("alice")
-            bob, second = await gateway.greet("bob")
-            gateway.perform(
-                Deliver([first, second], Ok(id=1)),
-                Deliver([second], Ok(id=2)),
-                Deliver([first, second], Ok(id=3)),
-            )
-            assert [await alice.hear() for _ in range(2)] == [
-                {"type": "ok", "id": 1},
-                {"type": "ok", "id": 3},
-            ]
-            assert [(await bob.hear())["id"] for _ in range(3)] == [1, 2, 3]
-
-    play(story)
+    async with Gateway() as gateway:
+        alice, first = await gateway.greet("alice")
+        bob, second = await gateway.greet("bob")
+        gateway.perform(
+            Deliver([first, second], Ok(id=1)),
+            Deliver([second], Ok(id=2)),
+            Deliver([first, second], Ok(id=3)),
+        )
+        assert [await alice.hear() for _ in range(2)] == [
+            {"type": "ok", "id": 1},
+            {"type": "ok", "id": 3},
+        ]
+        assert [(await bob.hear())["id"] for _ in range(3)] == [1, 2, 3]
 
 
 @pytest.mark.parametrize("size", [1, 125, 126, 65_535, 65_536, 300_000])
-def test_a_frame_of_any_length_arrives_whole(play: Play, size: int) -> None:
+async def test_a_frame_of_any_length_arrives_whole(play: Play, size: int) -> None:
     """The header has three forms, by length."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            gateway.perform(
-                Deliver([connection], Ok(id="x" * size)), Deliver([connection], Ok(id=1))
-            )
-            assert (await client.hear())["id"] == "x" * size
-            assert (await client.hear())["id"] == 1
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        gateway.perform(Deliver([connection], Ok(id="x" * size)), Deliver([connection], Ok(id=1)))
+        assert (await client.hear())["id"] == "x" * size
+        assert (await client.hear())["id"] == 1
 
 
-def test_peer_messages_go_to_the_links(play: Play) -> None:
+async def test_peer_messages_go_to_the_links(play: Play) -> None:
     """The driver does not inspect them."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            gateway.perform(Send(NodeName("a/w0"), []))
-            assert gateway.sent == [("a/w0", [])]
-
-    play(story)
+    async with Gateway() as gateway:
+        gateway.perform(Send(NodeName("a/w0"), []))
+        assert gateway.sent == [("a/w0", [])]
 
 
-def test_bye_is_an_orderly_disconnect(play: Play) -> None:
+async def test_bye_is_an_orderly_disconnect(play: Play) -> None:
     """The disconnect is reported at once, and the socket closes normally."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            await client.say(Bye())
-            assert await client.end() == (1000, "bye")
-            assert gateway.machine.events[-2:] == [
-                ClientSent(connection, Bye()),
-                ClientDisconnected(connection, orderly=True),
-            ]
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        await client.say(Bye())
+        assert await client.end() == (1000, "bye")
+        assert gateway.machine.events[-2:] == [
+            ClientSent(connection, Bye()),
+            ClientDisconnected(connection, orderly=True),
+        ]
 
 
 @pytest.mark.parametrize("how", ["closes", "vanishes"])
-def test_a_disconnect_without_bye_is_not_orderly(play: Play, how: str) -> None:
+async def test_a_disconnect_without_bye_is_not_orderly(play: Play, how: str) -> None:
     """It is reported to the machine once. The client may come back."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            if how == "closes":
-                await client.socket.close(code=1001)
-            else:
-                transport = client.socket.get_extra_info("socket")
-                assert transport is not None
-                client.socket._response.connection.transport.abort()  # type: ignore[union-attr]
-            await gateway.machine.until(ClientDisconnected)
-            assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        if how == "closes":
+            await client.socket.close(code=1001)
+        else:
+            transport = client.socket.get_extra_info("socket")
+            assert transport is not None
+            client.socket._response.connection.transport.abort()  # type: ignore[union-attr]
+        await gateway.machine.until(ClientDisconnected)
+        assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
+        assert gateway.driver.connections == 0
 
 
-def test_the_machine_may_close_a_connection(play: Play) -> None:
+async def test_the_machine_may_close_a_connection(play: Play) -> None:
     """The code and reason follow the earlier messages. The disconnect is then reported."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            gateway.perform(
-                Deliver([connection], Ok(id=1)),
-                CloseClient(connection, 4508, "idle"),
-                Deliver([connection], Ok(id=2)),
-            )
-            assert (await client.hear())["id"] == 1
-            assert await client.end() == (4508, "idle")
-            await gateway.machine.until(ClientDisconnected)
-            assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        gateway.perform(
+            Deliver([connection], Ok(id=1)),
+            CloseClient(connection, 4508, "idle"),
+            Deliver([connection], Ok(id=2)),
+        )
+        assert (await client.hear())["id"] == 1
+        assert await client.end() == (4508, "idle")
+        await gateway.machine.until(ClientDisconnected)
+        assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
 
 
-def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) -> None:
+async def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) -> None:
     """The reason is truncated to 123 bytes, at a character boundary."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            gateway.perform(CloseClient(connection, 4508, "ä" * 200))
-            assert await client.end() == (4508, "ä" * 61)
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        gateway.perform(CloseClient(connection, 4508, "ä" * 200))
+        assert await client.end() == (4508, "ä" * 61)
 
 
 def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play) -> None:
@@ -192,32 +154,24 @@ def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_all(pla
     play(story)
 
 
-def test_one_batch_may_exceed_the_backlog_limit(play: Play) -> None:
+async def test_one_batch_may_exceed_the_backlog_limit(play: Play) -> None:
     """A large snapshot does not mark an up-to-date client as slow."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, connection = await gateway.greet()
-            gateway.perform(*(Deliver([connection], Ok(id="x" * 200_000)) for _ in range(20)))
-            for _ in range(20):
-                assert len((await client.hear())["id"]) == 200_000
-            assert await client.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        client, connection = await gateway.greet()
+        gateway.perform(*(Deliver([connection], Ok(id="x" * 200_000)) for _ in range(20)))
+        for _ in range(20):
+            assert len((await client.hear())["id"]) == 200_000
+        assert await client.is_served()
 
 
-def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play: Play) -> None:
+async def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play: Play) -> None:
     """The connection is aborted if the close frame is not answered in time."""
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
-            _reading_nothing, connection = await gateway.greet()
-            gateway.perform(*(Deliver([connection], Ok(id="x" * 200_000)) for _ in range(40)))
-            gateway.perform(CloseClient(connection, 4508, "idle"))
-            await gateway.machine.until(ClientDisconnected)
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
+        _reading_nothing, connection = await gateway.greet()
+        gateway.perform(*(Deliver([connection], Ok(id="x" * 200_000)) for _ in range(40)))
+        gateway.perform(CloseClient(connection, 4508, "idle"))
+        await gateway.machine.until(ClientDisconnected)
+        assert gateway.driver.connections == 0
 
 
 def test_s_slow_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
@@ -235,108 +189,82 @@ def test_s_slow_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
     play(story)
 
 
-def test_stopping_sends_all_clients_elsewhere(play: Play) -> None:
+async def test_stopping_sends_all_clients_elsewhere(play: Play) -> None:
     """Clients get `goaway` and close 1012, and the port is released."""
-
-    async def story() -> None:
-        gateway = Gateway()
-        async with gateway:
-            client, _ = await gateway.greet()
-            silent = await gateway.connect()
-            stopping = asyncio.create_task(gateway.server.stop("restart"))
-            assert await client.hear() == {"type": "goaway", "reason": "restart"}
-            assert await client.end() == (1012, "restart")
-            assert await silent.end() == (1012, "restart")
-            await stopping
-            with pytest.raises(aiohttp.ClientConnectorError):
-                await gateway.connect()
-
-    play(story)
+    gateway = Gateway()
+    async with gateway:
+        client, _ = await gateway.greet()
+        silent = await gateway.connect()
+        stopping = asyncio.create_task(gateway.server.stop("restart"))
+        assert await client.hear() == {"type": "goaway", "reason": "restart"}
+        assert await client.end() == (1012, "restart")
+        assert await silent.end() == (1012, "restart")
+        await stopping
+        with pytest.raises(aiohttp.ClientConnectorError):
+            await gateway.connect()
 
 
-def test_a_gateway_that_is_drained_refuses_before_the_upgrade(play: Play) -> None:
+async def test_a_gateway_that_is_drained_refuses_before_the_upgrade(play: Play) -> None:
     """It accepts connections again once the drain is cancelled."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await gateway.greet()
-            gateway.driver.drain("deploy", spread_ms=1_000)
-            assert await gateway.refusal() == 503
-            assert await client.is_served()
-            gateway.driver.end_drain()
-            assert await gateway.refusal() == 101
-
-    play(story)
+    async with Gateway() as gateway:
+        client, _ = await gateway.greet()
+        gateway.driver.drain("deploy", spread_ms=1_000)
+        assert await gateway.refusal() == 503
+        assert await client.is_served()
+        gateway.driver.end_drain()
+        assert await gateway.refusal() == 101
 
 
-def test_a_gateway_with_a_failed_machine_refuses_connections(play: Play) -> None:
+async def test_a_gateway_with_a_failed_machine_refuses_connections(play: Play) -> None:
     """The driver reports the failure once, and new connections get 503."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await gateway.greet()
-            gateway.machine.broken = True
-            await client.say(Ping())
-            error = await asyncio.wait_for(gateway.broke.get(), STEP_SECONDS)
-            assert isinstance(error, ZeroDivisionError)
-            assert gateway.broke.empty()
-            assert (await gateway.get("/healthz"))[0] == 503
-            assert await gateway.refusal() == 503
-
-    play(story)
+    async with Gateway() as gateway:
+        client, _ = await gateway.greet()
+        gateway.machine.broken = True
+        await client.say(Ping())
+        error = await asyncio.wait_for(gateway.broke.get(), STEP_SECONDS)
+        assert isinstance(error, ZeroDivisionError)
+        assert gateway.broke.empty()
+        assert (await gateway.get("/healthz"))[0] == 503
+        assert await gateway.refusal() == 503
 
 
-def test_a_full_frame_is_served_and_others_do_not_notice(play: Play) -> None:
+async def test_a_full_frame_is_served_and_others_do_not_notice(play: Play) -> None:
     """The limit itself is allowed."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, connection = await gateway.greet()
-            frame = '{"type":"set","id":5,"topic":"lobby"}'
-            await client.say(frame + " " * (CLIENT_FRAME_BYTES_MAX - len(frame)))
-            assert await client.hear() == {"type": "ok", "id": 5}
-            assert gateway.machine.events[-1] == ClientSent(
-                connection, Set(id=5, topic="room:lobby")
-            )
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, connection = await gateway.greet()
+        frame = '{"type":"set","id":5,"topic":"lobby"}'
+        await client.say(frame + " " * (CLIENT_FRAME_BYTES_MAX - len(frame)))
+        assert await client.hear() == {"type": "ok", "id": 5}
+        assert gateway.machine.events[-1] == ClientSent(connection, Set(id=5, topic="room:lobby"))
 
 
-def test_the_total_number_of_connections_is_limited(play: Play) -> None:
+async def test_the_total_number_of_connections_is_limited(play: Play) -> None:
     """Beyond the limit, an upgrade gets 503."""
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(connections_max=1)) as gateway:
-            client, _ = await gateway.greet()
-            assert await gateway.refusal() == 503
-            await client.socket.close()
-            await gateway.machine.until(ClientDisconnected)
-            await gateway.greet()
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(connections_max=1)) as gateway:
+        client, _ = await gateway.greet()
+        assert await gateway.refusal() == 503
+        await client.socket.close()
+        await gateway.machine.until(ClientDisconnected)
+        await gateway.greet()
 
 
-def test_a_connection_that_is_over_leaves_nothing_in_memory(play: Play) -> None:
+async def test_a_connection_that_is_over_leaves_nothing_in_memory(play: Play) -> None:
     """Reference counting must suffice, since the garbage collector skips long-lived objects."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            others = _connections()
-            client, _ = await gateway.greet()
-            gc.collect()
-            gc.disable()
-            try:
-                (ours,) = _connections() - others
-                await client.socket.close()
-                async with asyncio.timeout(STEP_SECONDS):
-                    while gateway.machine.told(ClientDisconnected) == []:  # noqa: ASYNC110
-                        await asyncio.sleep(0.01)
-                    while ours in _connections():  # noqa: ASYNC110  # pending callbacks refer to it
-                        await asyncio.sleep(0.01)
-            finally:
-                gc.enable()
-
-    play(story)
+    async with Gateway() as gateway:
+        others = _connections()
+        client, _ = await gateway.greet()
+        gc.collect()
+        gc.disable()
+        try:
+            (ours,) = _connections() - others
+            await client.socket.close()
+            async with asyncio.timeout(STEP_SECONDS):
+                while gateway.machine.told(ClientDisconnected) == []:  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
+                while ours in _connections():  # noqa: ASYNC110  # pending callbacks refer to it
+                    await asyncio.sleep(0.01)
+        finally:
+            gc.enable()
 
 
 def _connections() -> set[int]:

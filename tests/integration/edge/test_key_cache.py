@@ -30,9 +30,10 @@ class ManualLoop(asyncio.SelectorEventLoop):
         return self.now
 
 
-def play(story) -> None:
+@pytest.fixture(autouse=True)
+def play():
     with asyncio.Runner(loop_factory=ManualLoop) as runner:
-        runner.run(story())
+        yield lambda story: runner.run(story())
 
 
 async def turns() -> None:
@@ -85,46 +86,37 @@ async def started(source: object):
         await gateway.verifier.stop()
 
 
-def test_unknown_keys_cause_at_most_one_load_in_30_seconds():
-    async def story() -> None:
-        async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
-            server.body = jwks(OLD, NEW)
-            newer_than_the_keys = NEW.sign(iat=time.time() + 1)
-            for _ in range(29):
-                await gateway.after(1)
-                assert gateway.answer(newer_than_the_keys) is RETRY
-            assert gateway.loads == 1
+async def test_unknown_keys_cause_at_most_one_load_in_30_seconds():
+    async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
+        server.body = jwks(OLD, NEW)
+        newer_than_the_keys = NEW.sign(iat=time.time() + 1)
+        for _ in range(29):
             await gateway.after(1)
-            assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [ACCEPTED, ACCEPTED]
-            assert len(server.paths) == 2
+            assert gateway.answer(newer_than_the_keys) is RETRY
+        assert gateway.loads == 1
+        await gateway.after(1)
+        assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [ACCEPTED, ACCEPTED]
+        assert len(server.paths) == 2
 
-    play(story)
 
-
-def test_an_unknown_key_is_refused_for_good_once_fresh_keys_lack_it():
-    async def story() -> None:
-        async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
-            await gateway.after(30)
-            assert gateway.answer(OLD.sign()) is ACCEPTED
-            await gateway.after(30)
-            assert gateway.loads == 1
-            assert gateway.answer(NEW.sign()) is RETRY
-            await gateway.after(0)
-            assert (gateway.answer(NEW.sign()), gateway.loads) == (REFUSED, 2)
-
-    play(story)
+async def test_an_unknown_key_is_refused_for_good_once_fresh_keys_lack_it():
+    async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
+        await gateway.after(30)
+        assert gateway.answer(OLD.sign()) is ACCEPTED
+        await gateway.after(30)
+        assert gateway.loads == 1
+        assert gateway.answer(NEW.sign()) is RETRY
+        await gateway.after(0)
+        assert (gateway.answer(NEW.sign()), gateway.loads) == (REFUSED, 2)
 
 
 @pytest.mark.parametrize("left", [[NEW], []])
-def test_a_removed_key_stops_working_within_5_minutes(left):
-    async def story() -> None:
-        async with KeyServer(jwks(OLD, NEW)) as server, started(server.url) as gateway:
-            server.body = jwks(*left)
-            await gateway.after(30)
-            await gateway.after(270)
-            assert gateway.answer(OLD.sign()) is REFUSED
-
-    play(story)
+async def test_a_removed_key_stops_working_within_5_minutes(left):
+    async with KeyServer(jwks(OLD, NEW)) as server, started(server.url) as gateway:
+        server.body = jwks(*left)
+        await gateway.after(30)
+        await gateway.after(270)
+        assert gateway.answer(OLD.sign()) is REFUSED
 
 
 @pytest.mark.parametrize(
@@ -138,40 +130,34 @@ def test_a_removed_key_stops_working_within_5_minutes(left):
     ],
     ids=["error", "redirect", "no keys", "too long", "silence"],
 )
-def test_the_last_keys_work_while_the_address_fails(status, body, reason, caplog):
-    async def story() -> None:
-        async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
-            server.status, server.body = status, body
-            if status is None:
-                server.answering.clear()
-            await gateway.after(30)
-            await gateway.after(270, finish=status is not None)
-            assert gateway.answer(OLD.sign()) is ACCEPTED
-            await gateway.after(10)
-            assert reason in caplog.text
-            assert gateway.verifier.missing_keys() == []
-            assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [ACCEPTED, RETRY]
-            server.status, server.body = 200, jwks(NEW)
-            server.answering.set()
-            await gateway.after(30)
-            assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [REFUSED, ACCEPTED]
-            assert (gateway.loads, set(server.paths)) == (3, {"/keys"})
-
-    play(story)
+async def test_the_last_keys_work_while_the_address_fails(status, body, reason, caplog):
+    async with KeyServer(jwks(OLD)) as server, started(server.url) as gateway:
+        server.status, server.body = status, body
+        if status is None:
+            server.answering.clear()
+        await gateway.after(30)
+        await gateway.after(270, finish=status is not None)
+        assert gateway.answer(OLD.sign()) is ACCEPTED
+        await gateway.after(10)
+        assert reason in caplog.text
+        assert gateway.verifier.missing_keys() == []
+        assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [ACCEPTED, RETRY]
+        server.status, server.body = 200, jwks(NEW)
+        server.answering.set()
+        await gateway.after(30)
+        assert [gateway.answer(pair.sign()) for pair in (OLD, NEW)] == [REFUSED, ACCEPTED]
+        assert (gateway.loads, set(server.paths)) == (3, {"/keys"})
 
 
-def test_a_file_is_read_again_every_30_seconds(tmp_path):
+async def test_a_file_is_read_again_every_30_seconds(tmp_path):
     file = tmp_path / "keys.json"
 
-    async def story() -> None:
-        async with started(file) as gateway:
-            assert gateway.answer(OLD.sign()) is RETRY
-            for content, answer in ((jwks(OLD), ACCEPTED), (b"", ACCEPTED), (jwks(NEW), REFUSED)):
-                file.write_bytes(content)
-                await gateway.after(30)
-                assert gateway.answer(OLD.sign()) is answer
-
-    play(story)
+    async with started(file) as gateway:
+        assert gateway.answer(OLD.sign()) is RETRY
+        for content, answer in ((jwks(OLD), ACCEPTED), (b"", ACCEPTED), (jwks(NEW), REFUSED)):
+            file.write_bytes(content)
+            await gateway.after(30)
+            assert gateway.answer(OLD.sign()) is answer
 
 
 def discovery(address: str, issuer: str = ISSUER) -> bytes:
@@ -187,34 +173,28 @@ def discovery(address: str, issuer: str = ISSUER) -> bytes:
     ],
     ids=["JWKS", "certificates by kid", "chain"],
 )
-def test_an_address_may_have_certificates_or_a_discovery_document(body):
-    async def story() -> None:
-        async with KeyServer(body) as keys, KeyServer(discovery(keys.url)) as discovered:
-            for server in (keys, discovered):
-                async with started(server.url) as gateway:
-                    assert [gateway.answer(one.sign()) for one in (OLD, NEW)] == [ACCEPTED, REFUSED]
-
-    play(story)
+async def test_an_address_may_have_certificates_or_a_discovery_document(body):
+    async with KeyServer(body) as keys, KeyServer(discovery(keys.url)) as discovered:
+        for server in (keys, discovered):
+            async with started(server.url) as gateway:
+                assert [gateway.answer(one.sign()) for one in (OLD, NEW)] == [ACCEPTED, REFUSED]
 
 
-def test_a_probe_says_what_is_wrong_with_an_address():
-    async def story() -> None:
-        async with KeyServer(jwks(OLD)) as keys, KeyServer(discovery(keys.url)) as server:
-            assert await TokenVerifier(None, idp=provider(server.url)).probe() == []
-            for body, words in (
-                (b"<html>", "neither a JWKS"),
-                (b"{}", "neither a JWKS"),
-                (jwks(), "has no signing key"),
-                (discovery(server.url), "neither a JWKS"),
-                (discovery(keys.url.replace("//", "//me:word@")), "jwks_uri must be"),
-                (discovery("keys.json"), "jwks_uri must be"),
-                (discovery(keys.url, "other"), "discovery document has 'other'"),
-            ):
-                server.body = body
-                [warning] = await TokenVerifier(None, idp=provider(server.url)).probe()
-                assert words in warning
-
-    play(story)
+async def test_a_probe_says_what_is_wrong_with_an_address():
+    async with KeyServer(jwks(OLD)) as keys, KeyServer(discovery(keys.url)) as server:
+        assert await TokenVerifier(None, idp=provider(server.url)).probe() == []
+        for body, words in (
+            (b"<html>", "neither a JWKS"),
+            (b"{}", "neither a JWKS"),
+            (jwks(), "has no signing key"),
+            (discovery(server.url), "neither a JWKS"),
+            (discovery(keys.url.replace("//", "//me:word@")), "jwks_uri must be"),
+            (discovery("keys.json"), "jwks_uri must be"),
+            (discovery(keys.url, "other"), "discovery document has 'other'"),
+        ):
+            server.body = body
+            [warning] = await TokenVerifier(None, idp=provider(server.url)).probe()
+            assert words in warning
 
 
 @pytest.mark.parametrize("command", ["config check", "up"])

@@ -37,20 +37,16 @@ async def greeted(gateway: Gateway) -> tuple[Client, ConnectionId]:
     return client, gateway.machine.told(ClientConnected)[-1].connection
 
 
-def test_one_message_reaches_each_client_in_its_encoding(play: Play) -> None:
+async def test_one_message_reaches_each_client_in_its_encoding(play: Play) -> None:
     """The same delivery, text to one and binary to the other."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            packed, first = await greeted(gateway)
-            plain, second = await gateway.greet("bob")
-            await say(packed, Ping(t=7))
-            assert (await hear(packed))["t"] == 7
-            gateway.perform(Deliver([first, second], Ok(id=1)))
-            assert await hear(packed) == {"type": "ok", "id": 1}
-            assert await plain.hear() == {"type": "ok", "id": 1}
-
-    play(story)
+    async with Gateway() as gateway:
+        packed, first = await greeted(gateway)
+        plain, second = await gateway.greet("bob")
+        await say(packed, Ping(t=7))
+        assert (await hear(packed))["t"] == 7
+        gateway.perform(Deliver([first, second], Ok(id=1)))
+        assert await hear(packed) == {"type": "ok", "id": 1}
+        assert await plain.hear() == {"type": "ok", "id": 1}
 
 
 @pytest.mark.parametrize(
@@ -61,29 +57,23 @@ def test_one_message_reaches_each_client_in_its_encoding(play: Play) -> None:
         ("presence.v9.json", native_msgpack.SUBPROTOCOL),
     ],
 )
-def test_the_first_supported_subprotocol_is_selected(play: Play, offered: tuple[str, ...]) -> None:
+async def test_the_first_supported_subprotocol_is_selected(
+    play: Play, offered: tuple[str, ...]
+) -> None:
     """The client's order decides, and unknown subprotocols are skipped."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client = await gateway.connect(protocols=offered)
-            known = [word for word in offered if word != "presence.v9.json"]
-            assert client.socket.protocol == known[0]
-
-    play(story)
+    async with Gateway() as gateway:
+        client = await gateway.connect(protocols=offered)
+        known = [word for word in offered if word != "presence.v9.json"]
+        assert client.socket.protocol == known[0]
 
 
-def test_text_on_a_binary_connection_is_one_bad_frame(play: Play) -> None:
+async def test_text_on_a_binary_connection_is_one_bad_frame(play: Play) -> None:
     """The client gets the error in its own encoding, and stays connected."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            client, _ = await greeted(gateway)
-            await client.socket.send_str('{"type":"ping"}')
-            refused = await hear(client)
-            assert (refused["type"], refused["code"]) == ("err", "bad_frame")
-            assert "binary frames only" in str(refused["message"])
-            await say(client, Ping(t=1))
-            assert (await hear(client))["type"] == "pong"
-
-    play(story)
+    async with Gateway() as gateway:
+        client, _ = await greeted(gateway)
+        await client.socket.send_str('{"type":"ping"}')
+        refused = await hear(client)
+        assert (refused["type"], refused["code"]) == ("err", "bad_frame")
+        assert "binary frames only" in str(refused["message"])
+        await say(client, Ping(t=1))
+        assert (await hear(client))["type"] == "pong"

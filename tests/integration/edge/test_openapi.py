@@ -178,15 +178,11 @@ def test_the_document_is_sound() -> None:
             assert declared == {part[1:-1] for part in path.split("/") if part.startswith("{")}
 
 
-def test_the_document_needs_no_token(play: Play) -> None:
+async def test_the_document_needs_no_token(play: Play) -> None:
     """It contains no secret, and explains how to use a token."""
-
-    async def story() -> None:
-        async with Gateway(key=KEY) as gateway:
-            status, body, _ = await gateway.get("/v1/openapi.json")
-            assert (status, body) == (200, DOCUMENT)
-
-    play(story)
+    async with Gateway(key=KEY) as gateway:
+        status, body, _ = await gateway.get("/v1/openapi.json")
+        assert (status, body) == (200, DOCUMENT)
 
 
 def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[str, str]]:
@@ -261,74 +257,61 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ],
 )
 @pytest.mark.usefixtures("no_refill")
-def test_each_documented_response_occurs_and_fits_its_schema(
+async def test_each_documented_response_occurs_and_fits_its_schema(
     play: Play, method: str, path: str, status: int, monkeypatch
 ) -> None:
     monkeypatch.setattr("presence_actors.edge.http.commands._POLL_SECONDS", 0)
 
-    async def story() -> None:
-        limits = EdgeLimits(refusal_ms=1)
-        zone = StatusApi([KEY], lambda **_: asyncio.sleep(0, {}))
-        async with Gateway(key=KEY, reads_need_scope=True, limits=limits, status=zone) as gateway:
-            found, kind, body = await _provoke(gateway, method, path, status)
-            assert found == status, body[:300]
-            check(method, path, found, kind, body)
-
-    play(story)
+    limits = EdgeLimits(refusal_ms=1)
+    zone = StatusApi([KEY], lambda **_: asyncio.sleep(0, {}))
+    async with Gateway(key=KEY, reads_need_scope=True, limits=limits, status=zone) as gateway:
+        found, kind, body = await _provoke(gateway, method, path, status)
+        assert found == status, body[:300]
+        check(method, path, found, kind, body)
 
 
-def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
+async def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
     """Covers real entries, diffs, pages, and the statistics of a real machine."""
+    async with QuickZone() as cluster, aiohttp.ClientSession() as session:
+        client = Client(await session.ws_connect(cluster.urls[0] + "/ws", protocols=(SUBPROTOCOL,)))
+        await client.say(Hello(token="dev:alice", device="mobile"))
+        await client.hear()
+        for frame in (
+            Set(id=1, topic="room:lobby", meta={"a": {"b": [1, None]}}),
+            Set(id=2, topic="room:yard"),
+            Intent(id=3, status="dnd", text="busy", until=4_000_000_000_000),
+        ):
+            await client.say(frame)
+            assert (await client.hear())["type"] == "ok"
+        base = cluster.urls[0].replace("ws:", "http:")
 
-    async def story() -> None:
-        async with QuickZone() as cluster, aiohttp.ClientSession() as session:
-            client = Client(
-                await session.ws_connect(cluster.urls[0] + "/ws", protocols=(SUBPROTOCOL,))
-            )
-            await client.say(Hello(token="dev:alice", device="mobile"))
-            await client.hear()
-            for frame in (
-                Set(id=1, topic="room:lobby", meta={"a": {"b": [1, None]}}),
-                Set(id=2, topic="room:yard"),
-                Intent(id=3, status="dnd", text="busy", until=4_000_000_000_000),
-            ):
-                await client.say(frame)
-                assert (await client.hear())["type"] == "ok"
-            base = cluster.urls[0].replace("ws:", "http:")
+        async def get(url: str, path: str, **headers: str) -> dict[str, Any]:
+            async with session.get(base + url, headers=headers) as answer:
+                body = await answer.read()
+                check("get", path, answer.status, answer.content_type, body)
+                assert answer.status == 200
+                return dict(json.loads(body))
 
-            async def get(url: str, path: str, **headers: str) -> dict[str, Any]:
-                async with session.get(base + url, headers=headers) as answer:
-                    body = await answer.read()
-                    check("get", path, answer.status, answer.content_type, body)
-                    assert answer.status == 200
-                    return dict(json.loads(body))
-
-            room = await get("/v1/topics/lobby?limit=1", "/v1/topics/{topic}")
-            assert [entry["key"] for entry in room["entries"]] == ["alice"]
-            await get(f"/v1/topics/lobby?cursor={room['cursor']}", "/v1/topics/{topic}")
-            await get("/v1/users?ids=alice,nobody", "/v1/users")
-            await get("/v1/stats", "/v1/stats")
-            await get("/readyz", "/readyz")
-            await get("/v1/explain?user=alice", "/v1/explain", Authorization="Bearer dev-server:x")
-
-    play(story)
+        room = await get("/v1/topics/lobby?limit=1", "/v1/topics/{topic}")
+        assert [entry["key"] for entry in room["entries"]] == ["alice"]
+        await get(f"/v1/topics/lobby?cursor={room['cursor']}", "/v1/topics/{topic}")
+        await get("/v1/users?ids=alice,nobody", "/v1/users")
+        await get("/v1/stats", "/v1/stats")
+        await get("/readyz", "/readyz")
+        await get("/v1/explain?user=alice", "/v1/explain", Authorization="Bearer dev-server:x")
 
 
 @pytest.mark.parametrize("one", [pytest.param(one, id=str(one.path)) for one in ROUTES])
-def test_middleware_errors_are_documented_for_every_route(play: Play, one: Operation) -> None:
+async def test_middleware_errors_are_documented_for_every_route(play: Play, one: Operation) -> None:
     """These are a foreign host name at an open gateway, and a URL that is not UTF-8."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            url, body = FINE[one.method, one.path]
-            ask = asker(gateway)
-            foreign = await ask(one.method, url, body, token=None, Host="evil.example")
-            assert foreign[0] == 403
-            check(one.method, one.path, *foreign)
-            if one.path not in SOCKETS:
-                broken = url + ("&" if "?" in url else "?") + "a=%ff"
-                unread = await ask(one.method, broken, body, token=None)
-                assert unread[0] == 400
-                check(one.method, one.path, *unread)
-
-    play(story)
+    async with Gateway() as gateway:
+        url, body = FINE[one.method, one.path]
+        ask = asker(gateway)
+        foreign = await ask(one.method, url, body, token=None, Host="evil.example")
+        assert foreign[0] == 403
+        check(one.method, one.path, *foreign)
+        if one.path not in SOCKETS:
+            broken = url + ("&" if "?" in url else "?") + "a=%ff"
+            unread = await ask(one.method, broken, body, token=None)
+            assert unread[0] == 400
+            check(one.method, one.path, *unread)

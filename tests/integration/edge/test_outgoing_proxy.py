@@ -95,48 +95,39 @@ def proxy(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("scheme", ["https", "http"])
-def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
-    async def story():
-        async with (
-            proxy(scheme),
-            WebhookReceiver(KEY) as receiver,
-            QuickZone(
-                workers=1,
-                gateways=1,
-                knobs=Knobs(webhook_debounce_ms=100),
-                token_key=KEY,
-                webhook=(far(receiver.url, scheme), KEY),
-            ) as cluster,
-        ):
-            url, token = far(cluster.urls[0], scheme), mint("ann", key=KEY)
-            async with connect(url, token) as ann:
-                await ann.join("lobby")
-                await receiver.until([("ann", "online")])
-                assert b'"ann"' in await get_topic(url, "lobby", token, page=None)
-                transports._tls.cache_clear()
-                with Backend(url, key=KEY) as backend:
-                    assert await asyncio.to_thread(backend.absent, ["ann", "bo"]) == ["bo"]
-                assert await AsyncBackend(url, key=KEY).absent(["ann", "bo"]) == ["bo"]
-            assert "accepts WebSockets" in (await asyncio.to_thread(check_socket, url)).text
-
-    asyncio.run(story())
+async def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
+    async with (
+        proxy(scheme),
+        WebhookReceiver(KEY) as receiver,
+        QuickZone(
+            workers=1,
+            gateways=1,
+            knobs=Knobs(webhook_debounce_ms=100),
+            token_key=KEY,
+            webhook=(far(receiver.url, scheme), KEY),
+        ) as cluster,
+    ):
+        url, token = far(cluster.urls[0], scheme), mint("ann", key=KEY)
+        async with connect(url, token) as ann:
+            await ann.join("lobby")
+            await receiver.until([("ann", "online")])
+            assert b'"ann"' in await get_topic(url, "lobby", token, page=None)
+            transports._tls.cache_clear()
+            with Backend(url, key=KEY) as backend:
+                assert await asyncio.to_thread(backend.absent, ["ann", "bo"]) == ["bo"]
+            assert await AsyncBackend(url, key=KEY).absent(["ann", "bo"]) == ["bo"]
+        assert "accepts WebSockets" in (await asyncio.to_thread(check_socket, url)).text
 
 
-def test_keys_are_fetched_through_the_proxy(proxy):
-    async def story():
-        async with proxy("https"), KeyServer(jwks(KeyPair("one"))) as server:
-            cache = KeyCache("jwks", far(server.url, "https"))
-            assert await cache.load()
-            assert cache.matching("one")
-
-    asyncio.run(story())
+async def test_keys_are_fetched_through_the_proxy(proxy):
+    async with proxy("https"), KeyServer(jwks(KeyPair("one"))) as server:
+        cache = KeyCache("jwks", far(server.url, "https"))
+        assert await cache.load()
+        assert cache.matching("one")
 
 
-def test_a_refusal_by_the_proxy_is_reported_without_the_password(proxy):
-    async def story():
-        async with proxy("https", "ann:secret"):
-            with pytest.raises(PresenceError, match="Proxy Authentication") as raised:
-                await get_topic(f"wss://{HOST}", "lobby", None, page=None)
-            assert "secret" not in str(raised.value)
-
-    asyncio.run(story())
+async def test_a_refusal_by_the_proxy_is_reported_without_the_password(proxy):
+    async with proxy("https", "ann:secret"):
+        with pytest.raises(PresenceError, match="Proxy Authentication") as raised:
+            await get_topic(f"wss://{HOST}", "lobby", None, page=None)
+        assert "secret" not in str(raised.value)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 import sys
 import zipfile
@@ -18,40 +17,34 @@ from tests.project_files import ROOT
 pytestmark = pytest.mark.sockets
 
 
-def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(play: Play) -> None:
-    async def story() -> None:
-        async with Gateway(key=b"k" * 32) as gateway:
-            url = f"{gateway.url}/v1/presence.js"
-            headers = {"Origin": "https://elsewhere.example"}
-            async with gateway.http.get(url, headers=headers) as answer:
-                assert answer.status == 200
-                assert answer.headers["Access-Control-Allow-Origin"] == "*"
-                assert answer.headers["Content-Type"] == "text/javascript; charset=utf-8"
-                assert await answer.read() == (ROOT / "js" / "presence.js").read_bytes()
-                known = {**headers, "If-None-Match": answer.headers["ETag"]}
-            async with gateway.http.get(url, headers=known) as answer:
-                assert (answer.status, await answer.read()) == (304, b"")
-                assert answer.headers["Access-Control-Allow-Origin"] == "*"
-
-    play(story)
+async def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(play: Play) -> None:
+    async with Gateway(key=b"k" * 32) as gateway:
+        url = f"{gateway.url}/v1/presence.js"
+        headers = {"Origin": "https://elsewhere.example"}
+        async with gateway.http.get(url, headers=headers) as answer:
+            assert answer.status == 200
+            assert answer.headers["Access-Control-Allow-Origin"] == "*"
+            assert answer.headers["Content-Type"] == "text/javascript; charset=utf-8"
+            assert await answer.read() == (ROOT / "js" / "presence.js").read_bytes()
+            known = {**headers, "If-None-Match": answer.headers["ETag"]}
+        async with gateway.http.get(url, headers=known) as answer:
+            assert (answer.status, await answer.read()) == (304, b"")
+            assert answer.headers["Access-Control-Allow-Origin"] == "*"
 
 
-def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones() -> None:
-    async def story() -> None:
-        async with QuickZone(workers=1) as cluster, aiohttp.ClientSession() as http:
-            cluster.advertise(["wss://G0.example:443/presence", "ws://g1.example:none"])
-            url = cluster.urls[1].replace("ws", "http")
-            policy = (await http.head(url)).headers["Content-Security-Policy"]
-            assert "connect-src 'self' https://g0.example wss://g0.example;" in policy
-            for origin, status in {
-                "https://g0.example": 204,
-                "http://g0.example": 403,
-                "https://g0.example:8443": 403,
-            }.items():
-                async with http.options(f"{url}/v1/stats", headers={"Origin": origin}) as answer:
-                    assert answer.status == status
-
-    asyncio.run(story())
+async def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones() -> None:
+    async with QuickZone(workers=1) as cluster, aiohttp.ClientSession() as http:
+        cluster.advertise(["wss://G0.example:443/presence", "ws://g1.example:none"])
+        url = cluster.urls[1].replace("ws", "http")
+        policy = (await http.head(url)).headers["Content-Security-Policy"]
+        assert "connect-src 'self' https://g0.example wss://g0.example;" in policy
+        for origin, status in {
+            "https://g0.example": 204,
+            "http://g0.example": 403,
+            "https://g0.example:8443": 403,
+        }.items():
+            async with http.options(f"{url}/v1/stats", headers={"Origin": origin}) as answer:
+                assert answer.status == status
 
 
 def test_the_client_is_in_the_wheel(tmp_path: Path) -> None:

@@ -294,68 +294,56 @@ async def attempt(wrong, what, work):
         return None
 
 
-def test_names_and_texts_survive_a_round_trip():
-    async def story():
-        wrong = {}
-        async with service() as here:
-            for index, (what, (given, kept)) in enumerate(TEXTS["names"].items()):
-                text, _ = text_at(index)
-                for write in WRITERS:
-                    note = {"note": text}
-                    await attempt(wrong, (what, write.__name__), write(here, given, given, note))
-                all_devices = [(kept, text)] * len(WRITERS)
-                for read in READERS:
+async def test_names_and_texts_survive_a_round_trip():
+    wrong = {}
+    async with service() as here:
+        for index, (what, (given, kept)) in enumerate(TEXTS["names"].items()):
+            text, _ = text_at(index)
+            for write in WRITERS:
+                note = {"note": text}
+                await attempt(wrong, (what, write.__name__), write(here, given, given, note))
+            all_devices = [(kept, text)] * len(WRITERS)
+            for read in READERS:
 
-                    async def devices(read=read, room=given):
-                        return [
-                            device for device in await read(here, room) if device[0] != "reader"
-                        ]
+                async def devices(read=read, room=given):
+                    return [device for device in await read(here, room) if device[0] != "reader"]
 
+                seen = await attempt(wrong, (what, read.__name__), settled(devices, all_devices))
+                if seen != all_devices:
+                    wrong.setdefault((what, read.__name__), seen)
+            for turn, choose in enumerate(CHOOSERS):
+                # Vary the text. Otherwise the previous writer's text would pass the check.
+                text, shown = text_at(index + turn)
+                await attempt(wrong, (what, choose.__name__), choose(here, given, text=text))
+                for read in STATUS_READERS:
                     seen = await attempt(
-                        wrong, (what, read.__name__), settled(devices, all_devices)
+                        wrong,
+                        (what, read.__name__),
+                        settled(partial(read, here, given), (kept, shown)),
                     )
-                    if seen != all_devices:
-                        wrong.setdefault((what, read.__name__), seen)
-                for turn, choose in enumerate(CHOOSERS):
-                    # Vary the text. Otherwise the previous writer's text would pass the check.
-                    text, shown = text_at(index + turn)
-                    await attempt(wrong, (what, choose.__name__), choose(here, given, text=text))
-                    for read in STATUS_READERS:
-                        seen = await attempt(
-                            wrong,
-                            (what, read.__name__),
-                            settled(partial(read, here, given), (kept, shown)),
-                        )
-                        if seen != (kept, shown):
-                            wrong.setdefault((what, choose.__name__, read.__name__), seen)
-            untold = await not_told_of(here, {kept for _given, kept in TEXTS["names"].values()})
-            assert untold == set()
-        assert wrong == {}
-
-    asyncio.run(story())
+                    if seen != (kept, shown):
+                        wrong.setdefault((what, choose.__name__, read.__name__), seen)
+        untold = await not_told_of(here, {kept for _given, kept in TEXTS["names"].values()})
+        assert untold == set()
+    assert wrong == {}
 
 
-def test_invalid_input_is_refused_with_its_cause():
-    async def story():
-        wrong = {}
+async def test_invalid_input_is_refused_with_its_cause():
+    wrong = {}
 
-        async def refused(what, word, work):
-            said = {}
-            await attempt(said, what, work)
-            if word not in said.get(what, "taken"):
-                wrong[what] = said.get(what, "taken")
+    async def refused(what, word, work):
+        said = {}
+        await attempt(said, what, work)
+        if word not in said.get(what, "taken"):
+            wrong[what] = said.get(what, "taken")
 
-        async with service() as here:
-            for what, (name, word) in TEXTS["bad_names"].items():
-                for write in WRITERS:
-                    await refused((what, write.__name__), word, write(here, "ann", name, {}))
-                for write in (by_client, by_heartbeat):
-                    await refused(
-                        (what, "token", write.__name__), word, write(here, name, "lobby", {})
-                    )
-            for what, (until, word) in TEXTS["bad_times"].items():
-                for choose in CHOOSERS:
-                    await refused((what, choose.__name__), word, choose(here, "ann", until=until))
-        assert wrong == {}
-
-    asyncio.run(story())
+    async with service() as here:
+        for what, (name, word) in TEXTS["bad_names"].items():
+            for write in WRITERS:
+                await refused((what, write.__name__), word, write(here, "ann", name, {}))
+            for write in (by_client, by_heartbeat):
+                await refused((what, "token", write.__name__), word, write(here, name, "lobby", {}))
+        for what, (until, word) in TEXTS["bad_times"].items():
+            for choose in CHOOSERS:
+                await refused((what, choose.__name__), word, choose(here, "ann", until=until))
+    assert wrong == {}

@@ -44,108 +44,90 @@ def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: 
     play(story)
 
 
-def test_a_refused_upgrade_gets_its_own_retry_slot(play: Play) -> None:
+async def test_a_refused_upgrade_gets_its_own_retry_slot(play: Play) -> None:
     """Retry-After is in whole seconds."""
-
-    async def story() -> None:
-        limits = EdgeLimits(connections_max=1, admissions_per_s=1)
-        async with Gateway(limits=limits) as gateway:
-            first, _ = await gateway.greet()
-            told = []
-            for _ in range(3):
-                raw = await RawSocket.connect(gateway)
-                raw.send(upgrade(gateway))
-                status, headers = await raw.response()
-                assert status == 503
-                told.append(int(headers["retry-after"]))
-            assert told == [1, 2, 3]
-            assert await first.is_served()
-
-    play(story)
+    limits = EdgeLimits(connections_max=1, admissions_per_s=1)
+    async with Gateway(limits=limits) as gateway:
+        first, _ = await gateway.greet()
+        told = []
+        for _ in range(3):
+            raw = await RawSocket.connect(gateway)
+            raw.send(upgrade(gateway))
+            status, headers = await raw.response()
+            assert status == 503
+            told.append(int(headers["retry-after"]))
+        assert told == [1, 2, 3]
+        assert await first.is_served()
 
 
 @pytest.mark.parametrize("path", ["socket", "realtime/v1"])
-def test_upgrades_of_stock_clients_are_delayed_to_the_admission_rate(path: str, play: Play) -> None:
+async def test_upgrades_of_stock_clients_are_delayed_to_the_admission_rate(
+    path: str, play: Play
+) -> None:
     """Stock clients accept no retry delay. Open connections are served meanwhile."""
+    limits = EdgeLimits(admissions_per_s=20, admissions_burst=3)
+    async with Gateway(limits=limits) as gateway:
+        other, _ = await gateway.greet("other")
+        loop = asyncio.get_running_loop()
+        start, opened = loop.time(), list[float]()
+        word = "token" if path == "socket" else "apikey"
 
-    async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=20, admissions_burst=3)
-        async with Gateway(limits=limits) as gateway:
-            other, _ = await gateway.greet("other")
-            loop = asyncio.get_running_loop()
-            start, opened = loop.time(), list[float]()
-            word = "token" if path == "socket" else "apikey"
+        async def ring(number: int) -> None:
+            url = f"{gateway.url}/{path}/websocket?{word}=dev:u{number}&vsn=2.0.0"
+            async with gateway.http.ws_connect(url):
+                opened.append(loop.time() - start)
 
-            async def ring(number: int) -> None:
-                url = f"{gateway.url}/{path}/websocket?{word}=dev:u{number}&vsn=2.0.0"
-                async with gateway.http.ws_connect(url):
-                    opened.append(loop.time() - start)
-
-            await asyncio.gather(*(ring(number) for number in range(10)), other.is_served())
-            # Three at once, at most, and then one after the other.
-            for place, at in enumerate(sorted(opened)):
-                assert at >= (place - 2) * 0.05 - 0.01
-            assert gateway.driver.counts["kept_waiting"] >= 5
-            assert gateway.driver.counts["turned_away"] == 0
-
-    play(story)
+        await asyncio.gather(*(ring(number) for number in range(10)), other.is_served())
+        # Three at once, at most, and then one after the other.
+        for place, at in enumerate(sorted(opened)):
+            assert at >= (place - 2) * 0.05 - 0.01
+        assert gateway.driver.counts["kept_waiting"] >= 5
+        assert gateway.driver.counts["turned_away"] == 0
 
 
-def test_a_stock_client_that_would_wait_for_too_long_is_refused(play: Play) -> None:
+async def test_a_stock_client_that_would_wait_for_too_long_is_refused(play: Play) -> None:
     """The refusal is delayed, and has Retry-After for clients that read it."""
-
-    async def story() -> None:
-        limits = EdgeLimits(
-            admissions_per_s=1, admissions_burst=1, upgrade_wait_ms_max=0, refusal_ms=50
-        )
-        async with Gateway(limits=limits) as gateway:
-            url = f"{gateway.url}/socket/websocket?token=dev:a&vsn=2.0.0"
-            first = await gateway.http.ws_connect(url)
-            with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
-                await gateway.http.ws_connect(url)
-            assert refused.value.status == 503
-            assert refused.value.headers is not None
-            assert int(refused.value.headers["Retry-After"]) >= 1
-            assert gateway.driver.counts["turned_away"] == 1
-            await first.close()
-
-    play(story)
+    limits = EdgeLimits(
+        admissions_per_s=1, admissions_burst=1, upgrade_wait_ms_max=0, refusal_ms=50
+    )
+    async with Gateway(limits=limits) as gateway:
+        url = f"{gateway.url}/socket/websocket?token=dev:a&vsn=2.0.0"
+        first = await gateway.http.ws_connect(url)
+        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+            await gateway.http.ws_connect(url)
+        assert refused.value.status == 503
+        assert refused.value.headers is not None
+        assert int(refused.value.headers["Retry-After"]) >= 1
+        assert gateway.driver.counts["turned_away"] == 1
+        await first.close()
 
 
-def test_a_client_that_goes_while_it_waits_is_forgotten(play: Play) -> None:
+async def test_a_client_that_goes_while_it_waits_is_forgotten(play: Play) -> None:
     """Its slot stays unused, and the driver keeps no connection for it."""
-
-    async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=1, admissions_burst=1)
-        async with Gateway(limits=limits) as gateway:
-            url = f"{gateway.url}/socket/websocket?token=dev:a&vsn=2.0.0"
-            async with gateway.http.ws_connect(url):
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(0.5):
-                        await gateway.http.ws_connect(url)
-                await asyncio.sleep(1.5)
-                assert gateway.driver.connections == 1
-                assert gateway.driver.counts["kept_waiting"] == 1
-            async with gateway.http.ws_connect(url):
-                pass
-
-    play(story)
+    limits = EdgeLimits(admissions_per_s=1, admissions_burst=1)
+    async with Gateway(limits=limits) as gateway:
+        url = f"{gateway.url}/socket/websocket?token=dev:a&vsn=2.0.0"
+        async with gateway.http.ws_connect(url):
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.5):
+                    await gateway.http.ws_connect(url)
+            await asyncio.sleep(1.5)
+            assert gateway.driver.connections == 1
+            assert gateway.driver.counts["kept_waiting"] == 1
+        async with gateway.http.ws_connect(url):
+            pass
 
 
-def test_long_poll_sessions_wait_for_admission(play: Play) -> None:
+async def test_long_poll_sessions_wait_for_admission(play: Play) -> None:
     """The first response is delayed until the client's slot."""
-
-    async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=10, admissions_burst=1)
-        async with Gateway(limits=limits) as gateway:
-            loop = asyncio.get_running_loop()
-            start = loop.time()
-            for place in range(3):
-                status, body, _ = await gateway.get("/socket/longpoll?token=dev:a&vsn=2.0.0")
-                assert (status, body["status"]) == (200, 410)
-                assert loop.time() - start >= place * 0.1 - 0.01
-
-    play(story)
+    limits = EdgeLimits(admissions_per_s=10, admissions_burst=1)
+    async with Gateway(limits=limits) as gateway:
+        loop = asyncio.get_running_loop()
+        start = loop.time()
+        for place in range(3):
+            status, body, _ = await gateway.get("/socket/longpoll?token=dev:a&vsn=2.0.0")
+            assert (status, body["status"]) == (200, 410)
+            assert loop.time() - start >= place * 0.1 - 0.01
 
 
 def test_s_dos_storm_open_connections_are_served_during_a_storm(
@@ -173,21 +155,17 @@ def test_s_dos_storm_open_connections_are_served_during_a_storm(
     play(story)
 
 
-def test_queued_disconnects_reach_the_machine_before_a_reconnect(
+async def test_queued_disconnects_reach_the_machine_before_a_reconnect(
     play: Play,
 ) -> None:
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(arrivals_per_turn=1)) as gateway:
-            crowd = [(await gateway.greet(f"user-{number}"))[0] for number in range(20)]
-            for client in crowd:
-                await client.socket.close()
-            _, last = await gateway.greet("user-0")
-            gone = [one.connection for one in gateway.machine.told(ClientDisconnected)]
-            assert len(gone) == 20
-            assert last not in gone
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(arrivals_per_turn=1)) as gateway:
+        crowd = [(await gateway.greet(f"user-{number}"))[0] for number in range(20)]
+        for client in crowd:
+            await client.socket.close()
+        _, last = await gateway.greet("user-0")
+        gone = [one.connection for one in gateway.machine.told(ClientDisconnected)]
+        assert len(gone) == 20
+        assert last not in gone
 
 
 def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(play: Play) -> None:
@@ -210,40 +188,34 @@ def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(pla
 @pytest.mark.parametrize(
     ("limit", "reports"), [("connections_max", 1), ("unauthenticated_per_address_max", 0)]
 )
-def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
+async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
     limit: str, reports: int, play: Play
 ) -> None:
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(**{limit: 1})) as gateway:
-            connect = partial(
-                gateway.http.ws_connect,
-                f"{gateway.url}/ws",
-                protocols=["presence.v1.json"],
-                headers={"X-Forwarded-For": "192.0.2.1"},
-            )
-            first = await connect()
-            with pytest.raises(aiohttp.WSServerHandshakeError):
-                await connect()
-            assert len(gateway.machine.told(ClientTurnedAway)) == reports
-            await first.close()
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(**{limit: 1})) as gateway:
+        connect = partial(
+            gateway.http.ws_connect,
+            f"{gateway.url}/ws",
+            protocols=["presence.v1.json"],
+            headers={"X-Forwarded-For": "192.0.2.1"},
+        )
+        first = await connect()
+        with pytest.raises(aiohttp.WSServerHandshakeError):
+            await connect()
+        assert len(gateway.machine.told(ClientTurnedAway)) == reports
+        await first.close()
 
 
-def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
+async def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each reading of the queue's clock is a second later than the last."""
     monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=count().__next__))
 
-    async def story() -> None:
-        async with Gateway() as gateway:
-            crowd = [await RawSocket.connect(gateway) for _ in range(8)]
-            for raw in crowd:
-                raw.send(upgrade(gateway))
-            answers = [await raw.response() for raw in crowd]
-            kinds = {(status, headers.get("retry-after")) for status, headers in answers}
-            assert kinds == {(101, None), (503, "1")}
-            assert gateway.machine.told(ClientTurnedAway)
-
-    asyncio.run(story())
+    async with Gateway() as gateway:
+        crowd = [await RawSocket.connect(gateway) for _ in range(8)]
+        for raw in crowd:
+            raw.send(upgrade(gateway))
+        answers = [await raw.response() for raw in crowd]
+        kinds = {(status, headers.get("retry-after")) for status, headers in answers}
+        assert kinds == {(101, None), (503, "1")}
+        assert gateway.machine.told(ClientTurnedAway)

@@ -21,56 +21,44 @@ pytestmark = pytest.mark.sockets
 QUESTION = b'{"type":"ping","t":5}'
 
 
-def test_the_configured_socket_library_is_used(play: Play, sockets: SocketLibrary) -> None:
+async def test_the_configured_socket_library_is_used(play: Play, sockets: SocketLibrary) -> None:
     """Otherwise this suite would run twice against the same library."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            await RawSocket.open(gateway)
-            (client,) = gateway.driver._clients.values()
-            assert type(client.conn) is (
-                AiohttpConn if sockets is SocketLibrary.AIOHTTP else PicowsConn
-            )
-
-    play(story)
+    async with Gateway() as gateway:
+        await RawSocket.open(gateway)
+        (client,) = gateway.driver._clients.values()
+        assert type(client.conn) is (
+            AiohttpConn if sockets is SocketLibrary.AIOHTTP else PicowsConn
+        )
 
 
-def test_the_upgrade_response_conforms_to_the_rfc(play: Play) -> None:
+async def test_the_upgrade_response_conforms_to_the_rfc(play: Play) -> None:
     """Checks the status, the accept key, the selected subprotocol, and that no extension is on."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            raw.send(
-                upgrade(
-                    gateway,
-                    Sec_WebSocket_Protocol="other.v1, presence.v1.json",
-                    Sec_WebSocket_Extensions="permessage-deflate",
-                )
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        raw.send(
+            upgrade(
+                gateway,
+                Sec_WebSocket_Protocol="other.v1, presence.v1.json",
+                Sec_WebSocket_Extensions="permessage-deflate",
             )
-            status, headers = await raw.response()
-            assert status == 101
-            assert headers["upgrade"] == "websocket"
-            assert headers["connection"].lower() == "upgrade"
-            assert headers["sec-websocket-accept"] == accept_of(KEY)
-            assert headers["sec-websocket-protocol"] == "presence.v1.json"
-            assert "sec-websocket-extensions" not in headers
-            assert "server" not in headers
+        )
+        status, headers = await raw.response()
+        assert status == 101
+        assert headers["upgrade"] == "websocket"
+        assert headers["connection"].lower() == "upgrade"
+        assert headers["sec-websocket-accept"] == accept_of(KEY)
+        assert headers["sec-websocket-protocol"] == "presence.v1.json"
+        assert "sec-websocket-extensions" not in headers
+        assert "server" not in headers
 
-    play(story)
 
-
-def test_firefox_gets_its_socket(play: Play) -> None:
+async def test_firefox_gets_its_socket(play: Play) -> None:
     """Firefox adds `keep-alive` to the Connection header."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            raw.send(upgrade(gateway, Connection="keep-alive, Upgrade") + text(QUESTION.decode()))
-            status, _ = await raw.response()
-            assert status == 101
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        raw.send(upgrade(gateway, Connection="keep-alive, Upgrade") + text(QUESTION.decode()))
+        status, _ = await raw.response()
+        assert status == 101
 
 
 @pytest.mark.parametrize(
@@ -85,66 +73,50 @@ def test_firefox_gets_its_socket(play: Play) -> None:
         pytest.param({"Host": "rebound.example"}, 403, id="a foreign name"),
     ],
 )
-def test_a_request_that_is_refused_gets_a_status(
+async def test_a_request_that_is_refused_gets_a_status(
     play: Play, change: dict[str, str | None], status: int
 ) -> None:
     """No connection reaches the driver."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            raw.send(upgrade(gateway, **change))
-            assert (await raw.response())[0] == status
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        raw.send(upgrade(gateway, **change))
+        assert (await raw.response())[0] == status
+        assert gateway.driver.connections == 0
 
 
-def test_a_client_without_a_token_is_refused_by_either_protocol(play: Play) -> None:
+async def test_a_client_without_a_token_is_refused_by_either_protocol(play: Play) -> None:
     """Phoenix is refused at the upgrade, as its token is in the URL; native clients at hello."""
-
-    async def story() -> None:
-        limits = EdgeLimits(refusal_ms=10)
-        async with Gateway(key=b"k" * 32, limits=limits) as gateway:
-            raw = await RawSocket.connect(gateway)
-            raw.send(upgrade(gateway, "/socket/websocket?vsn=2.0.0&token=forged"))
-            assert (await raw.response())[0] == 403
-            raw = await RawSocket.open(gateway, greeted=False)
-            raw.send(text('{"type":"hello","token":"forged"}'))
-            assert await raw.end() == 4401
-            assert gateway.machine.told(ClientConnected) == []
-
-    play(story)
+    limits = EdgeLimits(refusal_ms=10)
+    async with Gateway(key=b"k" * 32, limits=limits) as gateway:
+        raw = await RawSocket.connect(gateway)
+        raw.send(upgrade(gateway, "/socket/websocket?vsn=2.0.0&token=forged"))
+        assert (await raw.response())[0] == 403
+        raw = await RawSocket.open(gateway, greeted=False)
+        raw.send(text('{"type":"hello","token":"forged"}'))
+        assert await raw.end() == 4401
+        assert gateway.machine.told(ClientConnected) == []
 
 
-def test_a_request_that_comes_in_single_bytes_is_understood(play: Play) -> None:
+async def test_a_request_that_comes_in_single_bytes_is_understood(play: Play) -> None:
     """TCP may split data at any byte."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            await raw.send_slowly(upgrade(gateway))
-            assert (await raw.response())[0] == 101
-            await raw.send_slowly(text('{"type":"hello","token":"dev:raw"}'))
-            assert b'"welcome"' in (await raw.frame()).payload
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        await raw.send_slowly(upgrade(gateway))
+        assert (await raw.response())[0] == 101
+        await raw.send_slowly(text('{"type":"hello","token":"dev:raw"}'))
+        assert b'"welcome"' in (await raw.frame()).payload
 
 
-def test_frames_sent_with_the_request_are_not_lost(play: Play) -> None:
+async def test_frames_sent_with_the_request_are_not_lost(play: Play) -> None:
     """This holds even if they exceed the initial read buffer."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            hello = text('{"type":"hello","token":"dev:raw"}')
-            raw.send(upgrade(gateway, X_Filler="x" * 4_000) + hello + 100 * text(QUESTION.decode()))
-            assert (await raw.response())[0] == 101
-            assert b'"welcome"' in (await raw.frame()).payload
-            for _ in range(100):
-                assert b'"t":5' in (await raw.frame()).payload
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        hello = text('{"type":"hello","token":"dev:raw"}')
+        raw.send(upgrade(gateway, X_Filler="x" * 4_000) + hello + 100 * text(QUESTION.decode()))
+        assert (await raw.response())[0] == 101
+        assert b'"welcome"' in (await raw.frame()).payload
+        for _ in range(100):
+            assert b'"t":5' in (await raw.frame()).payload
 
 
 def test_s_size_a_head_without_end_gets_no_socket(play: Play) -> None:
@@ -160,23 +132,19 @@ def test_s_size_a_head_without_end_gets_no_socket(play: Play) -> None:
     play(story)
 
 
-def test_http_and_sockets_share_the_port(play: Play) -> None:
+async def test_http_and_sockets_share_the_port(play: Play) -> None:
     """One connection can send HTTP requests, including a body, and then upgrade."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            for request, wanted in (
-                (f"GET /v1/stats HTTP/1.1\r\nHost: localhost:{gateway.port}\r\n\r\n", 200),
-                ("POST /ws HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}", 405),
-            ):
-                raw.send(request.encode())
-                status, headers = await raw.response()
-                await raw.body(int(headers["content-length"]))
-                assert status == wanted
-            raw.send(upgrade(gateway))
-            assert (await raw.response())[0] == 101
-            raw.send(text('{"type":"hello","token":"dev:raw"}'))
-            assert b'"welcome"' in (await raw.frame()).payload
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        for request, wanted in (
+            (f"GET /v1/stats HTTP/1.1\r\nHost: localhost:{gateway.port}\r\n\r\n", 200),
+            ("POST /ws HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}", 405),
+        ):
+            raw.send(request.encode())
+            status, headers = await raw.response()
+            await raw.body(int(headers["content-length"]))
+            assert status == wanted
+        raw.send(upgrade(gateway))
+        assert (await raw.response())[0] == 101
+        raw.send(text('{"type":"hello","token":"dev:raw"}'))
+        assert b'"welcome"' in (await raw.frame()).payload

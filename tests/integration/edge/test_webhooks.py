@@ -32,112 +32,85 @@ async def answers(
     return found
 
 
-def test_a_verified_notification_is_reported_as_accepted(
+async def test_a_verified_notification_is_reported_as_accepted(
     play: Play,
 ) -> None:
     """The receiver needs only the documented format to verify it."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY) as receiver:
-            taken = NoticeAnswered(NOTIFY.shard, NOTIFY.id, taken=True)
-            assert await answers(receiver.url, NOTIFY) == [taken]
-            ((name, status, data),) = receiver.requests
-            assert (name, status, data["user"]) == ("0011", 204, "alice")
-
-    play(story)
+    async with WebhookReceiver(KEY) as receiver:
+        taken = NoticeAnswered(NOTIFY.shard, NOTIFY.id, taken=True)
+        assert await answers(receiver.url, NOTIFY) == [taken]
+        ((name, status, data),) = receiver.requests
+        assert (name, status, data["user"]) == ("0011", 204, "alice")
 
 
 @pytest.mark.parametrize("status", [302, 400, 500, 503])
-def test_any_status_but_2xx_is_a_failure(play: Play, status: int) -> None:
+async def test_any_status_but_2xx_is_a_failure(play: Play, status: int) -> None:
     """This includes redirects: the body goes to the configured URL only."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY, statuses=[status]) as receiver:
-            (answer,) = await answers(receiver.url, NOTIFY)
-            assert (answer.taken, answer.reason) == (False, f"status {status}")
-            assert len(receiver.requests) == 1
-
-    play(story)
+    async with WebhookReceiver(KEY, statuses=[status]) as receiver:
+        (answer,) = await answers(receiver.url, NOTIFY)
+        assert (answer.taken, answer.reason) == (False, f"status {status}")
+        assert len(receiver.requests) == 1
 
 
-def test_a_queued_notification_is_posted_once(play: Play) -> None:
+async def test_a_queued_notification_is_posted_once(play: Play) -> None:
     """The machine may send it again while it is still queued."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY) as receiver:
-            queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
-            sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
-            sender.send(NOTIFY)
-            sender.send(NOTIFY)
-            assert (await queue.get()).taken
-            sender.send(NOTIFY)
-            assert (await queue.get()).taken
-            await sender.close()
-            assert len(receiver.requests) == 2
-
-    play(story)
+    async with WebhookReceiver(KEY) as receiver:
+        queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
+        sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
+        sender.send(NOTIFY)
+        sender.send(NOTIFY)
+        assert (await queue.get()).taken
+        sender.send(NOTIFY)
+        assert (await queue.get()).taken
+        await sender.close()
+        assert len(receiver.requests) == 2
 
 
 @pytest.mark.parametrize(
     ("keys", "reason"),
     [([b"x" * 32], "status 401"), ([b"x" * 32, KEY], ""), ([KEY, b"x" * 32], "")],
 )
-def test_a_receiver_takes_what_any_of_the_keys_has_signed(
+async def test_a_receiver_takes_what_any_of_the_keys_has_signed(
     play: Play, keys: list[bytes], reason: str
 ) -> None:
-    async def story() -> None:
-        async with WebhookReceiver(KEY) as receiver:
-            (answer,) = await answers(receiver.url, NOTIFY, keys=keys)
-            assert answer.reason == reason
-
-    play(story)
+    async with WebhookReceiver(KEY) as receiver:
+        (answer,) = await answers(receiver.url, NOTIFY, keys=keys)
+        assert answer.reason == reason
 
 
 @pytest.mark.parametrize(
     ("status", "headers", "is_gone"), [(410, {}, True), (503, {"Retry-After": "60"}, False)]
 )
-def test_410_and_retry_after_suspend_further_requests(
+async def test_410_and_retry_after_suspend_further_requests(
     play: Play, status: int, headers: dict[str, str], is_gone: bool
 ) -> None:
     """This applies to other notifications too."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY, statuses=[status], headers=headers) as receiver:
-            queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
-            sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
-            for name in ("first", "second"):
-                sender.send(msgspec.structs.replace(NOTIFY, id=name))
-                answer = await queue.get()
-                assert (answer.taken, answer.is_gone) == (False, is_gone)
-                assert is_gone or 50_000 < answer.retry_after_ms <= 60_000
-            await sender.close()
-            assert [name for name, _, _ in receiver.requests] == ["first"]
-
-    play(story)
+    async with WebhookReceiver(KEY, statuses=[status], headers=headers) as receiver:
+        queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
+        sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
+        for name in ("first", "second"):
+            sender.send(msgspec.structs.replace(NOTIFY, id=name))
+            answer = await queue.get()
+            assert (answer.taken, answer.is_gone) == (False, is_gone)
+            assert is_gone or 50_000 < answer.retry_after_ms <= 60_000
+        await sender.close()
+        assert [name for name, _, _ in receiver.requests] == ["first"]
 
 
-def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None:
+async def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None:
     """The reason has a bounded length."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY) as receiver:
-            url = receiver.url
-        (answer,) = await answers(url, NOTIFY)
-        assert not answer.taken
-        assert "Connect" in answer.reason
-        assert len(answer.reason) <= 200
-
-    play(story)
+    async with WebhookReceiver(KEY) as receiver:
+        url = receiver.url
+    (answer,) = await answers(url, NOTIFY)
+    assert not answer.taken
+    assert "Connect" in answer.reason
+    assert len(answer.reason) <= 200
 
 
-def test_many_at_once_are_all_answered(play: Play) -> None:
+async def test_many_at_once_are_all_answered(play: Play) -> None:
     """Only a bounded number are in flight at a time."""
-
-    async def story() -> None:
-        async with WebhookReceiver(KEY) as receiver:
-            notices = [msgspec.structs.replace(NOTIFY, id=f"n{number}") for number in range(100)]
-            found = await answers(receiver.url, *notices)
-            assert sorted(answer.id for answer in found) == sorted(n.id for n in notices)
-            assert all(answer.taken for answer in found)
-
-    play(story)
+    async with WebhookReceiver(KEY) as receiver:
+        notices = [msgspec.structs.replace(NOTIFY, id=f"n{number}") for number in range(100)]
+        found = await answers(receiver.url, *notices)
+        assert sorted(answer.id for answer in found) == sorted(n.id for n in notices)
+        assert all(answer.taken for answer in found)

@@ -64,18 +64,15 @@ def test_two_servers_share_neither_users_nor_keys():
                 blocking.connect(one.url, token).open()
 
 
-def test_webhooks_are_signed_with_the_servers_key(leaves_nothing):
-    async def story():
-        key, knobs = b"twenty-four bytes or more", Knobs(webhook_debounce_ms=50)
-        async with (
-            WebhookReceiver(key) as app,
-            Server(webhook=app.url, webhook_key=key, knobs=knobs) as server,
-        ):
-            async with connect(server.url, server.token("bob")):
-                await app.until([("bob", "online")])
-            await app.until([("bob", "online"), ("bob", "offline")])
-
-    asyncio.run(story())
+async def test_webhooks_are_signed_with_the_servers_key(leaves_nothing):
+    key, knobs = b"twenty-four bytes or more", Knobs(webhook_debounce_ms=50)
+    async with (
+        WebhookReceiver(key) as app,
+        Server(webhook=app.url, webhook_key=key, knobs=knobs) as server,
+    ):
+        async with connect(server.url, server.token("bob")):
+            await app.until([("bob", "online")])
+        await app.until([("bob", "online"), ("bob", "offline")])
 
 
 @pytest.mark.slow

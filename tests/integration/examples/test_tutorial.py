@@ -84,107 +84,98 @@ def _browser() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True))
 
 
-def test_the_tutorial_backend_logs_users_in_and_receives_webhooks(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with followed(tmp_path) as tutorial, _browser() as http:
-            url = tutorial.url
-            async with http.get(f"{url}/friends") as answer:
-                assert answer.status == 401
-            async with http.post(f"{url}/login", data={"name": "ben", "password": "x"}) as answer:
-                assert answer.status == 403
-            async with http.post(f"{url}/presence", data=b"{}") as answer:
-                assert answer.status == 401
-            token = await tutorial.token(http, "ben", "banana")
-            async with http.get(f"{url}/friends") as answer:
-                assert await answer.json() == ["ann", "cho"]
-            async with connect(tutorial.cluster.urls, token):
-                await tutorial.prints("ben is online")
-                async with http.post(f"{url}/hello/ben") as answer:
-                    assert await answer.text() == "ben gets a message"
-            await tutorial.prints("ben is offline")
+async def test_the_tutorial_backend_logs_users_in_and_receives_webhooks(tmp_path: Path) -> None:
+    async with followed(tmp_path) as tutorial, _browser() as http:
+        url = tutorial.url
+        async with http.get(f"{url}/friends") as answer:
+            assert answer.status == 401
+        async with http.post(f"{url}/login", data={"name": "ben", "password": "x"}) as answer:
+            assert answer.status == 403
+        async with http.post(f"{url}/presence", data=b"{}") as answer:
+            assert answer.status == 401
+        token = await tutorial.token(http, "ben", "banana")
+        async with http.get(f"{url}/friends") as answer:
+            assert await answer.json() == ["ann", "cho"]
+        async with connect(tutorial.cluster.urls, token):
+            await tutorial.prints("ben is online")
             async with http.post(f"{url}/hello/ben") as answer:
-                assert await answer.text() == "ben gets a mail"
-
-    asyncio.run(scenario())
-
-
-@pytest.mark.browser
-def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
-    browser_program: str,  # noqa: F811  # as above
-    tmp_path: Path,
-) -> None:
-    async def scenario() -> None:
-        async with AsyncExitStack() as stack:
-            tutorial = await stack.enter_async_context(followed(tmp_path))
-            http = await stack.enter_async_context(_browser())
-            page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
-            await _log_in(page, tutorial)
-            await tutorial.prints("ann is online")
-            token = await tutorial.token(http, "ben", "banana")
-            async with connect(tutorial.cluster.urls, token):
-                await page.until("ben comes", _shows("ben is online", "cho is offline"))
-                await tutorial.prints("ben is online")
-                await page.look("document.querySelector('#friends button').click()")
-                await page.until("a message", "answer.textContent === 'ben gets a message'")
-            await page.until("ben goes", _shows("ben is offline", "cho is offline"))
-            # Network errors are expected: /friends before the login, and the missing favicon.
-            assert [one for one in page.complaints if "'source': 'network'" not in one] == []
-            tutorial.cluster.process.terminate()
-            await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
-
-    asyncio.run(scenario())
+                assert await answer.text() == "ben gets a message"
+        await tutorial.prints("ben is offline")
+        async with http.post(f"{url}/hello/ben") as answer:
+            assert await answer.text() == "ben gets a mail"
 
 
 @pytest.mark.browser
-def test_the_page_survives_back_and_reloads_behind_nginx(
+async def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
     browser_program: str,  # noqa: F811  # as above
     tmp_path: Path,
 ) -> None:
-    async def scenario() -> None:
-        async with AsyncExitStack() as stack:
-            tutorial = await stack.enter_async_context(followed(tmp_path, "--nodes=2"))
-            nginx = run_nginx(tmp_path, tutorial.cluster.urls, prefix=True)
-            proxy = await stack.enter_async_context(nginx)
-            html = tmp_path / "index.html"
-            html.write_text(re.sub(r"\w+://127.0.0.1:\d+", proxy, html.read_text()))
-            http = await stack.enter_async_context(_browser())
-            page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
-            await _log_in(page, tutorial)
-            token = await tutorial.token(http, "ben", "banana")
-            ben = await stack.enter_async_context(connect(proxy, token))
-            watch = await ben.watch(["ann"])
+    async with AsyncExitStack() as stack:
+        tutorial = await stack.enter_async_context(followed(tmp_path))
+        http = await stack.enter_async_context(_browser())
+        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+        await _log_in(page, tutorial)
+        await tutorial.prints("ann is online")
+        token = await tutorial.token(http, "ben", "banana")
+        async with connect(tutorial.cluster.urls, token):
+            await page.until("ben comes", _shows("ben is online", "cho is offline"))
+            await tutorial.prints("ben is online")
+            await page.look("document.querySelector('#friends button').click()")
+            await page.until("a message", "answer.textContent === 'ben gets a message'")
+        await page.until("ben goes", _shows("ben is offline", "cho is offline"))
+        # Network errors are expected: /friends before the login, and the missing favicon.
+        assert [one for one in page.complaints if "'source': 'network'" not in one] == []
+        tutorial.cluster.process.terminate()
+        await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
 
-            async def ben_sees(status: str, reason: str | None = None) -> None:
-                event = await asyncio.wait_for(anext(watch.stream), 20)
-                assert (event.status, event.reason or None) == (status, reason)
 
-            await page.look("window.wasHere = true; location.href = '/friends'")
-            await ben_sees("offline", "left")
-            await ben.set_status("away")
-            await page.look("history.back()")
-            await ben_sees("online")
-            is_live = _shows("ben is away", "cho is offline")
-            await page.until("the cached page is live", f"window.wasHere && {is_live}")
+@pytest.mark.browser
+async def test_the_page_survives_back_and_reloads_behind_nginx(
+    browser_program: str,  # noqa: F811  # as above
+    tmp_path: Path,
+) -> None:
+    async with AsyncExitStack() as stack:
+        tutorial = await stack.enter_async_context(followed(tmp_path, "--nodes=2"))
+        nginx = run_nginx(tmp_path, tutorial.cluster.urls, prefix=True)
+        proxy = await stack.enter_async_context(nginx)
+        html = tmp_path / "index.html"
+        html.write_text(re.sub(r"\w+://127.0.0.1:\d+", proxy, html.read_text()))
+        http = await stack.enter_async_context(_browser())
+        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+        await _log_in(page, tutorial)
+        token = await tutorial.token(http, "ben", "banana")
+        ben = await stack.enter_async_context(connect(proxy, token))
+        watch = await ben.watch(["ann"])
 
-            quick = 0
-            async with asyncio.timeout(120):
-                while quick < 8:
-                    began = time.monotonic()
-                    await page.look("window.wasHere = true; location.reload()")
-                    await page.until("the new page is live", f"!window.wasHere && {is_live}")
-                    if time.monotonic() - began < 1.8:
-                        quick += 1
-                        assert watch.stream.take() is None
-                        assert await _sessions(http, tutorial.cluster) == 2  # Ann's and Ben's
-                    else:  # On a busy machine a reload may outlast the session.
-                        await asyncio.sleep(2)
-                        watch.stream.clear()
+        async def ben_sees(status: str, reason: str | None = None) -> None:
+            event = await asyncio.wait_for(anext(watch.stream), 20)
+            assert (event.status, event.reason or None) == (status, reason)
 
-            await page.say("Target.createTarget", url="about:blank")
-            await page.say("Page.close")
-            await ben_sees("offline", "left")
+        await page.look("window.wasHere = true; location.href = '/friends'")
+        await ben_sees("offline", "left")
+        await ben.set_status("away")
+        await page.look("history.back()")
+        await ben_sees("online")
+        is_live = _shows("ben is away", "cho is offline")
+        await page.until("the cached page is live", f"window.wasHere && {is_live}")
 
-    asyncio.run(scenario())
+        quick = 0
+        async with asyncio.timeout(120):
+            while quick < 8:
+                began = time.monotonic()
+                await page.look("window.wasHere = true; location.reload()")
+                await page.until("the new page is live", f"!window.wasHere && {is_live}")
+                if time.monotonic() - began < 1.8:
+                    quick += 1
+                    assert watch.stream.take() is None
+                    assert await _sessions(http, tutorial.cluster) == 2  # Ann's and Ben's
+                else:  # On a busy machine a reload may outlast the session.
+                    await asyncio.sleep(2)
+                    watch.stream.clear()
+
+        await page.say("Target.createTarget", url="about:blank")
+        await page.say("Page.close")
+        await ben_sees("offline", "left")
 
 
 async def _log_in(page: Chromium, tutorial: Tutorial) -> None:

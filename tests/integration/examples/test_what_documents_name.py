@@ -33,7 +33,9 @@ def names_in(file: str) -> frozenset[str]:
     if not path.exists():
         return frozenset()
     found = (
-        node for node in ast.walk(ast.parse(text_of(path))) if isinstance(node, ast.FunctionDef)
+        node
+        for node in ast.walk(ast.parse(text_of(path)))
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
     )
     return frozenset(node.name for node in found)
 

@@ -96,52 +96,43 @@ async def two_zones(
         (range(PREVIOUS, NEWEST + 2), range(PREVIOUS, NEWEST + 1), NEWEST),
     ],
 )
-def test_two_releases_exchange_messages_in_the_newest_common_version(
+async def test_two_releases_exchange_messages_in_the_newest_common_version(
     play: Play, ours: range, theirs: range, common: int
 ) -> None:
-    async def scenario() -> None:
-        async with two_zones(versions=(ours, theirs)) as (one, other):
-            for sender, receiver, name in ((one, other, B), (other, one, A)):
-                sender.process.send(name, REPORT)
-                assert (await receiver.next(MessagesReceived)).messages == REPORT
-                assert [link.version for link in sender.process.inspect().links] == [common]
-
-    play(scenario)
+    async with two_zones(versions=(ours, theirs)) as (one, other):
+        for sender, receiver, name in ((one, other, B), (other, one, A)):
+            sender.process.send(name, REPORT)
+            assert (await receiver.next(MessagesReceived)).messages == REPORT
+            assert [link.version for link in sender.process.inspect().links] == [common]
 
 
 @pytest.mark.parametrize("theirs", [PREVIOUS, NEWEST])
-def test_a_new_kind_of_message_goes_only_to_a_release_that_has_it(
+async def test_a_new_kind_of_message_goes_only_to_a_release_that_has_it(
     play: Play, monkeypatch: pytest.MonkeyPatch, theirs: int
 ) -> None:
     new = PEER["gossip-delta"]
     monkeypatch.setitem(peer.INTRODUCED, type(new[0]), NEWEST)
 
-    async def scenario() -> None:
-        versions = (range(PREVIOUS, NEWEST + 1), range(PREVIOUS, theirs + 1))
-        async with two_zones(versions=versions) as (one, other):
-            one.process.send(B, [*new, *REPORT])
-            received = (await other.next(MessagesReceived)).messages
-            assert received == ([*new, *REPORT] if theirs == NEWEST else REPORT)
-
-    play(scenario)
+    versions = (range(PREVIOUS, NEWEST + 1), range(PREVIOUS, theirs + 1))
+    async with two_zones(versions=versions) as (one, other):
+        one.process.send(B, [*new, *REPORT])
+        received = (await other.next(MessagesReceived)).messages
+        assert received == ([*new, *REPORT] if theirs == NEWEST else REPORT)
 
 
 @pytest.mark.parametrize("theirs", [11, NEWEST])
-def test_a_zone_of_version_11_gets_no_inquiry_and_keeps_shards_from_moving(
+async def test_a_zone_of_version_11_gets_no_inquiry_and_keeps_shards_from_moving(
     play: Play, theirs: int
 ) -> None:
-    async def scenario() -> None:
-        async with two_zones(versions=(peer.VERSIONS, range(11, theirs + 1))) as (one, other):
-            other.process.inquiries.serve("echo", bytes, other_zones=True)
-            answer = await one.process.inquiries.ask(B, "echo", b"!", timeout_s=STEP_SECONDS)
-            inspections = [one.process.inspect(), None]
-        assert answer == (None if theirs == 11 else b"!")
-        require_zones_follow_layouts(inspections, Directory(retired=("b",)))
-        refusal = pytest.raises(UsageError, match="zone b speaks peer protocol 11")
-        with refusal if theirs == 11 else nullcontext():
-            require_zones_follow_layouts(inspections, KNOWS_B)
-
-    play(scenario)
+    async with two_zones(versions=(peer.VERSIONS, range(11, theirs + 1))) as (one, other):
+        other.process.inquiries.serve("echo", bytes, other_zones=True)
+        answer = await one.process.inquiries.ask(B, "echo", b"!", timeout_s=STEP_SECONDS)
+        inspections = [one.process.inspect(), None]
+    assert answer == (None if theirs == 11 else b"!")
+    require_zones_follow_layouts(inspections, Directory(retired=("b",)))
+    refusal = pytest.raises(UsageError, match="zone b speaks peer protocol 11")
+    with refusal if theirs == 11 else nullcontext():
+        require_zones_follow_layouts(inspections, KNOWS_B)
 
 
 @pytest.mark.parametrize(
@@ -158,25 +149,22 @@ def test_a_zone_of_version_11_gets_no_inquiry_and_keeps_shards_from_moving(
         (DURING, AFTER, BEFORE, "first restart zone b"),
     ],
 )
-def test_a_change_of_the_secret_is_refused_if_it_would_split_the_zones(
+async def test_a_change_of_the_secret_is_refused_if_it_would_split_the_zones(
     play: Play,
     ours: ClusterSecret,
     theirs: ClusterSecret,
     requested: ClusterSecret,
     refusal: str | None,
 ) -> None:
-    async def scenario() -> None:
-        async with two_zones((ours, theirs)) as (one, _):
-            change = (settings_of(ours), settings_of(requested), [one.process.inspect(), None])
-        if refusal is not None:
-            with pytest.raises(UsageError, match=refusal):
-                require_no_split(*change, KNOWS_B)
-            return
-        require_no_split(*change, KNOWS_B)
-        async with two_zones((requested, theirs)):
-            pass
-
-    play(scenario)
+    async with two_zones((ours, theirs)) as (one, _):
+        change = (settings_of(ours), settings_of(requested), [one.process.inspect(), None])
+    if refusal is not None:
+        with pytest.raises(UsageError, match=refusal):
+            require_no_split(*change, KNOWS_B)
+        return
+    require_no_split(*change, KNOWS_B)
+    async with two_zones((requested, theirs)):
+        pass
 
 
 def test_a_zone_that_is_out_of_contact_keeps_the_old_secret_from_being_dropped() -> None:

@@ -24,94 +24,74 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_a_seed_learns_the_name_of_its_peer_and_carries_frames(play: Play) -> None:
+async def test_a_seed_learns_the_name_of_its_peer_and_carries_frames(play: Play) -> None:
     """The link is then addressed by name, like any other."""
+    async with Node("a/w1/01") as other, Node("b/w0/01") as one:
+        one.hub.set_seeds([other.address])
+        assert await one.change() == ("a/w1/01", True, "open")
+        assert await other.change() == ("b/w0/01", True, "open")
+        assert one.hub.seeds() == [SeedInfo(address=other.address, name="a/w1", open=True)]
+        assert one.hub.send("a/w1", b"hello")
+        assert (await other.frame())[1] == b"hello"
 
-    async def scenario() -> None:
-        async with Node("a/w1/01") as other, Node("b/w0/01") as one:
-            one.hub.set_seeds([other.address])
+
+async def test_seeds_that_were_set_before_the_start_are_dialled(play: Play) -> None:
+    one = Node("b/w0/01")
+    async with Node("a/w1/01") as other:
+        one.hub.set_seeds([other.address])
+        assert one.hub.seeds() == [SeedInfo(address=other.address, name=None, open=False)]
+        async with one:
             assert await one.change() == ("a/w1/01", True, "open")
-            assert await other.change() == ("b/w0/01", True, "open")
-            assert one.hub.seeds() == [SeedInfo(address=other.address, name="a/w1", open=True)]
-            assert one.hub.send("a/w1", b"hello")
-            assert (await other.frame())[1] == b"hello"
-
-    play(scenario)
 
 
-def test_seeds_that_were_set_before_the_start_are_dialled(play: Play) -> None:
+async def test_a_seed_links_to_any_later_node_at_its_address(play: Play) -> None:
+    """First a new incarnation listens there, then a different node."""
+    async with Node("b/w0/01", limits=LIMITS) as one:
+        first = Node("a/w1/01")
+        async with first:
+            one.hub.set_seeds([first.address])
+            assert await one.change() == ("a/w1/01", True, "open")
+        address = first.address
+        assert (await one.change())[:2] == ("a/w1/01", False)
+        for node in ("a/w1/02", "c/w0/01"):
+            async with Node(node, port=address[1]):
+                assert await one.change() == (node, True, "open")
+                assert one.hub.seeds()[0].name == node.rpartition("/")[0]
+            assert (await one.change())[:2] == (node, False)
 
-    async def scenario() -> None:
-        one = Node("b/w0/01")
+
+async def test_a_seed_is_not_dialled_while_its_peer_is_linked(play: Play) -> None:
+    """Otherwise another attempt would replace the link that the peer dialled."""
+    async with Node("b/w0/01", limits=LIMITS) as one, Node("a/w1/01", limits=LIMITS) as other:
+        one.hub.set_seeds([other.address])
+        assert await one.change() == ("a/w1/01", True, "open")
+        assert await other.change() == ("b/w0/01", True, "open")
+        other.hub.set_targets({"b/w0": one.address})
+        for connection in list(one.hub._connections):
+            connection.close("closing", "for a test")
+        for node in (one, other):
+            assert not (await node.change())[1]
+            assert (await node.change())[1]
+        # Whichever side dialled first, its link is still open several retry intervals later.
+        linked = one.hub._links["a/w1"]
+        await asyncio.sleep(0.2)
+        assert one.hub._links["a/w1"] is linked
+        assert one.hub.seeds()[0].open
+        assert one.changes.empty()
+
+
+async def test_removed_seeds_are_not_dialled_and_their_links_stay_open(play: Play) -> None:
+    """By the time that seeds are removed, the zones have each other's node names."""
+    async with Node("b/w0/01", limits=LIMITS) as one:
         async with Node("a/w1/01") as other:
             one.hub.set_seeds([other.address])
-            assert one.hub.seeds() == [SeedInfo(address=other.address, name=None, open=False)]
-            async with one:
-                assert await one.change() == ("a/w1/01", True, "open")
-
-    play(scenario)
-
-
-def test_a_seed_links_to_any_later_node_at_its_address(play: Play) -> None:
-    """First a new incarnation listens there, then a different node."""
-
-    async def scenario() -> None:
-        async with Node("b/w0/01", limits=LIMITS) as one:
-            first = Node("a/w1/01")
-            async with first:
-                one.hub.set_seeds([first.address])
-                assert await one.change() == ("a/w1/01", True, "open")
-            address = first.address
-            assert (await one.change())[:2] == ("a/w1/01", False)
-            for node in ("a/w1/02", "c/w0/01"):
-                async with Node(node, port=address[1]):
-                    assert await one.change() == (node, True, "open")
-                    assert one.hub.seeds()[0].name == node.rpartition("/")[0]
-                assert (await one.change())[:2] == (node, False)
-
-    play(scenario)
-
-
-def test_a_seed_is_not_dialled_while_its_peer_is_linked(play: Play) -> None:
-    """Otherwise another attempt would replace the link that the peer dialled."""
-
-    async def scenario() -> None:
-        async with Node("b/w0/01", limits=LIMITS) as one, Node("a/w1/01", limits=LIMITS) as other:
-            one.hub.set_seeds([other.address])
             assert await one.change() == ("a/w1/01", True, "open")
-            assert await other.change() == ("b/w0/01", True, "open")
-            other.hub.set_targets({"b/w0": one.address})
-            for connection in list(one.hub._connections):
-                connection.close("closing", "for a test")
-            for node in (one, other):
-                assert not (await node.change())[1]
-                assert (await node.change())[1]
-            # Whichever side dialled first, its link is still open several retry intervals later.
-            linked = one.hub._links["a/w1"]
-            await asyncio.sleep(0.2)
-            assert one.hub._links["a/w1"] is linked
-            assert one.hub.seeds()[0].open
-            assert one.changes.empty()
-
-    play(scenario)
-
-
-def test_removed_seeds_are_not_dialled_and_their_links_stay_open(play: Play) -> None:
-    """By the time that seeds are removed, the zones have each other's node names."""
-
-    async def scenario() -> None:
-        async with Node("b/w0/01", limits=LIMITS) as one:
-            async with Node("a/w1/01") as other:
-                one.hub.set_seeds([other.address])
-                assert await one.change() == ("a/w1/01", True, "open")
-                one.hub.set_seeds([])
-                assert one.hub.seeds() == []
-                assert one.hub.send("a/w1", b"still here")
-                assert (await other.frame())[1] == b"still here"
-            assert not (await one.change())[1]
-            assert one.hub._seed_dialers == {}
-
-    play(scenario)
+            one.hub.set_seeds([])
+            assert one.hub.seeds() == []
+            assert one.hub.send("a/w1", b"still here")
+            assert (await other.frame())[1] == b"still here"
+        assert not (await one.change())[1]
+        assert one.hub._seed_dialers == {}
 
 
 @pytest.mark.parametrize(
@@ -124,100 +104,84 @@ def test_removed_seeds_are_not_dialled_and_their_links_stay_open(play: Play) -> 
         ("unreachable", "127.0.0.1:"),
     ],
 )
-def test_an_unlinked_seed_reports_a_code_and_a_reason(play: Play, code: str, says: str) -> None:
-
-    async def scenario() -> None:
-        secret = b"some other secret of a cluster" if code == "proof" else b"s" * 32
-        name = {"self": "b/w0/02", "zone": "b/w1/01"}.get(code, "a/w1/01")
-        shards = 16 if code == "shards" else 8
-        async with (
-            Node(name, secret=secret, shards=shards) as there,
-            Node("b/w0/01", secret=b"s" * 32, shards=8) as one,
-        ):
-            if code == "unreachable":
-                await there.hub.close()
-            one.hub.set_seeds([there.address])
-            await until(lambda: one.hub.seeds()[0].code == code)
-            seed = one.hub.seeds()[0]
-            assert not seed.open
-            assert says in seed.trouble
-            assert one.changes.empty()
-
-    play(scenario)
+async def test_an_unlinked_seed_reports_a_code_and_a_reason(
+    play: Play, code: str, says: str
+) -> None:
+    secret = b"some other secret of a cluster" if code == "proof" else b"s" * 32
+    name = {"self": "b/w0/02", "zone": "b/w1/01"}.get(code, "a/w1/01")
+    shards = 16 if code == "shards" else 8
+    async with (
+        Node(name, secret=secret, shards=shards) as there,
+        Node("b/w0/01", secret=b"s" * 32, shards=8) as one,
+    ):
+        if code == "unreachable":
+            await there.hub.close()
+        one.hub.set_seeds([there.address])
+        await until(lambda: one.hub.seeds()[0].code == code)
+        seed = one.hub.seeds()[0]
+        assert not seed.open
+        assert says in seed.trouble
+        assert one.changes.empty()
 
 
-def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
+async def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
     """The dialer must send first, since the listener's fault gate waits for its name."""
-
-    async def scenario() -> None:
-        async with (
-            Node("a/w1/01", faults=LinkFaults()) as other,
-            Node("b/w0/01", faults=LinkFaults()) as one,
-        ):
-            one.hub.set_seeds([other.address])
-            assert await one.change() == ("a/w1/01", True, "open")
-
-    play(scenario)
+    async with (
+        Node("a/w1/01", faults=LinkFaults()) as other,
+        Node("b/w0/01", faults=LinkFaults()) as one,
+    ):
+        one.hub.set_seeds([other.address])
+        assert await one.change() == ("a/w1/01", True, "open")
 
 
 @pytest.mark.parametrize("cutting", ["dialer", "listener"])
 @pytest.mark.slow
-def test_a_partition_by_name_blocks_a_seed_until_it_heals(play: Play, cutting: str) -> None:
+async def test_a_partition_by_name_blocks_a_seed_until_it_heals(play: Play, cutting: str) -> None:
     """This covers the first attempt, when the name is unknown, and attempts after a lost link."""
-
-    async def scenario() -> None:
-        faults = {"dialer": LinkFaults(), "listener": LinkFaults()}
-        async with (
-            Node("a/w1/01", faults=faults["listener"], limits=LIMITS) as other,
-            Node("b/w0/01", faults=faults["dialer"], limits=LIMITS) as one,
-        ):
-            peer = "a/w1" if cutting == "dialer" else "b/w0"
-            faults[cutting].cut(peer)
-            one.hub.set_seeds([other.address])
-            await until(lambda: one.hub.seeds()[0].code == "late")
-            assert one.changes.empty()
-            faults[cutting].heal()
-            assert await one.change() == ("a/w1/01", True, "open")
-            faults[cutting].cut(peer)
-            assert (await one.change())[2].startswith("silence: ")
-            await until(lambda: one.hub.seeds()[0].code in ("late", "unreachable"))
-            assert one.changes.empty()
-            faults[cutting].heal()
-            assert await one.change() == ("a/w1/01", True, "open")
-
-    play(scenario)
+    faults = {"dialer": LinkFaults(), "listener": LinkFaults()}
+    async with (
+        Node("a/w1/01", faults=faults["listener"], limits=LIMITS) as other,
+        Node("b/w0/01", faults=faults["dialer"], limits=LIMITS) as one,
+    ):
+        peer = "a/w1" if cutting == "dialer" else "b/w0"
+        faults[cutting].cut(peer)
+        one.hub.set_seeds([other.address])
+        await until(lambda: one.hub.seeds()[0].code == "late")
+        assert one.changes.empty()
+        faults[cutting].heal()
+        assert await one.change() == ("a/w1/01", True, "open")
+        faults[cutting].cut(peer)
+        assert (await one.change())[2].startswith("silence: ")
+        await until(lambda: one.hub.seeds()[0].code in ("late", "unreachable"))
+        assert one.changes.empty()
+        faults[cutting].heal()
+        assert await one.change() == ("a/w1/01", True, "open")
 
 
 @pytest.mark.parametrize("address", [("", 4050), ("127.0.0.1", 0), ("127.0.0.1", 65_536)])
-def test_an_address_that_makes_no_sense_is_refused(play: Play, address: tuple[str, int]) -> None:
+async def test_an_address_that_makes_no_sense_is_refused(
+    play: Play, address: tuple[str, int]
+) -> None:
     """`set_seeds` raises immediately, instead of failing at each attempt."""
-
-    async def scenario() -> None:
-        with pytest.raises(UsageError, match="a seed cannot be dialled"):
-            Node("b/w0/01").hub.set_seeds([address])
-
-    play(scenario)
+    with pytest.raises(UsageError, match="a seed cannot be dialled"):
+        Node("b/w0/01").hub.set_seeds([address])
 
 
-def test_a_superseded_seed_dialer_retries_slowly(play: Play) -> None:
+async def test_a_superseded_seed_dialer_retries_slowly(play: Play) -> None:
     """While the newer incarnation is linked, every attempt opens and closes immediately."""
-
-    async def scenario() -> None:
-        limits = LinkLimits(retry_ms=1, seed_retry_ms=1, superseded_retry_ms=60_000)
-        async with (
-            Node("a/w1/01") as other,
-            Node("b/w0/02") as new,
-            Node("b/w0/01", limits=limits) as old,
-        ):
-            new.hub.set_seeds([other.address])
-            assert await other.change() == ("b/w0/02", True, "open")
-            old.hub.set_seeds([other.address])
-            while "superseded" not in (await old.change())[2]:
-                pass
-            await asyncio.sleep(0.1)
-            assert old.changes.empty()
-            (seed,) = old.hub.seeds()
-            assert (seed.open, seed.code) == (False, "superseded")
-            assert "b/w0/02, a newer incarnation of the same name, is linked" in seed.trouble
-
-    play(scenario)
+    limits = LinkLimits(retry_ms=1, seed_retry_ms=1, superseded_retry_ms=60_000)
+    async with (
+        Node("a/w1/01") as other,
+        Node("b/w0/02") as new,
+        Node("b/w0/01", limits=limits) as old,
+    ):
+        new.hub.set_seeds([other.address])
+        assert await other.change() == ("b/w0/02", True, "open")
+        old.hub.set_seeds([other.address])
+        while "superseded" not in (await old.change())[2]:
+            pass
+        await asyncio.sleep(0.1)
+        assert old.changes.empty()
+        (seed,) = old.hub.seeds()
+        assert (seed.open, seed.code) == (False, "superseded")
+        assert "b/w0/02, a newer incarnation of the same name, is linked" in seed.trouble

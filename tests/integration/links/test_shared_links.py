@@ -95,55 +95,48 @@ async def exchange(w0: Hosted, g0: Hosted, w1: Hosted, g1: Hosted) -> None:
         assert (link.open, link.node, link.trouble) == (True, receiver.process.node, None)
 
 
-def test_two_nodes_have_one_link_while_the_zone_has_a_pulse_and_otherwise_three(play: Play) -> None:
-    async def scenario() -> None:
-        three = [["a/g1", "a/w1"], ["a/w1"], ["a/g0", "a/w0"], ["a/w0"]]
-        one = [["a/w1"], [], ["a/w0"], []]
-        async with two_nodes() as seats:
-            for workers, sockets in ((17, one), (16, three), (17, one)):
-                publish(seats, workers=workers)
-                await until(lambda sockets=sockets: [*map(Hosted.sockets, seats)] == sockets)
-                await exchange(*seats)
-            w0, g0, w1, g1 = seats
-            before = sum(link.writes for link in w0.process.sample_links().links)
-            g0.process.send(w1.name, [Beat(1, [])])
-            w0.process.send(g1.name, [Beat(2, [])])
-            await asyncio.sleep(0)
-            assert sum(link.writes for link in w0.process.sample_links().links) == before + 1
-            await g1.process.close()
-            await w1.process.close()
-            await until(lambda: not any(link.open for link in g0.process.sample_links().links))
-
-    play(scenario)
-
-
-def test_a_worker_that_names_no_gateway_is_dialled_despite_a_pulse(play: Play) -> None:
-    async def scenario() -> None:
-        async with two_nodes(paired=1) as seats:
-            publish(seats, workers=17)
-            await until(lambda: [len(seat.sockets()) for seat in seats] == [2, 1, 3, 2])
+async def test_two_nodes_have_one_link_while_the_zone_has_a_pulse_and_otherwise_three(
+    play: Play,
+) -> None:
+    three = [["a/g1", "a/w1"], ["a/w1"], ["a/g0", "a/w0"], ["a/w0"]]
+    one = [["a/w1"], [], ["a/w0"], []]
+    async with two_nodes() as seats:
+        for workers, sockets in ((17, one), (16, three), (17, one)):
+            publish(seats, workers=workers)
+            await until(lambda sockets=sockets: [*map(Hosted.sockets, seats)] == sockets)
             await exchange(*seats)
+        w0, g0, w1, g1 = seats
+        before = sum(link.writes for link in w0.process.sample_links().links)
+        g0.process.send(w1.name, [Beat(1, [])])
+        w0.process.send(g1.name, [Beat(2, [])])
+        await asyncio.sleep(0)
+        assert sum(link.writes for link in w0.process.sample_links().links) == before + 1
+        await g1.process.close()
+        await w1.process.close()
+        await until(lambda: not any(link.open for link in g0.process.sample_links().links))
 
-    play(scenario)
+
+async def test_a_worker_that_names_no_gateway_is_dialled_despite_a_pulse(play: Play) -> None:
+    async with two_nodes(paired=1) as seats:
+        publish(seats, workers=17)
+        await until(lambda: [len(seat.sockets()) for seat in seats] == [2, 1, 3, 2])
+        await exchange(*seats)
 
 
 @pytest.mark.parametrize("kind", [FROM_PARTNER, TO_PARTNER])
 @pytest.mark.parametrize(("peer", "partner"), [("b/w1/01", "b/g1/01"), ("b/w1/01", "a/g1/01")])
-def test_a_link_with_another_zone_carries_no_frame_of_a_gateway(
+async def test_a_link_with_another_zone_carries_no_frame_of_a_gateway(
     play: Play, peer: str, partner: str, kind: int
 ) -> None:
-    async def scenario() -> None:
-        worker, gateway, other = Node("a/w0/01"), Node("a/g0/01"), Node(peer)
-        worker.hub.carry(gateway.hub)
-        other.hub.carry(Node(partner).hub)
-        async with worker, other:
-            other.hub.set_targets({"a/w0": worker.address})
-            await other.change()
-            await worker.change()
-            assert not gateway.hub.is_linked(name_of(peer))
-            other.hub._links["a/w0"].send(b"frame", kind)
-            assert (await worker.change())[2].startswith("malformed")
-            assert worker.frames.empty()
-            assert gateway.frames.empty()
-
-    play(scenario)
+    worker, gateway, other = Node("a/w0/01"), Node("a/g0/01"), Node(peer)
+    worker.hub.carry(gateway.hub)
+    other.hub.carry(Node(partner).hub)
+    async with worker, other:
+        other.hub.set_targets({"a/w0": worker.address})
+        await other.change()
+        await worker.change()
+        assert not gateway.hub.is_linked(name_of(peer))
+        other.hub._links["a/w0"].send(b"frame", kind)
+        assert (await worker.change())[2].startswith("malformed")
+        assert worker.frames.empty()
+        assert gateway.frames.empty()

@@ -92,14 +92,11 @@ def test_frames_between_zones_arrive_and_are_unreadable_on_the_way(
 
 
 @pytest.mark.parametrize("inside", [False, True])
-def test_links_within_a_zone_are_encrypted_on_wish(play: Play, a: Path, inside: bool) -> None:
-    async def scenario() -> None:
-        keyless = node("a/w0", a if inside else None, inside=inside)
-        async with keyless as one, node("a/w1", a, inside=inside) as other:
-            await link(one, "a/w1", other)
-            assert (one.info("a/w1").encrypted, other.info("a/w0").encrypted) == (inside, inside)
-
-    play(scenario)
+async def test_links_within_a_zone_are_encrypted_on_wish(play: Play, a: Path, inside: bool) -> None:
+    keyless = node("a/w0", a if inside else None, inside=inside)
+    async with keyless as one, node("a/w1", a, inside=inside) as other:
+        await link(one, "a/w1", other)
+        assert (one.info("a/w1").encrypted, other.info("a/w0").encrypted) == (inside, inside)
 
 
 def test_s_fed_id_no_plain_link_opens_with_a_zone_that_has_tls(
@@ -164,7 +161,7 @@ def test_s_fed_id_a_certificate_of_another_ca_is_refused_with_the_cause(
     play(scenario)
 
 
-def test_an_expired_certificate_is_refused_with_the_cause(
+async def test_an_expired_certificate_is_refused_with_the_cause(
     play: Play, a: Path, b: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Zone b loaded its certificate while it was valid."""
@@ -177,41 +174,37 @@ def test_an_expired_certificate_is_refused_with_the_cause(
 
     monkeypatch.setattr(certificates, "_own_certificate", own_certificate)
 
-    async def scenario() -> None:
-        why = await refusal(node("a/w0", a), "b/w0", node("b/w0", b))
-        assert "is not accepted (certificate has expired)" in why
-        why = await refusal(node("b/w0", b), "a/w0", node("a/w0", a))
-        assert why.endswith("refuses this zone's certificate: it has expired")
-
-    play(scenario)
+    why = await refusal(node("a/w0", a), "b/w0", node("b/w0", b))
+    assert "is not accepted (certificate has expired)" in why
+    why = await refusal(node("b/w0", b), "a/w0", node("a/w0", a))
+    assert why.endswith("refuses this zone's certificate: it has expired")
 
 
-def test_a_change_of_the_ca_keeps_the_link_until_the_old_ca_is_removed(
+async def test_a_change_of_the_ca_keeps_the_link_until_the_old_ca_is_removed(
     play: Play, a: Path, b: Path
 ) -> None:
-    async def scenario() -> None:
-        async with node("a/w0", a) as one, node("b/w0", b) as other:
-            await link(one, "b/w0", other)
-            first = one.hub.certificate().expires
-            (a / "tls.key").write_text("half written")
-            await until(lambda: one.hub.certificate().trouble is not None)
-            for folder in (a, b):
-                write_folder(folder, folder.name, OTHER_CA, CA, life=9 * DAY)
-            for hub in (one.hub, other.hub):
-                await until(lambda hub=hub: hub.certificate().expires > first + 86_400_000)
-            await until(lambda: one.hub.certificate().trouble is None)
-            assert one.hub.send("b/w0", b"still the first link")
-            await other.frame()
-            assert one.changes.empty()
+    async with node("a/w0", a) as one, node("b/w0", b) as other:
+        await link(one, "b/w0", other)
+        first = one.hub.certificate().expires
+        (a / "tls.key").write_text("half written")
+        await until(lambda: one.hub.certificate().trouble is not None)
+        for folder in (a, b):
+            write_folder(folder, folder.name, OTHER_CA, CA, life=9 * DAY)
+        for hub in (one.hub, other.hub):
+            await until(lambda hub=hub: hub.certificate().expires > first + 86_400_000)
+        await until(lambda: one.hub.certificate().trouble is None)
+        assert one.hub.send("b/w0", b"still the first link")
+        await other.frame()
+        assert one.changes.empty()
 
-            write_bundle(b, OTHER_CA)
-            assert (await one.change())[1:] == (False, "closing: b/w0 has stopped trusting a CA")
-            assert (await one.change())[1]
-
-    play(scenario)
+        write_bundle(b, OTHER_CA)
+        assert (await one.change())[1:] == (False, "closing: b/w0 has stopped trusting a CA")
+        assert (await one.change())[1]
 
 
-def test_a_link_ends_with_the_certificate_that_opened_it(play: Play, a: Path, b: Path) -> None:
+async def test_a_link_ends_with_the_certificate_that_opened_it(
+    play: Play, a: Path, b: Path
+) -> None:
     class MovedClock(SystemClock):
         ahead_ms = 0
 
@@ -219,14 +212,11 @@ def test_a_link_ends_with_the_certificate_that_opened_it(play: Play, a: Path, b:
             now = super().now()
             return Now(now.instant, WallMs(now.wall + self.ahead_ms))
 
-    async def scenario() -> None:
-        clock = MovedClock()
-        async with node("a/w0", a, clock=clock) as one, node("b/w0", b) as other:
-            await link(one, "b/w0", other)
-            clock.ahead_ms = 2 * 86_400_000
-            assert (await one.change())[2].endswith("that opened this link has expired")
-
-    play(scenario)
+    clock = MovedClock()
+    async with node("a/w0", a, clock=clock) as one, node("b/w0", b) as other:
+        await link(one, "b/w0", other)
+        clock.ahead_ms = 2 * 86_400_000
+        assert (await one.change())[2].endswith("that opened this link has expired")
 
 
 class Canary:

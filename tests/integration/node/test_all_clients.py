@@ -153,7 +153,7 @@ def _only_changed(crowd: Crowd, keys: set[str]) -> None:
 
 
 @pytest.mark.ray
-def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
+async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     cluster: Cluster,
 ) -> None:
     """Handlers are called for the users' changes, and never for a cluster fault.
@@ -162,16 +162,12 @@ def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     w0 --- w1   --- x 4 s x ---   w0 killed   ---   g0 killed, ten changes a second
     ```
     """
-
-    async def scenario() -> None:
-        async with (
-            Party(cluster, "trouble") as party,
-            RayStage(cluster, TOKEN_KEY, "trouble") as stage,
-        ):
-            crowd = await Crowd(party).join_all()
-            await _partition(crowd, stage)
-            await _worker_dies(crowd, cluster)
-            await _gateway_dies(crowd, cluster)
-            await crowd.until_there(*ALL_USERS)
-
-    asyncio.run(scenario())
+    async with (
+        Party(cluster, "trouble") as party,
+        RayStage(cluster, TOKEN_KEY, "trouble") as stage,
+    ):
+        crowd = await Crowd(party).join_all()
+        await _partition(crowd, stage)
+        await _worker_dies(crowd, cluster)
+        await _gateway_dies(crowd, cluster)
+        await crowd.until_there(*ALL_USERS)

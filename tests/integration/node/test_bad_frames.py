@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import json
 from typing import Any
@@ -76,43 +75,39 @@ async def _misbehaves(mallory: Mallory) -> None:
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_a_misbehaving_client_affects_no_other_client(package: str) -> None:
+async def test_a_misbehaving_client_affects_no_other_client(package: str) -> None:
     """Wrong version, unjoined topic, double join, stale join ref, 101 channels, broken frames."""
+    async with (
+        QuickZone(token_key=TOKEN_KEY) as cluster,
+        Party(cluster, f"bad-{package}") as party,
+        aiohttp.ClientSession() as http,
+    ):
+        nina = await party.native("nina", 0)
+        olga = await party.stock(package, "olga", party.socket(0))
+        assert (await olga.join(LOBBY, meta={"n": 1}))["event"] == "ok"
+        await olga.until_listed(LOBBY, nina=1, olga=1)
+        await nina.until("olga", lambda: nina.sees({"nina": [{}], "olga": [{"n": 1}]}))
+        before = len(olga.received), len(nina.received)
 
-    async def scenario() -> None:
-        async with (
-            QuickZone(token_key=TOKEN_KEY) as cluster,
-            Party(cluster, f"bad-{package}") as party,
-            aiohttp.ClientSession() as http,
-        ):
-            nina = await party.native("nina", 0)
-            olga = await party.stock(package, "olga", party.socket(0))
-            assert (await olga.join(LOBBY, meta={"n": 1}))["event"] == "ok"
-            await olga.until_listed(LOBBY, nina=1, olga=1)
-            await nina.until("olga", lambda: nina.sees({"nina": [{}], "olga": [{"n": 1}]}))
-            before = len(olga.received), len(nina.received)
+        url = f"{party.socket(0)}/websocket"
+        query = {"token": party.token("mallory"), "vsn": "3.0.0"}
+        with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
+            await http.ws_connect(url, params=query)
+        assert refusal.value.status == 403
+        async with http.ws_connect(url, params=query | {"vsn": "2.0.0"}) as socket:
+            mallory = Mallory(socket)
+            await _misbehaves(mallory)
+            for _ in range(BAD_FRAMES_MAX):
+                await mallory.send("{")
+            assert (await mallory.request(None, "phoenix", "heartbeat"))[1] == "ok"
+            await mallory.send('["3","3"]')
+            assert await mallory.end() == 4400
 
-            url = f"{party.socket(0)}/websocket"
-            query = {"token": party.token("mallory"), "vsn": "3.0.0"}
-            with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
-                await http.ws_connect(url, params=query)
-            assert refusal.value.status == 403
-            async with http.ws_connect(url, params=query | {"vsn": "2.0.0"}) as socket:
-                mallory = Mallory(socket)
-                await _misbehaves(mallory)
-                for _ in range(BAD_FRAMES_MAX):
-                    await mallory.send("{")
-                assert (await mallory.request(None, "phoenix", "heartbeat"))[1] == "ok"
-                await mallory.send('["3","3"]')
-                assert await mallory.end() == 4400
-
-            assert (await olga.push(LOBBY, "track", {"n": 2}))["event"] == "ok"
-            await nina.until("olga's change", lambda: nina.sees({"nina": [{}], "olga": [{"n": 2}]}))
-            # Olga receives her own change on a separate tick.
-            await olga.until("her own change", lambda: olga.of("leave", key="olga"))
-            kinds = [(call["event"], call.get("key")) for call in olga.received[before[0] :]]
-            assert {key for kind, key in kinds if kind in ("join", "leave")} == {"olga"}
-            assert not {"close", "channel_close", "channel_error"} & {kind for kind, _ in kinds}
-            assert [type(event).__name__ for event in nina.received[before[1] :]] == ["Update"]
-
-    asyncio.run(scenario())
+        assert (await olga.push(LOBBY, "track", {"n": 2}))["event"] == "ok"
+        await nina.until("olga's change", lambda: nina.sees({"nina": [{}], "olga": [{"n": 2}]}))
+        # Olga receives her own change on a separate tick.
+        await olga.until("her own change", lambda: olga.of("leave", key="olga"))
+        kinds = [(call["event"], call.get("key")) for call in olga.received[before[0] :]]
+        assert {key for kind, key in kinds if kind in ("join", "leave")} == {"olga"}
+        assert not {"close", "channel_close", "channel_error"} & {kind for kind, _ in kinds}
+        assert [type(event).__name__ for event in nina.received[before[1] :]] == ["Update"]

@@ -132,27 +132,25 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
 
 
 @pytest.mark.slow
-def test_a_page_shows_doubt_while_its_stream_is_silent_and_then_replaces_it(node: None) -> None:
+async def test_a_page_shows_doubt_while_its_stream_is_silent_and_then_replaces_it(
+    node: None,
+) -> None:
     """The connection stays open and carries nothing, as behind a cut."""
+    async with Gateway(beat_ms=100) as gateway:
+        process = await started(gateway, DOUBTING.format(recipe=recipe(), url=gateway.url))
 
-    async def scenario() -> None:
-        async with Gateway(beat_ms=100) as gateway:
-            process = await started(gateway, DOUBTING.format(recipe=recipe(), url=gateway.url))
+        async def doubts(word: str) -> None:
+            assert process.stdout is not None
+            async with asyncio.timeout(STEP_SECONDS):
+                while (line := await process.stdout.readline()).decode().strip() != word:
+                    assert line, "the script has ended"
 
-            async def doubts(word: str) -> None:
-                assert process.stdout is not None
-                async with asyncio.timeout(STEP_SECONDS):
-                    while (line := await process.stdout.readline()).decode().strip() != word:
-                        assert line, "the script has ended"
-
-            first = await gateway.machine.until(ClientConnected)
-            gateway.perform(Mark(first.connection, "gQA"))
-            await doubts("false")
-            gateway.driver._clients[first.connection].conn.flush = lambda: None
-            await doubts("true")
-            assert len(gateway.machine.told(ClientConnected)) == 1
-            resumed = await gateway.machine.until(ClientSent, 2)
-            assert resumed.message == Sub(topics=["room:lobby"], cursor="gQA")
-            await doubts("false")
-
-    asyncio.run(scenario())
+        first = await gateway.machine.until(ClientConnected)
+        gateway.perform(Mark(first.connection, "gQA"))
+        await doubts("false")
+        gateway.driver._clients[first.connection].conn.flush = lambda: None
+        await doubts("true")
+        assert len(gateway.machine.told(ClientConnected)) == 1
+        resumed = await gateway.machine.until(ClientSent, 2)
+        assert resumed.message == Sub(topics=["room:lobby"], cursor="gQA")
+        await doubts("false")

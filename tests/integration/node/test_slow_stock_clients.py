@@ -84,28 +84,24 @@ async def scene(package: str) -> AsyncIterator[Scene]:
 
 
 @pytest.mark.parametrize("package", STOCK)
-def test_a_stock_client_that_stalls_gets_one_state_in_place_of_its_backlog(
+async def test_a_stock_client_that_stalls_gets_one_state_in_place_of_its_backlog(
     package: str, node: None
 ) -> None:
     """It lists the newest state, and its handlers skip the intermediate changes."""
-
-    async def scenario() -> None:
-        async with scene(package) as at:
-            joins = len(at.stock.of("join", key="author"))
-            at.stock.stop_reading()
-            await at.busy_until(lambda: bool(at.lags))
-            held_at = at.number
-            await at.busy_until(lambda: at.number == held_at + 40)
-            at.stock.read_on()
-            await at.until_it_shows_the_newest()
-            assert at.lags == {"held": 1, "snapshot": 1}
-            # Of the changes made while it was paused, it receives only the last.
-            assert len(at.stock.of("join", key="author")) - joins <= held_at + 2
-            assert at.stock.of("leave", key="stock") == []
-            await at.busy_until(lambda: at.number == held_at + 42)
-            await at.until_it_shows_the_newest()
-
-    asyncio.run(scenario())
+    async with scene(package) as at:
+        joins = len(at.stock.of("join", key="author"))
+        at.stock.stop_reading()
+        await at.busy_until(lambda: bool(at.lags))
+        held_at = at.number
+        await at.busy_until(lambda: at.number == held_at + 40)
+        at.stock.read_on()
+        await at.until_it_shows_the_newest()
+        assert at.lags == {"held": 1, "snapshot": 1}
+        # Of the changes made while it was paused, it receives only the last.
+        assert len(at.stock.of("join", key="author")) - joins <= held_at + 2
+        assert at.stock.of("leave", key="stock") == []
+        await at.busy_until(lambda: at.number == held_at + 42)
+        await at.until_it_shows_the_newest()
 
 
 @pytest.mark.parametrize("package", STOCK)

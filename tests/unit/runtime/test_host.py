@@ -119,100 +119,80 @@ def test_a_machine_that_raises_is_reported_once_and_stopped(
     assert "Error: as asked" in caplog.text
 
 
-def test_a_due_deadline_is_posted() -> None:
+async def test_a_due_deadline_is_posted() -> None:
     """The machine is woken once its deadline has come, and not again when it has none."""
-
-    async def scenario() -> None:
-        bench = Bench()
-        bench.machine.wake = Instant(1_010)
-        bench.host.start()
-        bench.clock.ms = 1_010
-        await bench.woken.wait()
-        assert bench.effects == ["deadline 1 at 1010", "deadline 2"]
-        bench.host.close()
-
-    asyncio.run(scenario())
+    bench = Bench()
+    bench.machine.wake = Instant(1_010)
+    bench.host.start()
+    bench.clock.ms = 1_010
+    await bench.woken.wait()
+    assert bench.effects == ["deadline 1 at 1010", "deadline 2"]
+    bench.host.close()
 
 
-def test_after_a_pause_input_that_waits_goes_before_the_deadline() -> None:
+async def test_after_a_pause_input_that_waits_goes_before_the_deadline() -> None:
     """If the alarm is over 250 ms late, input that is ready in the same iteration goes first."""
-
-    async def scenario() -> None:
-        bench = Bench()
-        loop = asyncio.get_running_loop()
-        bench.machine.wake = Instant(1_010)
-        bench.host.start()
-        bench.clock.ms = 5_000
-        # Simulates a socket that becomes readable after the late alarm has read the clock.
-        bench.clock.when_read = lambda: loop.call_soon(bench.host.post, EchoEvent("input"))
-        await bench.woken.wait()
-        assert [effect.split()[0] for effect in bench.effects] == [
-            "input",
-            "input",
-            "deadline",
-            "deadline",
-        ]
-        bench.host.close()
-
-    asyncio.run(scenario())
+    bench = Bench()
+    loop = asyncio.get_running_loop()
+    bench.machine.wake = Instant(1_010)
+    bench.host.start()
+    bench.clock.ms = 5_000
+    # Simulates a socket that becomes readable after the late alarm has read the clock.
+    bench.clock.when_read = lambda: loop.call_soon(bench.host.post, EchoEvent("input"))
+    await bench.woken.wait()
+    assert [effect.split()[0] for effect in bench.effects] == [
+        "input",
+        "input",
+        "deadline",
+        "deadline",
+    ]
+    bench.host.close()
 
 
-def test_a_postponed_deadline_does_not_fire_early() -> None:
+async def test_a_postponed_deadline_does_not_fire_early() -> None:
     """The alarm fires only for the current deadline."""
+    clock = ManualClock()
+    rung = asyncio.Event()
+    times: list[int] = []
 
-    async def scenario() -> None:
-        clock = ManualClock()
-        rung = asyncio.Event()
-        times: list[int] = []
+    def on_due() -> None:
+        times.append(clock.ms)
+        rung.set()
 
-        def on_due() -> None:
-            times.append(clock.ms)
-            rung.set()
-
-        alarm = Alarm(clock, on_due)
-        alarm.set(Instant(1_002))
-        alarm.set(Instant(1_004))
-        clock.ms = 1_003
-        asyncio.get_running_loop().call_later(0.02, setattr, clock, "ms", 1_004)
-        await rung.wait()
-        assert times == [1_004]
-        alarm.close()
-
-    asyncio.run(scenario())
+    alarm = Alarm(clock, on_due)
+    alarm.set(Instant(1_002))
+    alarm.set(Instant(1_004))
+    clock.ms = 1_003
+    asyncio.get_running_loop().call_later(0.02, setattr, clock, "ms", 1_004)
+    await rung.wait()
+    assert times == [1_004]
+    alarm.close()
 
 
-def test_an_advanced_deadline_fires_at_the_new_time() -> None:
+async def test_an_advanced_deadline_fires_at_the_new_time() -> None:
     """The deadline moves from an hour ahead to the current time."""
-
-    async def scenario() -> None:
-        clock = ManualClock()
-        rung = asyncio.Event()
-        alarm = Alarm(clock, rung.set)
-        alarm.set(Instant(3_600_000))
-        alarm.set(Instant(1_000))
-        await rung.wait()
-
-    asyncio.run(scenario())
+    clock = ManualClock()
+    rung = asyncio.Event()
+    alarm = Alarm(clock, rung.set)
+    alarm.set(Instant(3_600_000))
+    alarm.set(Instant(1_000))
+    await rung.wait()
 
 
-def test_a_closed_alarm_never_rings() -> None:
+async def test_a_closed_alarm_never_rings() -> None:
     """This holds for deadlines set before and after closing."""
-
-    async def scenario() -> None:
-        clock = ManualClock()
-        rung: list[None] = []
-        closed = Alarm(clock, lambda: rung.append(None))
-        closed.set(Instant(1_001))
-        closed.close()
-        closed.set(Instant(1_001))
-        later = asyncio.Event()
-        clock.ms = 1_010
-        other = Alarm(clock, later.set)
-        other.set(Instant(1_010))
-        await later.wait()
-        assert rung == []
-
-    asyncio.run(scenario())
+    clock = ManualClock()
+    rung: list[None] = []
+    closed = Alarm(clock, lambda: rung.append(None))
+    closed.set(Instant(1_001))
+    closed.close()
+    closed.set(Instant(1_001))
+    later = asyncio.Event()
+    clock.ms = 1_010
+    other = Alarm(clock, later.set)
+    other.set(Instant(1_010))
+    await later.wait()
+    assert rung == []
 
 
 def test_the_clocks_of_the_system_do_not_jump_back() -> None:

@@ -225,52 +225,44 @@ def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
     play(story)
 
 
-def test_heartbeats_are_one_event_that_no_tick_overtakes() -> None:
+async def test_heartbeats_are_one_event_that_no_tick_overtakes() -> None:
     """Every spelling counts as a frame. Before hello, a heartbeat is refused like other frames."""
-
-    async def story() -> None:
-        machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, arrivals_per_turn=3)
-        alice, bob = (greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "ab")
-        stranger = driver.opened(FakeConn(log, "c"), adapter=NativeAdapter(), address="127.0.0.1")
-        machine.events.clear()
-        for connection in (bob, stranger, alice):
-            driver.received(connection, '{"type":"ping","quiet":true}')
-        driver.received(alice, '{"type": "ping", "quiet": true}')
-        for _ in range(3):
-            await asyncio.sleep(0)
-        driver.host._on_due()
-        assert machine.events == [
-            ClientSent(alice, Ping(quiet=True)),
-            HeartbeatsReceived([bob, alice]),
-            DeadlineReached(),
-        ]
-        assert driver.counts["frames_in"] == 6
-        assert "c close 4401 send hello first" in log
-        driver.stop("end of the story")
-
-    asyncio.run(story())
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, arrivals_per_turn=3)
+    alice, bob = (greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "ab")
+    stranger = driver.opened(FakeConn(log, "c"), adapter=NativeAdapter(), address="127.0.0.1")
+    machine.events.clear()
+    for connection in (bob, stranger, alice):
+        driver.received(connection, '{"type":"ping","quiet":true}')
+    driver.received(alice, '{"type": "ping", "quiet": true}')
+    for _ in range(3):
+        await asyncio.sleep(0)
+    driver.host._on_due()
+    assert machine.events == [
+        ClientSent(alice, Ping(quiet=True)),
+        HeartbeatsReceived([bob, alice]),
+        DeadlineReached(),
+    ]
+    assert driver.counts["frames_in"] == 6
+    assert "c close 4401 send hello first" in log
+    driver.stop("end of the story")
 
 
-def test_a_sub_never_overtakes_a_hello_that_waits_for_its_turn() -> None:
+async def test_a_sub_never_overtakes_a_hello_that_waits_for_its_turn() -> None:
     """Only one client is admitted per iteration, so the other hellos are queued."""
-
-    async def story() -> None:
-        machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, arrivals_per_turn=1)
-        clients = [greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "abc"]
-        for connection in clients:
-            driver.received(connection, '{"type":"sub","topics":["room:lobby"]}')
-        assert clients[-1] not in [event.connection for event in machine.events]
-        for _ in range(10):
-            await asyncio.sleep(0)
-        frames = [event for event in machine.events if isinstance(event, ClientSent)]
-        for connection in clients:
-            own = [type(frame.message) for frame in frames if frame.connection == connection]
-            assert own == [Hello, Sub]
-        driver.stop("end of the story")
-
-    asyncio.run(story())
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, arrivals_per_turn=1)
+    clients = [greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "abc"]
+    for connection in clients:
+        driver.received(connection, '{"type":"sub","topics":["room:lobby"]}')
+    assert clients[-1] not in [event.connection for event in machine.events]
+    for _ in range(10):
+        await asyncio.sleep(0)
+    frames = [event for event in machine.events if isinstance(event, ClientSent)]
+    for connection in clients:
+        own = [type(frame.message) for frame in frames if frame.connection == connection]
+        assert own == [Hello, Sub]
+    driver.stop("end of the story")
 
 
 def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
@@ -333,31 +325,27 @@ class FakeDialog:
         """Do nothing."""
 
 
-def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
+async def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
     """As for a native client, the machine is notified when it lags and when it catches up."""
-
-    async def run() -> None:
-        machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, lag_bytes_max=10, unsent_bytes_max=100)
-        conn = FakeConn(log, "a")
-        identity = Identity(Namespace("default"), UserId("gus"))
-        connection = driver.opened_dialog(
-            conn, dialog=FakeDialog(), identity=identity, address="127.0.0.1"
-        )
-        driver.received(connection, "hello")
-        machine.effects = [Deliver([connection], Ok(id=1))]
-        conn.unsent_bytes = 101
-        driver._clients[connection].backlog_min = 0
-        driver.drain("now")
-        assert ClientLagging(connection) in machine.events
-        conn.unsent_bytes = 0
-        driver._delivery._slow_readers._check_caught_up(after_ms=1)
-        assert machine.events[-1] == ClientCaughtUp(connection)
-        await asyncio.sleep(0)
-        assert log == ['a write {"type":"ok","id":1}', "a flush"]
-        driver.stop("end of the story")
-
-    asyncio.run(run())
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, lag_bytes_max=10, unsent_bytes_max=100)
+    conn = FakeConn(log, "a")
+    identity = Identity(Namespace("default"), UserId("gus"))
+    connection = driver.opened_dialog(
+        conn, dialog=FakeDialog(), identity=identity, address="127.0.0.1"
+    )
+    driver.received(connection, "hello")
+    machine.effects = [Deliver([connection], Ok(id=1))]
+    conn.unsent_bytes = 101
+    driver._clients[connection].backlog_min = 0
+    driver.drain("now")
+    assert ClientLagging(connection) in machine.events
+    conn.unsent_bytes = 0
+    driver._delivery._slow_readers._check_caught_up(after_ms=1)
+    assert machine.events[-1] == ClientCaughtUp(connection)
+    await asyncio.sleep(0)
+    assert log == ['a write {"type":"ok","id":1}', "a flush"]
+    driver.stop("end of the story")
 
 
 def test_silent_connections_of_one_address_have_a_limit() -> None:
@@ -376,95 +364,85 @@ def test_silent_connections_of_one_address_have_a_limit() -> None:
     play(story, unauthenticated_per_address_max=2)
 
 
-def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other work runs between slices: 1,500 writes of 10 us exceed one iteration's budget."""
-
-    async def run() -> None:
-        machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, arrivals_per_turn=2_000, admissions_burst=2_000)
-        adapter = NativeAdapter()
-        connections = [greeted(driver, FakeConn([], "a"), adapter) for _ in range(5)]
-        flushed: list[int] = []
-        monkeypatch.setattr(delivery, "monotonic", lambda: len(flushed) * 10e-6)
-        for index in range(1_500):
-            conn = FakeConn([], "b")
-            conn.flush = lambda index=index: flushed.append(index)  # type: ignore[method-assign,misc]
-            connections.append(greeted(driver, conn, adapter))
-        machine.effects = [Deliver(connections, Ok(id=1))]
-        driver.drain("now")
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, arrivals_per_turn=2_000, admissions_burst=2_000)
+    adapter = NativeAdapter()
+    connections = [greeted(driver, FakeConn([], "a"), adapter) for _ in range(5)]
+    flushed: list[int] = []
+    monkeypatch.setattr(delivery, "monotonic", lambda: len(flushed) * 10e-6)
+    for index in range(1_500):
+        conn = FakeConn([], "b")
+        conn.flush = lambda index=index: flushed.append(index)  # type: ignore[method-assign,misc]
+        connections.append(greeted(driver, conn, adapter))
+    machine.effects = [Deliver(connections, Ok(id=1))]
+    driver.drain("now")
+    await asyncio.sleep(0)
+    assert 0 < len(flushed) <= 500
+    for _ in range(10):
         await asyncio.sleep(0)
-        assert 0 < len(flushed) <= 500
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert flushed == list(range(1_500))
-
-    asyncio.run(run())
+    assert flushed == list(range(1_500))
 
 
 @pytest.mark.parametrize("ends", ["closed", "drain"])
-def test_frames_that_wait_for_a_batch_are_read_before_their_connection_ends(ends: str) -> None:
+async def test_frames_that_wait_for_a_batch_are_read_before_their_connection_ends(
+    ends: str,
+) -> None:
     """Otherwise a last change, or a `bye`, would be lost."""
-
-    async def run() -> None:
-        machine, log = Machine(), []
-        ticker = Ticker(Knobs(batch_ms=3_600_000))
-        driver = GatewayDriver(
-            machine,
-            verifier=TokenVerifier(None),
-            send_peer=lambda _to, _messages: None,
-            on_broken=log.append,
-            ticker=ticker,
-        )
-        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
-        await asyncio.sleep(0)
-        for _ in range(100):
-            ticker.note(Instant(0))
-        machine.events.clear()
-        driver.received(connection, '{"type":"sub","topics":["room:a"]}')
-        assert machine.events == []
-        driver.closed(connection) if ends == "closed" else driver.drain("test")
-        assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
-
-    asyncio.run(run())
+    machine, log = Machine(), []
+    ticker = Ticker(Knobs(batch_ms=3_600_000))
+    driver = GatewayDriver(
+        machine,
+        verifier=TokenVerifier(None),
+        send_peer=lambda _to, _messages: None,
+        on_broken=log.append,
+        ticker=ticker,
+    )
+    connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    await asyncio.sleep(0)
+    for _ in range(100):
+        ticker.note(Instant(0))
+    machine.events.clear()
+    driver.received(connection, '{"type":"sub","topics":["room:a"]}')
+    assert machine.events == []
+    driver.closed(connection) if ends == "closed" else driver.drain("test")
+    assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
 
 
 @pytest.mark.parametrize("count", [20, 40])
-def test_frames_behind_a_waiting_hello_keep_their_order_up_to_a_limit(count: int) -> None:
-    async def run() -> None:
-        machine, log = Machine(), list[str]()
-        machine.backlog = 1
-        driver = driver_of(machine, log, backlog_max=0)
-        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
-        for number in range(count):
-            driver.received(connection, f'{{"type":"ping","t":{number}}}')
-        assert (machine.events, driver.unauthenticated) == ([], 0)
-        while driver.admission.waiting:  # noqa: ASYNC110  # until the next step
-            await asyncio.sleep(0)
-        sent = [one.message for one in machine.events if isinstance(one, ClientSent)]
-        assert sent == ([Hello(), *(Ping(t=n) for n in range(20))] if count == 20 else [])
-        assert any("close 4529" in line for line in log) == (count == 40)
-        driver.stop("end of the story")
-
-    asyncio.run(run())
-
-
-def test_long_ticks_starve_neither_a_fan_out_nor_a_pong(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def run() -> None:
-        machine, log, ticks_s = Machine(), list[str](), 0.0
-        driver, adapter = driver_of(machine, log), NativeAdapter()
-        monkeypatch.setattr(delivery, "monotonic", lambda: ticks_s + len(log) * 20e-6)
-        conns = (FakeConn(log, str(number)) for number in range(1_500))
-        connections = [driver.opened(one, adapter=adapter, address="") for one in conns]
-        machine.effects = [
-            Deliver(connections, Ok(id=1)),
-            Deliver(connections[-1:], Pong(t=1, server_ms=1)),
-        ]
-        driver.drain("now")
-        assert log[-1] == "1499 flush"
+async def test_frames_behind_a_waiting_hello_keep_their_order_up_to_a_limit(count: int) -> None:
+    machine, log = Machine(), list[str]()
+    machine.backlog = 1
+    driver = driver_of(machine, log, backlog_max=0)
+    connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    for number in range(count):
+        driver.received(connection, f'{{"type":"ping","t":{number}}}')
+    assert (machine.events, driver.unauthenticated) == ([], 0)
+    while driver.admission.waiting:  # noqa: ASYNC110  # until the next step
         await asyncio.sleep(0)
-        assert driver.queue_lengths()["socket_writes"] == 1_250
-        ticks_s += 0.1
-        await asyncio.sleep(0)
-        assert driver.queue_lengths()["socket_writes"] == 0
+    sent = [one.message for one in machine.events if isinstance(one, ClientSent)]
+    assert sent == ([Hello(), *(Ping(t=n) for n in range(20))] if count == 20 else [])
+    assert any("close 4529" in line for line in log) == (count == 40)
+    driver.stop("end of the story")
 
-    asyncio.run(run())
+
+async def test_long_ticks_starve_neither_a_fan_out_nor_a_pong(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    machine, log, ticks_s = Machine(), list[str](), 0.0
+    driver, adapter = driver_of(machine, log), NativeAdapter()
+    monkeypatch.setattr(delivery, "monotonic", lambda: ticks_s + len(log) * 20e-6)
+    conns = (FakeConn(log, str(number)) for number in range(1_500))
+    connections = [driver.opened(one, adapter=adapter, address="") for one in conns]
+    machine.effects = [
+        Deliver(connections, Ok(id=1)),
+        Deliver(connections[-1:], Pong(t=1, server_ms=1)),
+    ]
+    driver.drain("now")
+    assert log[-1] == "1499 flush"
+    await asyncio.sleep(0)
+    assert driver.queue_lengths()["socket_writes"] == 1_250
+    ticks_s += 0.1
+    await asyncio.sleep(0)
+    assert driver.queue_lengths()["socket_writes"] == 0

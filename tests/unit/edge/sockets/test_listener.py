@@ -136,20 +136,16 @@ def test_other_requests_go_to_http_once_their_head_is_complete() -> None:
     play(story)
 
 
-def test_a_silent_connection_times_out() -> None:
+async def test_a_silent_connection_times_out() -> None:
     """A connection that has already closed is not aborted."""
-
-    async def story() -> None:
-        house = House(head_ms=1)
-        wire = house.arrive(b"GET /ws")
-        gone, arrival = Wire(), house.router()
-        arrival.connection_made(gone)
-        arrival.connection_lost(None)
-        assert house.router.waiting == {wire}
-        await asyncio.wait_for(wire.aborted.wait(), 10)
-        assert not gone.aborted.is_set()
-
-    asyncio.run(story())
+    house = House(head_ms=1)
+    wire = house.arrive(b"GET /ws")
+    gone, arrival = Wire(), house.router()
+    arrival.connection_made(gone)
+    arrival.connection_lost(None)
+    assert house.router.waiting == {wire}
+    await asyncio.wait_for(wire.aborted.wait(), 10)
+    assert not gone.aborted.is_set()
 
 
 @pytest.mark.parametrize("start", [b"P", b"GET / HTTP/1.1\r\nHost: ", b"\x16\x03\x01", b"{}"])
@@ -175,19 +171,15 @@ def test_closing_the_router_aborts_unrouted_connections() -> None:
     play(story)
 
 
-def test_a_connection_closed_while_queued_is_not_routed() -> None:
+async def test_a_connection_closed_while_queued_is_not_routed() -> None:
     """Its socket is gone, although `connection_lost` may not have run yet."""
-
-    async def story() -> None:
-        house, data = House(), HEAD.encode()
-        wires = [house.arrive(data) for _ in range(3)]
-        wires[2].abort()
-        for _ in range(3):
-            await asyncio.sleep(0)
-        assert [taken[0] for taken in house.taken] == wires[:2]
-        assert house.http == []
-
-    asyncio.run(story())
+    house, data = House(), HEAD.encode()
+    wires = [house.arrive(data) for _ in range(3)]
+    wires[2].abort()
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert [taken[0] for taken in house.taken] == wires[:2]
+    assert house.http == []
 
 
 PROXIES = Proxies(["10.0.0.0/8", "2001:db8:1::/48"])
