@@ -1,4 +1,4 @@
-"""Hypothesis strategies for stamps, vectors, rows, deltas, histories and delivery schedules.
+"""Hypothesis strategies for stamps, vectors, rows, deltas and histories.
 
 Values come from small alphabets, so that keys, stamps and origins often collide. Collisions are
 where merging can go wrong.
@@ -6,7 +6,7 @@ where merging can go wrong.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final
 
 from hypothesis import strategies as st
 from hypothesis.strategies import DrawFn, SearchStrategy
@@ -146,57 +146,3 @@ def delta_of(
         rows=Rows.of(written),
         clock=Stamp(clock),
     )
-
-
-class Write(NamedTuple):
-    """A replica writes one entry."""
-
-    replica: int
-    key: Key
-    epoch: int
-    status: int
-
-
-class Send(NamedTuple):
-    """A replica sends a peer the rows beyond the vector that the peer last reported."""
-
-    sender: int
-    receiver: int
-
-
-class Report(NamedTuple):
-    """A replica reports its vector to a peer."""
-
-    sender: int
-    receiver: int
-
-
-class Deliver(NamedTuple):
-    """The in-flight message at index ``place`` arrives. With ``again``, a copy stays in flight."""
-
-    place: int
-    again: bool
-
-
-class Lose(NamedTuple):
-    """The in-flight message at index ``place`` is lost."""
-
-    place: int
-
-
-Step: TypeAlias = Write | Send | Report | Deliver | Lose
-
-
-def schedules(replica_count: int, *, length_max: int = 40) -> SearchStrategy[list[Step]]:
-    """Generate writes and messages in any order, with loss, duplication and reordering."""
-    replicas = st.integers(0, replica_count - 1)
-    places = st.integers(0, 10)
-    pairs = st.tuples(replicas, replicas).filter(lambda pair: pair[0] != pair[1])
-    step: SearchStrategy[Step] = st.one_of(
-        st.builds(Write, replicas, keys, epochs, statuses),
-        pairs.map(lambda pair: Send(*pair)),
-        pairs.map(lambda pair: Report(*pair)),
-        st.builds(Deliver, places, st.booleans()),
-        st.builds(Lose, places),
-    )
-    return st.lists(step, max_size=length_max)

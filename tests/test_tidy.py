@@ -105,7 +105,8 @@ def test_the_search_accepts_code_with_a_defined_order(line):
 
 
 def test_importing_the_library_does_not_load_ray():
-    command = "import sys, presence_actors.cli.commands; sys.exit('ray' in sys.modules)"
+    imports = "import sys, presence_actors.cli.commands; from presence_actors import connect"
+    command = f"{imports}; sys.exit('ray' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", command], cwd=ROOT, check=False).returncode == 0
 
 

@@ -563,7 +563,7 @@ MUTANTS: Final = (
         "self._node if before is None else successor_of(before, start_wall_ms=now.wall)",
         "self._node",
         _CHANGES,
-        "own_writes",
+        "and_back and 1-False",
     ),
     Mutant(
         "release a replica before the others have saved its records",

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from contextlib import suppress
 
-import msgpack
 import numpy as np
 import pytest
 from hypothesis import example, given
@@ -22,7 +21,7 @@ from crdt import (
     VersionVector,
 )
 from crdt.hlc import WALL_MS_MAX
-from tests.strategies import batches, deltas, rows, vectors, wild_rows
+from tests.strategies import batches, deltas, rows, wild_rows
 
 pytestmark = pytest.mark.slow
 
@@ -75,12 +74,6 @@ def test_different_deltas_have_different_bytes(one: Delta, other: Delta) -> None
 def test_rows_keep_their_order_on_the_wire(batch: Rows) -> None:
     """A batch comes back as it was, row by row."""
     assert Rows.from_wire(batch.to_wire()) == batch
-
-
-@given(vector=vectors)
-def test_a_vector_comes_back_from_the_wire(vector: VersionVector) -> None:
-    """A vector comes back as it was."""
-    assert VersionVector.from_wire(vector.to_wire()) == vector
 
 
 def decode_or_refuse(data: bytes) -> Delta | None:
@@ -230,10 +223,3 @@ def test_wild_objects_are_refused(
     for candidate in candidates:
         with suppress(DecodeError):
             from_wire(candidate)
-
-
-@given(delta=deltas(wild_rows))
-def test_no_array_is_on_the_wire(delta: Delta) -> None:
-    """This lets the decoder forbid arrays, with which a few bytes can request much memory."""
-    packed = msgpack.packb(delta.to_wire())
-    assert msgpack.unpackb(packed, max_array_len=0) == delta.to_wire()

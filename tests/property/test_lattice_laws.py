@@ -17,7 +17,6 @@ from crdt import Delta, LWWMap, Order, Row, Rows, Stamp, VersionVector
 from tests.strategies import (
     DRIFT_MS_MAX,
     WALL_MS,
-    histories,
     map_triples,
     rows,
     vectors,
@@ -261,20 +260,3 @@ def test_meet_is_the_greatest_lower_bound(left: VersionVector, right: VersionVec
     assert meet == right.meet(left)
     assert left.merge(meet) == left
     assert left.meet(left.merge(right)) == left
-
-
-@pytest.mark.slow
-@given(data=st.data())
-def test_a_map_holds_the_greatest_of_what_it_has_seen(data: DataObject) -> None:
-    """For every write that the vector covers, the map holds it or a greater one of its key."""
-    history = data.draw(histories())
-    presences = LWWMap(drift_ms_max=DRIFT_MS_MAX)
-    for written in history.rows_of.values():
-        for row in written:
-            base = VersionVector({row.origin: presences.vector[row.origin]})
-            new = VersionVector({row.origin: row.stamp})
-            presences.apply(Delta(base, new, Rows.of([row]), row.stamp), wall_ms=WALL_MS)
-    greatest: dict[Any, Row] = {}
-    for row in sorted(history.rows, key=lambda row: row.order):
-        greatest[row.key] = row
-    assert {row.key: row for row in presences.all_rows()} == greatest

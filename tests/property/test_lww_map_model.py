@@ -426,6 +426,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             assert {row.key: row for row in replica.map.all_rows()} == greatest
             assert replica.map.vector == self.replicas[0].map.vector
             assert replica.map.digest() == self.replicas[0].map.digest()
+            assert replica.map.state().encode() == self.replicas[0].map.state().encode()
 
 
 # Use more examples than the default, since short runs cover little. `make soak` raises it.

@@ -115,6 +115,7 @@ class Office:
 @pytest.mark.parametrize("disks", [True, False])
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: int) -> None:
+    """A3. Under its old origin, a replica that returns would claim the records that it lacks."""
     office = Office(workers=2, gateways=2, replicas=replicas, disks=disks)
     for workers in (4, 2):
         office.scale(workers=workers)
@@ -122,6 +123,8 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
         office.check()
     assert sorted(office.world.disks.files) == (W[:2] if disks else [])
     assert office.events() == []
+    nodes = {worker.node for worker in office.workers().values()}
+    assert any(one.node not in nodes for one in office.replicas())
 
 
 @pytest.mark.slow
@@ -198,18 +201,6 @@ def test_a_rolling_restart_goes_unnoticed_in_every_zone(size: dict[str, int]) ->
     assert before.isdisjoint(one.node for one in world.processes.values())
     office.check()
     assert office.events() == []
-
-
-@pytest.mark.slow
-def test_a_shard_that_returns_to_a_worker_brings_that_workers_own_writes_back() -> None:
-    """A3. Under its old origin, the new replica would claim the records that it lacks."""
-    office = Office(workers=2, gateways=2, replicas=1, disks=False)
-    for workers in (4, 2):
-        office.scale(workers=workers)
-    office.check()
-    assert office.events() == []
-    workers = {worker.node for worker in office.workers().values()}
-    assert any(one.node not in workers for one in office.replicas())
 
 
 @pytest.mark.slow

@@ -5,15 +5,13 @@ Timelines read from left to right; `X` marks a loss or a failure.
 
 from __future__ import annotations
 
-from itertools import count
-
 import pytest
 
 from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import CommandResult, SessionEnded
 from presence_actors.core.entries import Meta
-from presence_actors.core.events import ActRequested, DrainRequested
-from presence_actors.core.ids import Namespace, RequestId, UserId
+from presence_actors.core.events import DrainRequested
+from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.views import HttpSessionsView
@@ -41,13 +39,9 @@ DOOR = http_session_id("door")
 LEASE_MS = HTTP_LEASE_MS_MIN
 
 
-_requests = count(1_000_000)
-
-
 def answered(world: World, gateway: int, command: Command) -> CommandResult | None:
     """Send a command and return its result, or None if none arrives within two seconds."""
-    request = RequestId(next(_requests))
-    world._post(world.processes[G[gateway]], ActRequested(request, Namespace("default"), command))
+    request = world.act(G[gateway], command)
     world.run_until(lambda: request in world.acted, 2_000)
     return world.acted.get(request)
 

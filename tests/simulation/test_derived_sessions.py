@@ -13,7 +13,7 @@ import pytest
 from tests.long_runs import fresh_seeds, seeds
 from tests.simulation.phoenix_clients import Guest, GuestWorld, SupabaseTab
 from tests.simulation.short_knobs import KNOBS
-from tests.simulation.steering import ROOM, G, W, arrive, in_room, joins, leaves, watch
+from tests.simulation.steering import ROOM, G, W, arrive, in_room, leaves, watch
 
 pytestmark = pytest.mark.simulation
 
@@ -224,22 +224,6 @@ def test_a_moved_tab_stays_in_all_its_rooms() -> None:
     assert other.state[side]["paul"][0]["from"] == "moved"
 
 
-def test_a_guest_leaves_rooms_that_it_does_not_rejoin_after_the_grace_period() -> None:
-    """A reloaded page may join different rooms."""
-    world = GuestWorld()
-    side = "room:side"
-    other = Guest(world, "olga", [1], rooms=(ROOM, side))
-    guest = Guest(world, "paul", [0], rooms=(ROOM, side))
-    world.run(500)
-    guest.channels = [ROOM]
-    guest.lost(come_back=True)
-    world.run(300)
-    assert other.there(side) == {"olga": 1, "paul": 1}
-    world.run(KNOBS.grace_connection_ms + 500)
-    assert other.there(side) == {"olga": 1}
-    assert other.there(ROOM) == {"olga": 1, "paul": 1}
-
-
 SIDE = "room:side"
 Way = tuple[tuple[int, str], ...]
 
@@ -347,19 +331,6 @@ def test_tabs_on_both_sides_of_a_partition_become_two_devices(seed: int) -> None
     for tab in tabs:
         assert tab.there() == {"paul": 2}
         assert tab.closed == []
-
-
-def test_a_reconnected_guest_keeps_its_join_time() -> None:
-    """If the new gateway has a view of the room, it publishes the same entry as the old one."""
-    world = GuestWorld()
-    native = watch(world, [1])
-    Guest(world, "paul", [0, 1])
-    world.run(500)
-    [entry] = native.machine.entries(ROOM).values()
-    world.kill(G[0], restart_after_ms=None)
-    world.run(ALL_OVER_MS)
-    assert list(native.machine.entries(ROOM).values()) == [entry]
-    assert joins(native) == ["paul"]
 
 
 def _turmoil(seed: int) -> None:

@@ -19,7 +19,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.parametrize("back_ms", [4, KNOBS.gateway_tick_ms - 1, 5_000])
+@pytest.mark.parametrize("back_ms", [0, 4, KNOBS.gateway_tick_ms - 1, 5_000])
 def test_a_clock_that_is_set_back_leaves_no_user_invisible(back_ms: int) -> None:
     """The timer fires before the expiry time, so the gateway sets it again.
 

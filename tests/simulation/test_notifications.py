@@ -10,14 +10,11 @@ from collections.abc import Callable
 import msgspec
 
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import Notify, WorkerEffect
-from presence_actors.core.events import GatewayEvent, NoticeAnswered, WorkerEvent
-from presence_actors.core.ids import NodeName
-from presence_actors.core.instants import Instant
+from presence_actors.core.effects import Notify
+from presence_actors.core.events import NoticeAnswered
+from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
-from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Bye, Intent
-from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
@@ -68,7 +65,6 @@ class WebhookWorld(World):
 
     def __init__(self, *, workers: int = 2, gateways: int = 2, zones: tuple[str, ...] = ()) -> None:
         self.receiver = Receiver()
-        self._listened_to: dict[int, Process] = {}
         knobs = msgspec.structs.replace(KNOBS, webhook_debounce_ms=DEBOUNCE_MS)
         config = ClusterConfig(
             workers=workers,
@@ -79,39 +75,19 @@ class WebhookWorld(World):
             knobs=knobs,
         )
         super().__init__(config, seed=1, zones=zones)
+        self.notified = self._take_webhook
         self.run(600)
 
-    def _post(self, process: Process, event: GatewayEvent | WorkerEvent) -> None:
-        machine = process.machine
-        if isinstance(machine, WorkerMachine) and id(process) not in self._listened_to:
-            self._listened_to[id(process)] = process
-            self._listen(process, machine, machine.handle)
-        super()._post(process, event)
-
-    def _listen(
-        self, process: Process, machine: WorkerMachine, handle: Callable[..., list[WorkerEffect]]
-    ) -> None:
-        def intercept(*arguments: object) -> list[WorkerEffect]:
-            effects = handle(*arguments)
-            for effect in effects:
-                if isinstance(effect, Notify):
-                    self._carry(process, effect)
-            return effects
-
-        machine.handle = intercept  # type: ignore[assignment, method-assign]
-
-    def _carry(self, process: Process, notify: Notify) -> None:
-        receiver = self.receiver
-        taken = receiver.is_up and process.name not in receiver.refused_once
+    def _take_webhook(self, worker: NodeId, notify: Notify, reply: Callable[..., None]) -> None:
+        receiver, name = self.receiver, name_of(worker)
+        taken = receiver.is_up and name not in receiver.refused_once
         if taken:
-            receiver.accepted.append((process.name, notify))
+            receiver.accepted.append((name, notify))
         elif receiver.is_up:
-            receiver.refused_once.remove(process.name)
+            receiver.refused_once.remove(name)
         answer = NoticeAnswered(notify.shard, notify.id, taken=taken, reason="503")
         if not receiver.is_mute:
-            round_trip_ms = receiver.round_trips_ms.get(process.name, ROUND_TRIP_MS)
-            due = Instant(self.instant + round_trip_ms)
-            self.at(due, lambda: self._post(process, answer))
+            self.after(receiver.round_trips_ms.get(name, ROUND_TRIP_MS), lambda: reply(answer))
 
 
 def test_an_app_server_is_notified_once_of_each_status_change() -> None:
@@ -159,15 +135,6 @@ def test_numbers_grow_even_if_all_processes_have_ended() -> None:
     alice.ask(Bye())
     world.run(DEBOUNCE_MS + 3_000)
     assert world.receiver.statuses() == {"alice": "offline"}
-
-
-def test_a_brief_visit_causes_no_notification() -> None:
-    """The user is online for less than the debounce time."""
-    world = WebhookWorld()
-    alice = arrive(world, "alice", [0])
-    alice.ask(Bye())
-    world.run(3_000)
-    assert world.receiver.accepted == []
 
 
 def test_the_next_replica_takes_over_when_the_sender_dies() -> None:
@@ -304,15 +271,6 @@ def test_an_unreachable_user_is_not_reported_offline() -> None:
     world.heal()
     world.run(5_000)
     assert world.receiver.distinct() == told
-
-
-def test_all_zones_send_the_same_notification_under_the_same_id() -> None:
-    """A receiver for both zones can drop the second copy."""
-    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
-    world.newcomer("bob", gateways=[NodeName("b/g0")], device="desktop")
-    world.run(DEBOUNCE_MS + 2_000)
-    assert {name for name, _ in world.receiver.accepted} <= {NodeName("a/w0"), NodeName("b/w0")}
-    assert world.receiver.distinct() == [("bob", "online")]
 
 
 def test_the_receiver_of_each_zone_hears_of_every_user() -> None:

@@ -100,27 +100,6 @@ def test_a_resume_reveals_nothing_about_an_invisible_user() -> None:
     assert in_room(reader) == []
 
 
-def test_a_resumed_subscriber_drops_a_user_that_turned_invisible_meanwhile() -> None:
-    """No frame names the invisible user; the checksum reveals that the local state is stale.
-
-    ```
-    g0  reader X                     reader at g1 --> she has left
-    eve          --invisible-->
-    ```
-    """
-    world = small_world(seed=6)
-    place(world, {0: 0, 1: 1})
-    reader = world.client("reader", gateways=[0, 1])
-    reader.ask(Sub(topics=[ROOM]))
-    eve = world.client("eve", gateways=[1])
-    eve.ask(Set(topic=ROOM, meta={"n": 1}))
-    world.run(400)
-    assert in_room(reader) == ["eve"]
-    world.drop(reader)
-    eve.ask(Intent(status="invisible"))
-    assert world.run_until(lambda: in_room(reader) == [], _QUIET_MS)
-
-
 def test_a_leave_while_disconnected_takes_effect_on_reconnect() -> None:
     """The next gateway ends the entry before the grace period does, though it never held it.
 

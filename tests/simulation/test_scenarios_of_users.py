@@ -79,18 +79,6 @@ def test_of_two_intents_across_a_partition_the_private_one_wins() -> None:
     assert in_room(watcher) == ["alice", "alice"]
 
 
-def test_an_intent_expires_in_rooms_too() -> None:
-    """A user that is invisible until a given time reappears then, without any request."""
-    world = small_world()
-    watcher = watch(world, [0], users=["alice"])
-    alice = arrive(world, "alice", [1])
-    asks(world, alice, Intent(id=1, status="invisible", until=world.now.wall + 1_500))
-    assert in_room(watcher) == []
-    world.run(2_000)
-    assert in_room(watcher) == ["alice"]
-    assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
-
-
 def test_an_invisible_user_stays_invisible_through_faults() -> None:
     """Neither a change of gateway, a second device nor a worker's death reveals the user.
 

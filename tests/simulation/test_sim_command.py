@@ -123,23 +123,15 @@ def test_the_results_are_printed_even_if_the_file_cannot_be_written() -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_a_file_of_seeds_with_a_bad_line_is_refused_by_its_line(tmp_path: Path) -> None:
+@pytest.mark.parametrize("word", ["bad", "1" * 5_000], ids=["a typo", "too long for int"])
+def test_a_file_of_seeds_with_a_bad_line_is_refused_by_its_line(tmp_path: Path, word: str) -> None:
     """A typo must not silently exclude a seed."""
     file = tmp_path / "seeds.txt"
-    file.write_text("# some\n1 good\nbad 2\n", encoding="utf-8")
-    done = run_here("sim", "--seeds-from", str(file))
-    assert done.returncode == 2
-    assert f"{file}:3: 'bad' is not a seed" in done.stderr
-
-
-def test_a_seed_with_too_many_digits_is_refused(tmp_path: Path) -> None:
-    """Python's `int` refuses to parse this many digits."""
-    file = tmp_path / "seeds.txt"
-    file.write_text("1" * 5_000, encoding="utf-8")
+    file.write_text(f"# some\n1 good\n{word} 2\n", encoding="utf-8")
     done = run_here("sim", "--seeds-from", str(file))
     assert done.returncode == 2
     (line,) = done.stderr.splitlines()
-    assert f"{file}:1: '{'1' * 18}' is not a seed" in line
+    assert f"{file}:3: '{word[:18]}' is not a seed" in line
 
 
 def test_runs_without_an_effective_fault_fail(monkeypatch: pytest.MonkeyPatch) -> None:

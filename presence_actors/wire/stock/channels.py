@@ -160,9 +160,6 @@ class Channels:
         self._pending: dict[int, _Pending] = {}
         self._last_id = 0
 
-    def __len__(self) -> int:
-        return len(self._channels)
-
     def get(self, room: str) -> Channel | None:
         """Return the channel of a room, if any."""
         return self._channels.get(room)

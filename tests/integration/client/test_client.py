@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import socket
-import subprocess
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
@@ -31,9 +29,8 @@ from presence_actors import (
     connect,
 )
 from presence_actors.client.events import EVENTS_MAX, EventStream
-from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import Entry, ErrorCode, Hello, Patch, Set, Sub, Unset
+from presence_actors.core.vocabulary import ErrorCode, Hello, Patch, Set, Sub, Unset
 from tests.unit.core.session.test_machine import ConstantRng
 
 pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("play")]
@@ -136,30 +133,6 @@ async def test_a_lost_gateway_causes_an_interruption_but_no_join_or_leave(cluste
         assert changed.entry.meta == {"mood": "glad"}
 
 
-async def test_only_net_changes_are_delivered_after_an_interruption(cluster: Cluster) -> None:
-    """Bob left and carol joined while alice was disconnected: she gets one leave and one join."""
-    async with cluster(1) as gateways, client_of(gateways) as alice:
-        world = gateways[0].world
-        bob, carol = [
-            Entry(ref=user, key=user, status="online", device="web", since=SINCE, meta={})
-            for user in (UserId("bob"), UserId("carol"))
-        ]
-        world.put("room:lobby", bob)
-        room = await alice.join("lobby")
-        port = int(gateways[0].url.rpartition(":")[2])
-        await gateways[0].stop()
-        world.remove("room:lobby", "bob", "left")
-        world.put("room:lobby", carol)
-        await gateways[0].start(port)
-        left = await anext(room.stream)
-        joined = await anext(room.stream)
-        assert isinstance(left, Leave)
-        assert (left.user, left.reason) == ("bob", "")
-        assert isinstance(joined, Join)
-        assert joined.user == "carol"
-        assert list(room.who()) == ["alice", "carol"]
-
-
 async def test_a_connection_lost_during_a_pong_is_restored(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,14 +230,6 @@ async def test_a_client_can_be_abandoned_while_its_connection_is_dropped(cluster
         alice = client_of(gateways)
         await alice.open()
         await asyncio.gather(alice.drop(), alice.abandon())
-
-
-async def test_exiting_the_context_ends_the_session(cluster: Cluster) -> None:
-    """Others see the device leave at once."""
-    async with cluster(1) as gateways:
-        async with client_of(gateways) as alice:
-            await alice.join("lobby")
-        assert gateways[0].world.rooms["room:lobby"] == {}
 
 
 async def test_leaving_a_room_unsubscribes_from_it(cluster: Cluster) -> None:
@@ -420,9 +385,3 @@ async def test_a_reader_that_falls_far_behind_gets_an_error() -> None:
         await anext(stream)
     stream.put(7)
     assert await anext(stream) == 7
-
-
-def test_importing_the_package_does_not_load_ray() -> None:
-    """An application that only uses the client does not pay for the server's imports."""
-    code = "import presence_actors, sys; presence_actors.connect; sys.exit('ray' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

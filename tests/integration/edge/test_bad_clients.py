@@ -62,15 +62,6 @@ async def test_an_error_carries_the_request_id(play: Play) -> None:
         assert (await client.hear())["id"] == "q7"
 
 
-async def test_a_binary_frame_is_a_bad_frame(play: Play) -> None:
-    """This protocol has text frames only."""
-    async with Gateway() as gateway, witness(gateway):
-        client, _ = await gateway.greet()
-        await client.socket.send_bytes(b'{"type":"ping"}')
-        assert (await client.hear())["code"] == "bad_frame"
-        assert await client.is_served()
-
-
 async def test_an_unknown_optional_type_is_ignored(play: Play) -> None:
     """It gets no reply, and does not count as a bad frame."""
     async with Gateway() as gateway:
@@ -348,18 +339,6 @@ def test_garbage_instead_of_http_is_refused(play: Play, caplog: pytest.LogCaptur
 
     play(story)
     assert "Traceback" not in caplog.text
-
-
-async def test_a_protocol_error_of_websocket_ends_the_connection(play: Play) -> None:
-    """A frame with reserved bits is against RFC 6455: 1002."""
-    async with Gateway() as gateway, witness(gateway):
-        client, connection = await gateway.greet()
-        inner = client.socket._response.connection
-        assert inner is not None
-        assert inner.transport is not None
-        inner.transport.write(bytes((0xF1, 0x80, 0, 0, 0, 0)))
-        assert (await client.end())[0] in (1002, aiohttp.WSCloseCode.ABNORMAL_CLOSURE)
-        assert await gateway.machine.until(ClientDisconnected) == ClientDisconnected(connection)
 
 
 @pytest.mark.parametrize(

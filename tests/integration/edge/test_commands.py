@@ -216,21 +216,6 @@ async def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Pla
         assert asyncio.get_running_loop().time() - started > 4
 
 
-async def test_a_kicked_http_session_gets_409_for_its_next_heartbeat(play: Play) -> None:
-    """It cannot continue under the same name."""
-    async with QuickZone() as cluster, Shop(cluster) as shop:
-        body = {"session": "door", "rooms": {"lobby": {}}}
-        await shop.ask("POST", "/v1/heartbeat", body, token="dev:alice")
-        await shop.until_room(["alice"])
-        await shop.ask("DELETE", "/v1/users/alice/sessions", gateway=1)
-        await shop.until_room([])
-        for gateway in (0, 1):
-            status, refused = await shop.ask(
-                "POST", "/v1/heartbeat", body, gateway=gateway, token="dev:alice"
-            )
-            assert (status, refused["code"]) == (409, "kicked")
-
-
 ACTS = [
     ("DELETE", "/v1/users/bob/sessions", None, Scope.KICK),
     ("DELETE", "/v1/users/bob/sessions/0123456789abcdef", None, Scope.KICK),

@@ -40,7 +40,7 @@ async def expect_failure(gateway: Gateway, *sent: bytes, code: int) -> None:
         for data in sent:
             raw.send(data)
         assert await raw.end() == code
-        await gateway.machine.until(ClientDisconnected)
+        assert (await gateway.machine.until(ClientDisconnected)).orderly is False
 
 
 # -------------------------------------------------------------------------------------- framing
@@ -49,7 +49,7 @@ async def expect_failure(gateway: Gateway, *sent: bytes, code: int) -> None:
 @pytest.mark.parametrize("size", [21, 125, 126, 127, 65_535, CLIENT_FRAME_BYTES_MAX])
 async def test_a_text_of_any_length_is_read(play: Play, size: int) -> None:
     """Covers each length encoding, and the largest accepted size."""
-    async with Gateway() as gateway:
+    async with Gateway() as gateway, witness(gateway):
         raw = await RawSocket.open(gateway)
         raw.send(frame(FINAL | TEXT, QUESTION.ljust(size)))
         assert b'"t":5' in (await raw.frame()).payload
@@ -64,13 +64,15 @@ async def test_a_frame_that_comes_in_single_bytes_is_read(play: Play) -> None:
 
 
 async def test_a_binary_message_is_distinguished_from_text(play: Play) -> None:
-    """Both unfragmented and fragmented."""
-    async with Gateway() as gateway:
+    """Both unfragmented and fragmented, it is a bad frame in a protocol of texts."""
+    async with Gateway() as gateway, witness(gateway):
         raw = await RawSocket.open(gateway)
-        raw.send(frame(FINAL | BINARY, QUESTION))
-        assert b"binary" in (await raw.frame()).payload
-        raw.send(frame(BINARY, QUESTION[:4]) + frame(FINAL | CONTINUATION, QUESTION[4:]))
-        assert b"binary" in (await raw.frame()).payload
+        pieces = frame(BINARY, QUESTION[:4]) + frame(FINAL | CONTINUATION, QUESTION[4:])
+        for message in (frame(FINAL | BINARY, QUESTION), pieces):
+            raw.send(message)
+            answer = (await raw.frame()).payload
+            assert b"bad_frame" in answer
+            assert b"binary" in answer
         assert await raw.is_served()
 
 
@@ -161,19 +163,6 @@ async def test_an_unsolicited_pong_is_ignored(play: Play) -> None:
         raw = await RawSocket.open(gateway)
         raw.send(frame(FINAL | PONG, b"unasked"))
         assert await raw.is_served()
-
-
-async def test_a_client_that_answers_pings_stays_and_a_silent_one_goes(play: Play) -> None:
-    """A broken link is detectable only by its silence."""
-    async with Gateway(lease_ms=150) as gateway:
-        lively = await gateway.connect(autoping=True)
-        listening = asyncio.create_task(lively.socket.receive())
-        raw = await RawSocket.open(gateway)
-        assert (await raw.frame()).first == FINAL | PING
-        await gateway.machine.until(ClientDisconnected)
-        assert gateway.driver.connections == 1
-        assert not listening.done()
-        listening.cancel()
 
 
 # ------------------------------------------------------------------------------------- fragments

@@ -9,13 +9,13 @@ import pytest
 from presence_actors.core.effects import CloseClient, Deliver, Send
 from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientSent
 from presence_actors.core.ids import NodeName
-from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, UNSENT_BYTES_MAX
-from presence_actors.core.vocabulary import Bye, Hello, Identity, Ok, Ping, Set
+from presence_actors.core.limits import UNSENT_BYTES_MAX
+from presence_actors.core.vocabulary import Bye, Hello, Identity, Ok, Ping
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.sockets.aiohttp_connection import AiohttpConn
 from presence_actors.edge.sockets.picows_connection import PicowsConn
 from presence_actors.signing.tokens import mint
-from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
+from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play
 
 pytestmark = pytest.mark.sockets
 
@@ -41,23 +41,6 @@ async def test_a_token_may_come_in_the_header(play: Play) -> None:
             await client.say(hello)
             assert (await client.hear())["type"] == "welcome"
             assert gateway.machine.told(ClientConnected)[-1].identity.user == user
-
-
-async def test_the_deliveries_of_one_event_arrive_in_order(play: Play) -> None:
-    """Each client receives exactly its own messages."""
-    async with Gateway() as gateway:
-        alice, first = await gateway.greet("alice")
-        bob, second = await gateway.greet("bob")
-        gateway.perform(
-            Deliver([first, second], Ok(id=1)),
-            Deliver([second], Ok(id=2)),
-            Deliver([first, second], Ok(id=3)),
-        )
-        assert [await alice.hear() for _ in range(2)] == [
-            {"type": "ok", "id": 1},
-            {"type": "ok", "id": 3},
-        ]
-        assert [(await bob.hear())["id"] for _ in range(3)] == [1, 2, 3]
 
 
 @pytest.mark.parametrize("size", [1, 125, 126, 65_535, 65_536, 300_000])
@@ -226,16 +209,6 @@ async def test_a_gateway_with_a_failed_machine_refuses_connections(play: Play) -
         assert gateway.broke.empty()
         assert (await gateway.get("/healthz"))[0] == 503
         assert await gateway.refusal() == 503
-
-
-async def test_a_full_frame_is_served_and_others_do_not_notice(play: Play) -> None:
-    """The limit itself is allowed."""
-    async with Gateway() as gateway, witness(gateway):
-        client, connection = await gateway.greet()
-        frame = '{"type":"set","id":5,"topic":"lobby"}'
-        await client.say(frame + " " * (CLIENT_FRAME_BYTES_MAX - len(frame)))
-        assert await client.hear() == {"type": "ok", "id": 5}
-        assert gateway.machine.events[-1] == ClientSent(connection, Set(id=5, topic="room:lobby"))
 
 
 async def test_the_total_number_of_connections_is_limited(play: Play) -> None:

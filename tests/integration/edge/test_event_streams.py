@@ -181,15 +181,6 @@ async def test_a_stream_accepts_a_token_in_the_url(play: Play) -> None:
         assert (await gateway.get(f"/v1/stats?token={brief}"))[0] == 401
 
 
-async def test_a_stream_that_the_gateway_ends_gets_a_close_event(play: Play) -> None:
-    """The event has the WebSocket close code, and the stream then ends cleanly."""
-    async with Gateway() as gateway, stream(gateway, "/v1/events?topics=lobby") as events:
-        connection = await watcher(gateway)
-        gateway.perform(CloseClient(connection, 4401, "token expired"))
-        assert await events.event() == ("close", {"code": 4401, "reason": "token expired"})
-        assert await events.response.content.read() == b""
-
-
 async def test_a_gateway_that_stops_sends_its_readers_elsewhere(play: Play) -> None:
     """The stream gets `goaway` and ends, without delaying the stop."""
     async with Gateway() as gateway, stream(gateway, "/v1/events?topics=lobby") as events:

@@ -77,19 +77,6 @@ async def joined(gateway: Gateway, **more: Any) -> Poller:
     return poller
 
 
-async def test_frames_come_in_as_bodies_and_go_out_in_answers(play: Play) -> None:
-    """The dialog is the same as over a socket. A pending poll returns new frames."""
-    async with Gateway() as gateway:
-        poller = await joined(gateway)
-        connection = gateway.machine.told(GuestConnected)[0].connection
-        waiting = asyncio.create_task(poller.poll())
-        await asyncio.sleep(0.05)
-        gateway.perform(Deliver([connection], snap(entry("bob"))))
-        answer = await waiting
-        assert answer["status"] == 200
-        assert [json.loads(text)[3] for text in answer["messages"]] == ["presence_state"]
-
-
 async def test_an_empty_poll_returns_204_and_counts_as_a_heartbeat(play: Play) -> None:
     """Long-poll clients send no other heartbeats."""
     async with Gateway(limits=EdgeLimits(poll_ms=50)) as gateway:
@@ -205,7 +192,9 @@ async def test_of_two_polls_the_later_one_is_answered(play: Play) -> None:
         later = asyncio.create_task(poller.poll())
         assert (await older)["status"] == 204
         gateway.perform(Deliver([connection], snap(entry("bob"))))
-        assert (await later)["status"] == 200
+        answer = await later
+        assert answer["status"] == 200
+        assert [json.loads(text)[3] for text in answer["messages"]] == ["presence_state"]
 
 
 async def test_a_refused_client_gets_no_session(play: Play) -> None:

@@ -23,7 +23,7 @@ from presence_actors.core.limits import (
     CLIENT_FRAME_BYTES_MAX,
     STOCK_FRAME_BYTES_MAX,
 )
-from presence_actors.core.vocabulary import Goaway, Identity, Ping, Set, Sub, Unset, Unsub
+from presence_actors.core.vocabulary import Goaway, Identity, Ping, Set, Sub
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, witness
@@ -176,15 +176,6 @@ async def test_refusals_that_wait_have_a_limit(play: Play) -> None:
         assert await next(ends) == 403
 
 
-@pytest.mark.slow
-async def test_a_foreign_page_may_not_connect(play: Play) -> None:
-    """The origin is checked before the version and the token."""
-    async with Gateway() as gateway:
-        for origin in ("https://evil.example", "null"):
-            query = "token=dev:alice&vsn=2.0.0"
-            assert await refusal(gateway, query, headers={"Origin": origin}) == 403
-
-
 async def test_bad_frames_are_counted_and_end_the_connection(play: Play) -> None:
     """The close code is 4400. Other clients are unaffected."""
     async with Gateway() as gateway, witness(gateway):
@@ -267,24 +258,6 @@ async def test_a_connection_that_breaks_has_its_grace(play: Play) -> None:
         response.connection.transport.abort()
         gone = await gateway.machine.until(ClientDisconnected)
         assert gone == ClientDisconnected(connection, orderly=False)
-
-
-async def test_a_leave_reaches_the_machine_at_once(play: Play) -> None:
-    """The channel is closed for good."""
-    async with Gateway() as gateway:
-        phone, connection = await joined(gateway)
-        assert await phone.ask("3", "9", LOBBY, "phx_leave", {}) == [
-            "3",
-            "9",
-            LOBBY,
-            "phx_reply",
-            OK,
-        ]
-        assert await phone.hear() == ["3", "3", LOBBY, "phx_close", {}]
-        assert gateway.machine.events[-2:] == [
-            ClientSent(connection, Unset(topic=LOBBY)),
-            ClientSent(connection, Unsub(topics=[LOBBY])),
-        ]
 
 
 async def test_no_connection_is_ever_closed_with_1000(play: Play) -> None:

@@ -145,6 +145,7 @@ async def test_a_wrong_path_or_method_gets_a_hint(
         gateway.http.request(method, f"{gateway.url}{path}") as answer,
     ):
         assert answer.status == status
+        assert ("GET" in answer.headers.get("Allow", "")) == (status == 405)
         assert words in (await answer.json())["message"]
 
 
@@ -393,14 +394,6 @@ async def test_no_response_has_a_server_header(play: Play) -> None:
         for path in ("/", "/healthz", "/v1/nothing", "/ws", "/v1/users"):
             _, _, headers = await gateway.get(path)
             assert "Server" not in headers
-
-
-async def test_only_get_is_allowed(play: Play) -> None:
-    """A read-only route refuses POST."""
-    async with Gateway() as gateway, gateway.http.post(f"{gateway.url}/v1/stats") as answer:
-        assert answer.status == 405
-        assert (await answer.json())["code"] == "bad_request"
-        assert "GET" in answer.headers["Allow"]
 
 
 async def test_a_port_in_use_gives_a_one_line_error_with_a_remedy(play: Play) -> None:

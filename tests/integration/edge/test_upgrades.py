@@ -3,8 +3,6 @@
 import pytest
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.events import ClientConnected
-from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.sockets.aiohttp_connection import AiohttpConn
 from presence_actors.edge.sockets.picows_connection import PicowsConn
 from tests.integration.edge.raw_socket import (
@@ -82,19 +80,6 @@ async def test_a_request_that_is_refused_gets_a_status(
         raw.send(upgrade(gateway, **change))
         assert (await raw.response())[0] == status
         assert gateway.driver.connections == 0
-
-
-async def test_a_client_without_a_token_is_refused_by_either_protocol(play: Play) -> None:
-    """Phoenix is refused at the upgrade, as its token is in the URL; native clients at hello."""
-    limits = EdgeLimits(refusal_ms=10)
-    async with Gateway(key=b"k" * 32, limits=limits) as gateway:
-        raw = await RawSocket.connect(gateway)
-        raw.send(upgrade(gateway, "/socket/websocket?vsn=2.0.0&token=forged"))
-        assert (await raw.response())[0] == 403
-        raw = await RawSocket.open(gateway, greeted=False)
-        raw.send(text('{"type":"hello","token":"forged"}'))
-        assert await raw.end() == 4401
-        assert gateway.machine.told(ClientConnected) == []
 
 
 async def test_a_request_that_comes_in_single_bytes_is_understood(play: Play) -> None:

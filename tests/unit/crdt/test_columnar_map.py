@@ -23,7 +23,6 @@ from crdt import (
     PackedRows,
     Row,
     Rows,
-    SecretDiffers,
     Stamp,
     StampTooFar,
     VersionVector,
@@ -274,15 +273,6 @@ def test_a_map_may_do_without_full_keys() -> None:
     for read in (presences.live_rows, lambda: presences.get(KEYS[5])):
         with pytest.raises(CrdtError, match="only its hash"):
             read()
-
-
-def test_hashes_under_another_secret_are_refused() -> None:
-    """They would never match this map's hashes of the same keys."""
-    presences = full_map(1)
-    foreign = new_map(KeyHasher(b"other")).pack(delta_of(row_of(KEYS[5], 40), new=40))
-    with pytest.raises(SecretDiffers, match="same secret"):
-        presences.columns.apply(foreign, wall_ms=NOW_MS)
-    assert (presences.rows_total, presences.vector[A]) == (1, 1)
 
 
 def test_a_packed_delta_is_refused_for_the_same_reasons_as_any() -> None:

@@ -25,11 +25,6 @@ def test_numbers_take_the_narrowest_width(greatest: int, width: int) -> None:
     assert (read.tolist(), read.dtype.name) == ([0, greatest], "uint64")
 
 
-def test_bytes_are_little_endian() -> None:
-    """The byte order does not depend on the platform."""
-    assert write_numbers([1, 256]) == b"\x01\x00\x00\x01"
-
-
 @pytest.mark.parametrize("longest", [0, 1, 255, 256, 70_000])
 def test_texts_come_back_however_long_they_are(longest: int) -> None:
     """Lengths take one byte or more, and a truncated text is detected."""

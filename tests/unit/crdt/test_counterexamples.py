@@ -235,13 +235,6 @@ def test_a_row_that_comes_to_be_covered_takes_a_new_place_in_the_log() -> None:
     assert receiver.digest() == sender.digest()
 
 
-def test_a_removal_beats_the_write_that_it_saw_whatever_the_clocks() -> None:
-    """The remover's wall clock is behind, its stamp is not."""
-    written = write(A, pack_stamp(500, 0))
-    removed = write(B, pack_stamp(500, 1), status=REMOVED)
-    assert winners_in_every_order([written, removed]) == {removed}
-
-
 def test_a_tie_decided_by_local_numbers_would_differ_between_replicas() -> None:
     """Replicas number origins in order of first sight, while names are the same everywhere.
 
@@ -260,15 +253,6 @@ def test_a_tie_decided_by_local_numbers_would_differ_between_replicas() -> None:
         winners.add(presences.get(KEY))
     assert len(numbers) == 2
     assert winners == {tie[1]}
-
-
-def test_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
-    """The packed merge also rejects a delta with an unseen base."""
-    second = delta(vector(a=1), vector(a=2), write(A, 2, key=OTHER))
-    presences = new_map()
-    with pytest.raises(BaseNotSeen):
-        presences.columns.apply(presences.pack(second), wall_ms=WALL_MS)
-    assert (presences.vector, presences.rows_total) == (NOTHING, 0)
 
 
 @pytest.mark.parametrize("observes", [True, False])

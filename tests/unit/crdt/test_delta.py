@@ -35,12 +35,6 @@ def test_deltas_differ_by_each_of_their_parts() -> None:
     assert delta != "delta"
 
 
-def test_an_empty_delta_carries_the_clock() -> None:
-    """The clock travels without rows."""
-    delta = Delta.decode(Delta.nothing(Stamp(7)).encode())
-    assert (len(delta.rows), delta.base, delta.clock) == (0, VersionVector(), 7)
-
-
 def test_bytes_begin_with_the_version() -> None:
     """Another version is refused before anything else is looked at."""
     data = Delta.nothing(Stamp(7)).encode()

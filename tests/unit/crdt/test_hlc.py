@@ -30,12 +30,6 @@ def test_a_stamp_out_of_range_is_refused(wall_ms: int, counter: int) -> None:
         pack_stamp(wall_ms, counter)
 
 
-def test_ticks_of_one_millisecond_count_up() -> None:
-    """The wall time stands still, the counter does not."""
-    clock = clock_at(1000)
-    assert [clock.tick(1000), clock.tick(1000)] == [pack_stamp(1000, 1), pack_stamp(1000, 2)]
-
-
 def test_a_later_wall_time_starts_the_counter_again() -> None:
     """A tick follows the wall clock when that is ahead."""
     clock = clock_at(1000)

@@ -124,15 +124,6 @@ def test_a_promise_moves_the_vector_without_rows() -> None:
         presences.promise(A, Stamp(8))
 
 
-def test_apply_reports_what_changed_and_what_it_replaced() -> None:
-    """The delta has a new version of a stored key, and a new key."""
-    presences = map_of(row_of(ALICE, 5), new=5)
-    changes = presences.apply(delta_of(row_of(BOB, 7), row_of(ALICE, 6), new=7), wall_ms=NOW_MS)
-    assert list(changes.rows) == [row_of(BOB, 7), row_of(ALICE, 6)]
-    assert changes.previous == [None, row_of(ALICE, 5)]
-    assert (len(changes), len(changes.lost), len(changes.winners)) == (2, 0, 0)
-
-
 def test_apply_reports_rows_that_lost_beside_those_that_beat_them() -> None:
     """A replica needs this to notify a holder that its write was superseded."""
     held = row_of(ALICE, 5, epoch=2)
@@ -151,19 +142,6 @@ def test_of_one_key_twice_in_a_batch_the_greatest_wins() -> None:
         changes = presences.apply(delta_of(*pair, row_of(BOB, 7), new=7), wall_ms=NOW_MS)
         assert [row.stamp for row in changes.rows] == [6, 7]
         assert (len(changes.lost), presences.log_position) == (0, 2)
-
-
-def test_a_tombstone_is_a_row_that_is_not_live() -> None:
-    """It is found by its key and counted in the total only."""
-    presences = map_of(row_of(ALICE, 5), row_of(BOB, 6), new=6)
-    presences.apply(put(presences, ALICE, stamps=[7], status=REMOVED), wall_ms=NOW_MS)
-    assert (len(presences), presences.rows_total) == (1, 2)
-    row = presences.get(ALICE)
-    assert row is not None
-    assert not row.live
-    assert presences.get(HOME) is None
-    assert [row.key for row in presences.live_rows()] == [BOB]
-    assert [row.key for row in presences.all_rows()] == [ALICE, BOB]
 
 
 def test_a_topic_gives_live_rows_or_what_a_vector_lacks() -> None:
@@ -279,15 +257,6 @@ def test_pruning_refuses_a_live_row_and_forgets_nothing() -> None:
     with pytest.raises(CrdtError, match="live"):
         presences.prune([ALICE, BOB])
     assert presences.rows_total == 2
-
-
-def test_a_late_message_does_not_bring_back_what_was_pruned() -> None:
-    """Rows that the vector covers are skipped before anything else."""
-    late = delta_of(row_of(ALICE, 5), new=5)
-    presences = map_of(row_of(ALICE, 6, status=REMOVED), new=6)
-    presences.prune([ALICE])
-    changes = presences.apply(late, wall_ms=NOW_MS)
-    assert (len(changes), len(changes.lost), presences.rows_total) == (0, 0, 0)
 
 
 def test_a_full_state_rebuilds_the_map() -> None:

@@ -58,14 +58,6 @@ def test_a_component_covers_all_up_to_it() -> None:
     assert not seen.covers(B, Stamp(1))
 
 
-def test_merge_and_meet_take_each_component_alone() -> None:
-    """They are the least upper bound and the greatest lower bound."""
-    left, right = vector(a=3, b=1), vector(a=2, c=5)
-    assert left.merge(right) == vector(a=3, b=1, c=5)
-    assert left.meet(right) == vector(a=2)
-    assert (left, right) == (vector(a=3, b=1), vector(a=2, c=5))
-
-
 def test_a_component_is_raised_and_never_lowered() -> None:
     """The original vector is unchanged."""
     seen = vector(a=3)

@@ -35,18 +35,32 @@ from presence_actors.core.messages import (
     Segment,
 )
 from presence_actors.core.replica.writer import resolve_unsure
+from presence_actors.core.values import decode_end
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,
+    ErrorCode,
     Hello,
     Identity,
     ServerMessage,
     Talk,
     Welcome,
 )
-from tests.unit.core.builders import G0, SHARD, W0, W1, WALL, at, name
+from tests.unit.core.builders import G0, LOBBY, SHARD, W0, W1, WALL, at, name
 
-__all__ = ["ALL_REACHABLE", "KNOBS", "NOT_READY", "Replica", "Stage", "closed", "only", "told"]
+__all__ = [
+    "ALL_REACHABLE",
+    "KNOBS",
+    "NOT_READY",
+    "Replica",
+    "Stage",
+    "closed",
+    "ends",
+    "last_row",
+    "only",
+    "refused",
+    "told",
+]
 
 KNOBS: Final = Knobs()
 ALL_REACHABLE: Final = Reach(ready=True, origins={}, holders={}, zones={})
@@ -332,3 +346,19 @@ def only(effects: Iterable[GatewayEffect], connection: ConnectionId) -> ServerMe
 def closed(effects: Iterable[GatewayEffect]) -> list[CloseClient]:
     """Return the effects that close connections."""
     return [effect for effect in effects if isinstance(effect, CloseClient)]
+
+
+def ends(stage: Stage) -> list[tuple[str, str]]:
+    """Return the topic and the reason of each tombstone that the replicas stored."""
+    written = [row for replica in stage.replicas.values() for row in replica.written]
+    return [(row.key[0], decode_end(row.value).reason) for row in written if not row.live]
+
+
+def last_row(stage: Stage, topic: str = LOBBY) -> Row:
+    """Return the replica's newest row of Alice's entry."""
+    return stage.replica.rows[topic, "alice", "s1"]
+
+
+def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
+    """Return an error frame."""
+    return Err(code=code, message=message, id=request)

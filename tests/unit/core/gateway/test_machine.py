@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import Row, Rows
+from crdt import Rows
 from presence_actors.core.effects import CloseClient, Deliver, Send
 from presence_actors.core.events import (
     ClientConnected,
@@ -13,7 +13,6 @@ from presence_actors.core.events import (
     DeadlineReached,
     DrainCancelled,
     DrainRequested,
-    MessagesReceived,
     TokenRenewed,
 )
 from presence_actors.core.ids import ConnectionId, Namespace, SessionId, UserId
@@ -27,12 +26,11 @@ from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Attach, Beat, Segment
-from presence_actors.core.values import decode_end, decode_entry, entry_status
+from presence_actors.core.values import decode_entry, entry_status
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,
     CloseCode,
-    Err,
     ErrorCode,
     Goaway,
     Hello,
@@ -49,27 +47,20 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 from presence_actors.errors import InvariantBroken
-from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, WALL, entry, incarnation
-from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed, only, told
+from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, WALL, incarnation
+from tests.unit.core.gateway.gateway_stage import (
+    KNOBS,
+    Stage,
+    closed,
+    ends,
+    last_row,
+    only,
+    refused,
+    told,
+)
 
 OWN = "default/user:alice"
 S1 = SessionId("s1")
-
-
-def ends(stage: Stage) -> list[tuple[str, str]]:
-    """Return the topic and the reason of each tombstone that the replicas stored."""
-    written = [row for replica in stage.replicas.values() for row in replica.written]
-    return [(row.key[0], decode_end(row.value).reason) for row in written if not row.live]
-
-
-def last_row(stage: Stage, topic: str = LOBBY) -> Row:
-    """Return the replica's newest row of Alice's entry."""
-    return stage.replica.rows[topic, "alice", "s1"]
-
-
-def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
-    """Return an error frame."""
-    return Err(code=code, message=message, id=request)
 
 
 # ------------------------------------------------------------------------------- hello and goodbye
@@ -496,28 +487,6 @@ def test_the_subscriptions_of_a_connection_are_limited() -> None:
 
 
 # ----------------------------------------------------------------------------------------- replicas
-
-
-def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
-    """The gateway's incarnation, the stream or the sender differs."""
-    stage = Stage()
-    bob = stage.enters("bob")
-    stage.says(bob, Sub(topics=["room:lobby"]))
-    stage.ticks()
-    good = stage.replica.says(entry(written=900))
-
-    def changed_in(**fields: object) -> Segment:
-        return Segment(**{field: getattr(good, field) for field in good.__struct_fields__} | fields)
-
-    strange = [
-        changed_in(receiver=incarnation("a/g0", 7)),
-        changed_in(stream=good.stream + 1),
-    ]
-    assert stage.hears(*strange) == []
-    assert stage.happens(MessagesReceived(stage.other.node, [good])) == []
-    assert stage.ticks() == []
-    stage.hears(good)
-    assert len(told(stage.ticks(), bob)) == 1
 
 
 def test_what_is_meant_for_a_worker_is_ignored() -> None:

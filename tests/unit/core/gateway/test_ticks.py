@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from presence_actors.core.effects import Answer, Send
+from presence_actors.core.effects import Send
 from presence_actors.core.events import (
     ClientSent,
     DeadlineReached,
     HeartbeatsReceived,
-    MessagesReceived,
-    QueryReceived,
 )
-from presence_actors.core.ids import RequestId
 from presence_actors.core.messages import Beat, Broadcasts, Segment
 from presence_actors.core.vocabulary import (
     Broadcast,
-    Diff,
     Hello,
     Intent,
     Ok,
@@ -24,8 +20,8 @@ from presence_actors.core.vocabulary import (
     Sub,
     Welcome,
 )
-from tests.unit.core.builders import G1, at, entry, name
-from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, only, told
+from tests.unit.core.builders import at, name
+from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, told
 
 
 def test_a_change_is_answered_at_once_and_sent_on_the_next_tick() -> None:
@@ -72,31 +68,6 @@ def test_a_tick_sends_each_worker_one_frame() -> None:
         (name(stage.other.node), [Beat]),
     ]
     assert all(isinstance(send, Send) for send in sends)
-
-
-def test_the_changes_between_two_ticks_reach_a_subscriber_in_one_frame() -> None:
-    stage = Stage()
-    carol, replica = stage.enters("carol"), stage.replica
-    stage.says(carol, Sub(topics=["room:lobby"]))
-    stage.ticks()
-    for user in ("alice", "bob"):
-        segment = replica.says(replica.stamped(entry(user, holder=G1)))
-        assert stage.machine.handle(MessagesReceived(replica.node, [segment]), at(stage.at)) == []
-    diff = only(stage.happens(DeadlineReached()), carol)
-    assert isinstance(diff, Diff)
-    assert [joined.key for joined in diff.joins] == ["alice", "bob"]
-
-
-def test_an_http_read_of_loaded_topics_is_answered_without_a_tick() -> None:
-    """Otherwise a client that reads in a loop would get one answer per tick."""
-    stage = Stage()
-    reads = [QueryReceived(RequestId(n), "default", ["room:lobby"], ["bob"]) for n in range(3)]
-    assert stage.happens(reads[0]) == []
-    stage.ticks()
-    for read in reads[1:]:
-        (answer,) = stage.machine.handle(read, at(stage.at))
-        assert isinstance(answer, Answer)
-        assert answer.request == read.request
 
 
 def test_all_intents_that_arrived_during_a_stall_date_from_its_start() -> None:

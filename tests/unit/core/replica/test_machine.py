@@ -235,28 +235,18 @@ def test_a_second_tombstone_keeps_the_reason_of_the_first() -> None:
     assert reason_of(stage) == "timeout"
 
 
-def test_a_tombstone_is_rewritten_if_the_client_resumed_in_between() -> None:
-    """Other replicas may have seen the resume, and would otherwise show the entry forever."""
+@pytest.mark.parametrize(
+    ("epoch", "reason"),
+    [(pack_epoch(epoch_resume(HOME.epoch) + 1, 0), "timeout"), (HOME.epoch + 1, "left")],
+    ids=["resumed", "rejoined"],
+)
+def test_a_tombstone_is_rewritten_if_the_client_was_back_in_between(epoch, reason) -> None:
+    """Other replicas may have seen its return, and would otherwise show the entry forever."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
-    stage.operates(end(HOME, written=2, reason="timeout"))
-    again = HOME._replace(epoch=pack_epoch(epoch_resume(HOME.epoch) + 1, 0))
-    stage.operates(end(again, written=3, reason="left"))
-    stored = stage.entry(HOME)
-    assert stored is not None
-    assert stored.epoch == again.epoch
-
-
-def test_a_tombstone_is_rewritten_if_the_device_rejoined_the_room() -> None:
-    """The rejoin may have reached only the gateway's previous worker, which then died."""
-    stage = Stage()
-    stage.hears(G0, attach(HOME))
-    stage.operates(end(HOME, written=2))
-    later = end(HOME._replace(epoch=HOME.epoch + 1), written=3)
-    stage.operates(later)
-    stored = stage.entry(HOME)
-    assert stored is not None
-    assert stored.epoch == later.epoch
+    stage.operates(end(HOME, written=2, reason=reason))
+    stage.operates(end(HOME._replace(epoch=epoch), written=3))
+    assert stage.entry(HOME).epoch == epoch
 
 
 def test_the_tombstone_of_an_unknown_entry_is_stored() -> None:

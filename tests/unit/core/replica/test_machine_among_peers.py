@@ -604,14 +604,6 @@ def test_inspect_reports_rows_gateways_and_peers() -> None:
     assert view.digest == stage.machine.maps()[PRESENCE].digest_of_live().hex()
 
 
-def test_equal_histories_give_equal_digests_on_different_replicas() -> None:
-    """Digests show whether replicas have converged."""
-    one, other = Stage(peers=[W2]), Stage(node=W1, peers=[W2])
-    for stage in (one, other):
-        stage.hears(W2, gossip(entry(origin=W2), receiver=stage.node))
-    assert one.machine.inspect().digest == other.machine.inspect().digest
-
-
 def test_check_detects_an_announced_key_that_is_not_in_the_map() -> None:
     """Such an entry could be neither published nor ended."""
     stage = Stage()

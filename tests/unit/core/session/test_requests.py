@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.core.entries import Meta, merge_patch
+from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session.interface import RefusalHappened, Resolve, Say, Tell
@@ -180,21 +180,6 @@ def test_an_invalid_request_is_refused_locally() -> None:
     assert isinstance(refused, Resolve)
     assert isinstance(refused.answer, Err)
     assert refused.answer.code is ErrorCode.TOO_MANY
-
-
-def test_a_merge_patch_follows_the_rfc() -> None:
-    """The cases of RFC 7396, appendix A, whose target and patch are objects."""
-    cases: list[tuple[dict[str, object], dict[str, object], dict[str, object]]] = [
-        ({"a": "b"}, {"a": "c"}, {"a": "c"}),
-        ({"a": "b"}, {"b": "c"}, {"a": "b", "b": "c"}),
-        ({"a": "b"}, {"a": None}, {}),
-        ({"a": ["b"]}, {"a": "c"}, {"a": "c"}),
-        ({"a": {"b": "c"}}, {"a": {"b": "d", "c": None}}, {"a": {"b": "d"}}),
-        ({"a": "foo"}, {"a": {"b": None}}, {"a": {}}),
-        ({}, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
-    ]
-    for target, patch, result in cases:
-        assert merge_patch(target, patch) == result
 
 
 def test_a_checksum_mismatch_requests_a_snapshot() -> None:

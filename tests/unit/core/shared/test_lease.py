@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from presence_actors.core.instants import Instant
@@ -19,43 +19,11 @@ def table_of(**ends: int) -> LeaseTable[str]:
     return table
 
 
-def test_a_lease_ends_at_its_instant_and_not_before() -> None:
-    table = table_of(alice=100)
-    assert table.take_expired(Instant(99)) == []
-    assert "alice" in table
-    assert table.take_expired(Instant(100)) == ["alice"]
-    assert "alice" not in table
-
-
 def test_leases_end_in_the_order_of_their_ends_and_of_their_keys() -> None:
     """Two runs with the same input end sessions in the same order."""
     table = table_of(carol=50, bob=70, dave=50)
     assert table.take_expired(Instant(80), at_most=2) == ["carol", "dave"]
     assert table.take_expired(Instant(80)) == ["bob"]
-
-
-def test_a_renewed_lease_does_not_end_at_its_old_instant() -> None:
-    """The old heap item is only a hint."""
-    table = table_of(alice=100)
-    table.renew("alice", Instant(200))
-    assert table.expiry_of("alice") == 200
-    assert table.take_expired(Instant(199)) == []
-    assert table.take_expired(Instant(200)) == ["alice"]
-
-
-def test_a_renewed_lease_ends_in_the_order_of_its_new_end() -> None:
-    table = table_of(alice=1, bob=1)
-    table.renew("alice", Instant(2))
-    assert table.take_expired(Instant(2)) == ["bob", "alice"]
-
-
-def test_a_shortened_lease_ends_at_its_new_instant() -> None:
-    """It does not expire again at its old instant."""
-    table = table_of(alice=100)
-    table.renew("alice", Instant(10))
-    assert table.deadline() == 10
-    assert table.take_expired(Instant(10)) == ["alice"]
-    assert table.take_expired(Instant(100)) == []
 
 
 def test_prolong_extends_existing_leases_and_grants_none() -> None:
@@ -65,16 +33,6 @@ def test_prolong_extends_existing_leases_and_grants_none() -> None:
     assert len(table) == 3
     assert table.take_expired(Instant(39)) == ["bob"]
     assert table.take_expired(Instant(40)) == ["alice", "carol"]
-
-
-def test_a_released_lease_never_ends() -> None:
-    """Releasing an unknown key is harmless."""
-    table = table_of(alice=100)
-    table.release("alice")
-    table.release("nobody")
-    assert table.expiry_of("alice") is None
-    assert len(table) == 0
-    assert table.take_expired(Instant(100)) == []
 
 
 def test_the_deadline_does_not_wake_for_leases_that_were_released() -> None:
@@ -103,6 +61,11 @@ STEPS = st.lists(
 
 
 @given(STEPS)
+@example([("a", 100, 99), ("b", None, 1)]).via("at its instant and not before")
+@example([("a", 100, 0), ("a", 200, 199), ("b", None, 1)]).via("renewed")
+@example([("a", 1, 0), ("b", 1, 0), ("a", 2, 2)]).via("in the order of its new end")
+@example([("a", 100, 0), ("a", 10, 10), ("b", None, 90)]).via("shortened")
+@example([("a", 100, 0), ("a", None, 100)]).via("released")
 def test_a_table_ends_exactly_what_a_plain_dictionary_would(
     steps: list[tuple[str, int | None, int]],
 ) -> None:
@@ -126,6 +89,7 @@ def test_a_table_ends_exactly_what_a_plain_dictionary_would(
         for _, name in over:
             del ends[name]
         assert len(table) == len(ends)
+        assert (key in table, table.expiry_of(key)) == (key in ends, ends.get(key))
 
 
 def test_prune_moves_the_deadline_of_a_renewed_lease_to_its_real_expiry() -> None:

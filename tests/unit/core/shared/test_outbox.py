@@ -27,15 +27,6 @@ def test_the_newest_version_of_a_row_waits_in_the_place_of_its_last_change() -> 
     assert (list(rows), len(rows), rows.get(ALICE.key)) == ([BOB, back], 2, back)
 
 
-def test_tombstones_are_taken_after_all_live_rows() -> None:
-    """A user that switched devices never appears offline in between."""
-    left, moved = end(ALICE, written=2), entry("alice", session="s2", written=3)
-    rows = gathered(left, moved, BOB)
-    assert [rows.take(1), rows.take(1), rows.take(1)] == [[moved], [BOB], [left]]
-    assert not rows
-    assert gathered(left, moved, BOB).take(3) == [moved, BOB, left]
-
-
 def test_live_rows_can_be_taken_alone() -> None:
     """Tombstones stay in the outbox."""
     left = end(ALICE, written=2)

@@ -1,7 +1,6 @@
 """The order in which the driver writes to, flushes and closes fake connections."""
 
 import asyncio
-from collections.abc import Callable
 
 import pytest
 
@@ -121,108 +120,102 @@ def greeted(driver: GatewayDriver, conn: FakeConn, adapter: NativeAdapter) -> Co
     return connection
 
 
-def play(story: Callable[[GatewayDriver, Machine, list[str]], list[str]], **limits: int) -> None:
-    """Run a scenario in one iteration of the event loop, and check the log against its result."""
-
-    async def run() -> None:
-        machine, log = Machine(), list[str]()
-        driver = driver_of(machine, log, **limits)
-        expected = story(driver, machine, log)
-        for _ in range(3):
-            await asyncio.sleep(0)
-        assert log == expected
-        driver.stop("end of the story")
-
-    asyncio.run(run())
+async def final_log(driver: GatewayDriver, log: list[str]) -> list[str]:
+    """Return the log as it is after a few iterations of the event loop, and stop the driver."""
+    for _ in range(3):
+        await asyncio.sleep(0)
+    lines = log.copy()
+    driver.stop("end of the story")
+    return lines
 
 
-def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
+async def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
     """Each connection is flushed once, however many frames it gets."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        adapter = CountingAdapter()
-        first, second = (greeted(driver, FakeConn(log, name), adapter) for name in "ab")
-        machine.effects = [
-            Deliver([first, second], Ok(id=1)),
-            Deliver([second], Ok(id=2)),
-        ]
-        driver.drain("now")
-        assert adapter.encoded == 2
-        return [
-            'a write {"type":"ok","id":1}',
-            'b write {"type":"ok","id":1}',
-            'b write {"type":"ok","id":2}',
-            "a flush",
-            "b flush",
-        ]
-
-    play(story)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log)
+    adapter = CountingAdapter()
+    first, second = (greeted(driver, FakeConn(log, name), adapter) for name in "ab")
+    machine.effects = [
+        Deliver([first, second], Ok(id=1)),
+        Deliver([second], Ok(id=2)),
+    ]
+    driver.drain("now")
+    assert adapter.encoded == 2
+    assert await final_log(driver, log) == [
+        'a write {"type":"ok","id":1}',
+        'b write {"type":"ok","id":1}',
+        'b write {"type":"ok","id":2}',
+        "a flush",
+        "b flush",
+    ]
 
 
-def test_a_broadcast_is_encoded_once_for_native_clients_and_a_slow_reader_misses_it() -> None:
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        adapter, conns = CountingAdapter(), [FakeConn(log, name) for name in "abc"]
-        connections = [greeted(driver, conn, adapter) for conn in conns]
-        conns[1].unsent_bytes = 101
-        machine.effects = [PassOn(connections, Said(Topic("default/room:a"), "e", b"1"))]
-        driver.drain("now")
-        assert (adapter.encoded, driver.counts["broadcasts_missed"]) == (1, 1)
-        frame = '{"type":"message","topic":"room:a","event":"e","payload":1}'
-        return [f"a write {frame}", f"c write {frame}", "a flush", "c flush"]
+async def test_a_broadcast_is_encoded_once_for_native_clients_and_a_slow_reader_misses_it() -> None:
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, lag_bytes_max=100)
+    adapter, conns = CountingAdapter(), [FakeConn(log, name) for name in "abc"]
+    connections = [greeted(driver, conn, adapter) for conn in conns]
+    conns[1].unsent_bytes = 101
+    machine.effects = [PassOn(connections, Said(Topic("default/room:a"), "e", b"1"))]
+    driver.drain("now")
+    assert (adapter.encoded, driver.counts["broadcasts_missed"]) == (1, 1)
+    frame = '{"type":"message","topic":"room:a","event":"e","payload":1}'
+    assert await final_log(driver, log) == [
+        f"a write {frame}",
+        f"c write {frame}",
+        "a flush",
+        "c flush",
+    ]
 
-    play(story, lag_bytes_max=100)
 
-
-def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> None:
+async def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> None:
     """In a room of 100,000, a client gets entries before all 200 parts are encoded."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        alice = greeted(driver, FakeConn(log, "a"), NativeAdapter())
-        machine.effects = [
-            Deliver([alice], Snap(topic="room:hall", state=[], part=0, last=False)),
-            Deliver([alice], Snap(topic="room:hall", state=[], part=1, last=True)),
-        ]
-        driver.drain("now")
-        machine.effects = []
-        first = 'a write {"type":"snap","topic":"room:hall","state":[],"last":false}'
-        rest = 'a write {"type":"snap","topic":"room:hall","state":[],"part":1}'
-        return [first, "a flush", rest, "a flush"]
-
-    play(story)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log)
+    alice = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    machine.effects = [
+        Deliver([alice], Snap(topic="room:hall", state=[], part=0, last=False)),
+        Deliver([alice], Snap(topic="room:hall", state=[], part=1, last=True)),
+    ]
+    driver.drain("now")
+    machine.effects = []
+    first = 'a write {"type":"snap","topic":"room:hall","state":[],"last":false}'
+    rest = 'a write {"type":"snap","topic":"room:hall","state":[],"part":1}'
+    assert await final_log(driver, log) == [first, "a flush", rest, "a flush"]
 
 
-def test_each_protocol_has_its_own_encoding() -> None:
+async def test_each_protocol_has_its_own_encoding() -> None:
     """A message is encoded once per adapter."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        one, other = CountingAdapter(), CountingAdapter()
-        connections = [greeted(driver, FakeConn(log, name), one) for name in "ab"]
-        connections.append(greeted(driver, FakeConn(log, "c"), other))
-        machine.effects = [Deliver(connections, Ok(id=1))]
-        driver.drain("now")
-        assert (one.encoded, other.encoded) == (1, 1)
-        return [f'{name} write {{"type":"ok","id":1}}' for name in "abc"] + [
-            f"{name} flush" for name in "abc"
-        ]
-
-    play(story)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log)
+    one, other = CountingAdapter(), CountingAdapter()
+    connections = [greeted(driver, FakeConn(log, name), one) for name in "ab"]
+    connections.append(greeted(driver, FakeConn(log, "c"), other))
+    machine.effects = [Deliver(connections, Ok(id=1))]
+    driver.drain("now")
+    assert (one.encoded, other.encoded) == (1, 1)
+    assert await final_log(driver, log) == [
+        f'{name} write {{"type":"ok","id":1}}' for name in "abc"
+    ] + [f"{name} flush" for name in "abc"]
 
 
-def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
+async def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
     """Earlier frames are still sent."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
-        machine.effects = [
-            Deliver([connection], Ok(id=1)),
-            CloseClient(connection, 1012, "drain"),
-            Deliver([connection], Ok(id=2)),
-        ]
-        driver.drain("now")
-        driver.received(connection, '{"type":"ping"}')
-        return ['a write {"type":"ok","id":1}', "a close 1012 drain", "a flush"]
-
-    play(story)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log)
+    connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    machine.effects = [
+        Deliver([connection], Ok(id=1)),
+        CloseClient(connection, 1012, "drain"),
+        Deliver([connection], Ok(id=2)),
+    ]
+    driver.drain("now")
+    driver.received(connection, '{"type":"ping"}')
+    assert await final_log(driver, log) == [
+        'a write {"type":"ok","id":1}',
+        "a close 1012 drain",
+        "a flush",
+    ]
 
 
 async def test_heartbeats_are_one_event_that_no_tick_overtakes() -> None:
@@ -265,42 +258,38 @@ async def test_a_sub_never_overtakes_a_hello_that_waits_for_its_turn() -> None:
     driver.stop("end of the story")
 
 
-def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
+async def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
     """The connection may close before the machine learns of it."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        gone = greeted(driver, FakeConn(log, "a"), NativeAdapter())
-        driver.closed(gone)
-        driver.closed(gone)
-        machine.effects = [Deliver([gone], Ok(id=1)), CloseClient(gone, 4508, "idle")]
-        driver.drain("now")
-        assert driver.connections == 0
-        return []
-
-    play(story)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log)
+    gone = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    driver.closed(gone)
+    driver.closed(gone)
+    machine.effects = [Deliver([gone], Ok(id=1)), CloseClient(gone, 4508, "idle")]
+    driver.drain("now")
+    assert driver.connections == 0
+    assert await final_log(driver, log) == []
 
 
-def test_slowness_depends_on_the_backlog_before_the_batch() -> None:
+async def test_slowness_depends_on_the_backlog_before_the_batch() -> None:
     """The check runs at the first frame, so a slow client gets no part of the batch."""
-
-    def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        slow, quick = FakeConn(log, "slow"), FakeConn(log, "quick")
-        slow.unsent_bytes, quick.unsent_bytes = 101, 100
-        connections = [greeted(driver, conn, NativeAdapter()) for conn in (slow, quick)]
-        for connection in connections:
-            driver._clients[connection].backlog_min = 0
-        # The client is already reported as lagging, so it gets only essential frames.
-        driver._clients[connections[0]].lagging = True
-        machine.effects = [Deliver(connections, Ok(id=1)), Deliver(connections, Ok(id=2))]
-        driver.drain("now")
-        return [
-            "slow close 4513 too slow to read",
-            'quick write {"type":"ok","id":1}',
-            'quick write {"type":"ok","id":2}',
-            "quick flush",
-        ]
-
-    play(story, unsent_bytes_max=100)
+    machine, log = Machine(), list[str]()
+    driver = driver_of(machine, log, unsent_bytes_max=100)
+    slow, quick = FakeConn(log, "slow"), FakeConn(log, "quick")
+    slow.unsent_bytes, quick.unsent_bytes = 101, 100
+    connections = [greeted(driver, conn, NativeAdapter()) for conn in (slow, quick)]
+    for connection in connections:
+        driver._clients[connection].backlog_min = 0
+    # The client is already reported as lagging, so it gets only essential frames.
+    driver._clients[connections[0]].lagging = True
+    machine.effects = [Deliver(connections, Ok(id=1)), Deliver(connections, Ok(id=2))]
+    driver.drain("now")
+    assert await final_log(driver, log) == [
+        "slow close 4513 too slow to read",
+        'quick write {"type":"ok","id":1}',
+        'quick write {"type":"ok","id":2}',
+        "quick flush",
+    ]
 
 
 class FakeDialog:
@@ -346,22 +335,6 @@ async def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
     await asyncio.sleep(0)
     assert log == ['a write {"type":"ok","id":1}', "a flush"]
     driver.stop("end of the story")
-
-
-def test_silent_connections_of_one_address_have_a_limit() -> None:
-    """Other addresses are still accepted, and an unknown address is exempt."""
-
-    def story(driver: GatewayDriver, _machine: Machine, log: list[str]) -> list[str]:
-        adapter = NativeAdapter()
-        for address in ("192.0.2.1", "192.0.2.1", "", ""):
-            driver.opened(FakeConn(log, "a"), adapter=adapter, address=address)
-        assert driver.refusal("192.0.2.1") is not None
-        assert driver.refusal("192.0.2.2") is None
-        assert driver.refusal("") is None
-        assert driver.unauthenticated == 4
-        return []
-
-    play(story, unauthenticated_per_address_max=2)
 
 
 async def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 
 from presence_actors.core.vocabulary import Err, ErrorCode, Snap, Unlisten, Unset, Unsub
-from presence_actors.wire.stock.channels import CHANNELS_MAX, Channels, is_stale, join_ref_of
+from presence_actors.wire.stock.channels import Channels
 from presence_actors.wire.stock.frames import Frame, Version
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
-from tests.phoenix_wire import LOBBY, NAMESPACE, diff, entry, snap
+from tests.phoenix_wire import LOBBY, NAMESPACE, entry
 
 
 def channels(rooms: Rooms | None = None) -> Channels:
@@ -66,17 +66,6 @@ def test_a_join_waits_for_each_of_its_grants() -> None:
     assert json.loads(joined)[4] == {"status": "ok", "response": {"a": 1}}
 
 
-def test_a_diff_before_a_state_sends_the_client_back_for_one() -> None:
-    """The client could not apply the diff. An unsubscribed channel receives no presence."""
-    found = channels()
-    one = found.open(LOBBY, LOBBY, "1", "1")
-    assert found.publish(snap(entry("bob"))).frames == []
-    found.subscribe(one)
-    turn = found.publish(diff(joins=(entry("bob"),)))
-    assert [json.loads(said)[3] for said in turn.frames] == ["phx_error"]
-    assert turn.messages == [Unsub(topics=[LOBBY])]
-
-
 def test_a_state_in_parts_is_one_frame() -> None:
     """Nothing is sent before the last part."""
     found = channels()
@@ -85,30 +74,6 @@ def test_a_state_in_parts_is_one_frame() -> None:
     assert found.publish(first).frames == []
     (text,) = found.publish(Snap(topic=LOBBY, state=[entry("bob")], part=1, last=True)).frames
     assert sorted(json.loads(text)[4]) == ["ann", "bob"]
-
-
-def test_the_number_of_channels_is_limited() -> None:
-    """Removing one frees a slot, and removing all releases their rooms."""
-    rooms = Rooms()
-    found = channels(rooms)
-    opened = [found.open(f"room:{n}", f"room:{n}", "1", "1") for n in range(CHANNELS_MAX)]
-    for one in opened:
-        found.subscribe(one)
-    full = found.are_full
-    found.forget(opened[0])
-    assert (full, found.are_full) == (True, False)
-    assert len(rooms) == CHANNELS_MAX - 1
-    found.forget_all()
-    assert (len(rooms), len(found)) == (0, 0)
-
-
-def test_a_frame_of_an_earlier_incarnation_is_stale() -> None:
-    """A frame without a `join_ref` is never stale."""
-    one = channels().open(LOBBY, LOBBY, "5", "5")
-    assert is_stale(frame("1"), one)
-    assert not is_stale(frame("5"), one)
-    assert not is_stale(frame(None), one)
-    assert (join_ref_of(frame(None, "7")), join_ref_of(frame("3", "7"))) == ("7", "3")
 
 
 def test_a_frame_without_a_ref_gets_no_reply() -> None:

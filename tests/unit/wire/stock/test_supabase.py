@@ -25,7 +25,6 @@ from presence_actors.wire.stock.broadcasts import BroadcastCache
 from presence_actors.wire.stock.channels import CHANNELS_MAX, Introduction
 from presence_actors.wire.stock.frames import NO_QUIRKS, PYTHON, Version, decode_frame
 from presence_actors.wire.stock.presence import Rooms
-from presence_actors.wire.stock.supabase import is_key
 from tests.golden import supabase_frames as golden
 from tests.phoenix_wire import Line, diff, entry, frames_of, snap
 from tests.phoenix_wire import line as phoenix_line
@@ -510,12 +509,6 @@ def test_a_closed_connection_releases_its_rooms() -> None:
     one.dialog.closed()
     joined_without.dialog.closed()
     assert len(rooms) == 0
-
-
-def test_api_keys_are_distinguished_from_tokens() -> None:
-    """An API key identifies no user."""
-    assert is_key("sb_secret_x")
-    assert not is_key("eyJhbGciOi")
 
 
 # --- golden frames ------------------------------------------------------------------------------

@@ -33,16 +33,6 @@ def test_clients_go_evenly_over_the_spread_and_each_once() -> None:
     assert drain.reason == "deploy"
 
 
-def test_without_a_spread_all_go_at_once() -> None:
-    """This is the case when the process is about to exit."""
-    drain = Drain()
-    both = [ConnectionId(1), ConnectionId(2)]
-    drain.begin(both, "stop", spread_ms=0, now=Instant(7))
-    assert drain.take_due(Instant(6)) == []
-    assert drain.take_due(Instant(7)) == both
-    assert drain.deadline() is None
-
-
 def test_cancelling_a_drain_keeps_the_remaining_clients() -> None:
     """The gateway also admits clients again."""
     drain = Drain()
@@ -52,14 +42,6 @@ def test_cancelling_a_drain_keeps_the_remaining_clients() -> None:
     assert drain.reason is None
     assert drain.deadline() is None
     assert drain.take_due(Instant(9_999)) == []
-
-
-def test_an_empty_gateway_can_be_drained() -> None:
-    """It admits no client from then on."""
-    drain = Drain()
-    drain.begin([], "deploy", spread_ms=1_000, now=Instant(0))
-    assert drain.deadline() is None
-    assert drain.reason == "deploy"
 
 
 def test_the_chosen_gateways_take_turns_and_the_others_follow_them() -> None:

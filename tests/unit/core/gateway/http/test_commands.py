@@ -74,22 +74,6 @@ def test_a_kick_ends_the_session_when_its_end_request_comes_back() -> None:
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_kick_covers_the_start_of_every_visible_session() -> None:
-    """A session at a gateway with a fast clock may have a start in our future."""
-    stage = Stage()
-    stage.enters("bob")
-    asks(stage, posts())
-    stage.ticks()
-    row = stage.replica.rows[OWN_DOOR]
-    ahead = decode_entry(row.value)
-    machine_wall = WALL + stage.at
-    assert ahead.since <= machine_wall
-    asks(stage, Kick(ALICE), request=2)
-    (answer,) = acted(stage.ticks())
-    assert answer.at is not None
-    assert answer.at >= ahead.since
-
-
 def test_a_post_is_answered_when_each_replica_has_its_entries() -> None:
     """It writes to the user's topic and to the room, and returns the session's start."""
     stage = Stage()

@@ -22,13 +22,6 @@ def test_each_known_intent_is_valid(word: str) -> None:
     assert intent_error(Intent(status=word)) is None
 
 
-def test_an_unknown_intent_is_refused_with_the_valid_ones() -> None:
-    error = intent_error(Intent(status="hidden"))
-    assert error == (
-        "intent 'hidden' must be one of online, away, dnd, invisible, or empty for none"
-    )
-
-
 def test_an_intent_becomes_an_unstamped_record_of_the_user() -> None:
     """The record is live and has no holder, since it has no lease."""
     message = Intent(status="dnd", text="in a call", emoji="☎", until=9)

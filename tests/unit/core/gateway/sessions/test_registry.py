@@ -20,11 +20,10 @@ from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.placement import shard_of
-from presence_actors.core.values import UNSURE, decode_end, decode_entry, entry_intent, entry_status
+from presence_actors.core.values import UNSURE, decode_entry, entry_intent, entry_status
 from presence_actors.core.vocabulary import (
     Bye,
     CloseCode,
-    Err,
     ErrorCode,
     Hello,
     Identity,
@@ -40,31 +39,25 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, end, entry, intent
-from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage, closed, only, told
+from tests.unit.core.gateway.gateway_stage import (
+    ALL_REACHABLE,
+    KNOBS,
+    Stage,
+    closed,
+    ends,
+    last_row,
+    only,
+    refused,
+    told,
+)
 
 OWN = "default/user:alice"
 S1 = SessionId("s1")
 
 
-def ends(stage: Stage) -> list[tuple[str, str]]:
-    """Return the topic and the reason of each tombstone that the replicas stored."""
-    written = [row for replica in stage.replicas.values() for row in replica.written]
-    return [(row.key[0], decode_end(row.value).reason) for row in written if not row.live]
-
-
-def last_row(stage: Stage, topic: str = LOBBY) -> Row:
-    """Return the replica's newest row of Alice's entry."""
-    return stage.replica.rows[topic, "alice", "s1"]
-
-
 def shows(stage: Stage) -> tuple[str, bool]:
     """Return the intent in Alice's own entry, and whether she is in the lobby."""
     return entry_intent(last_row(stage, OWN).status), last_row(stage).live
-
-
-def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
-    """Return an error frame."""
-    return Err(code=code, message=message, id=request)
 
 
 # ------------------------------------------------------------------------ grace periods and resumes

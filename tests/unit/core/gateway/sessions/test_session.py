@@ -191,6 +191,7 @@ def test_what_a_replaced_session_keeps_stays_under_its_old_resumption() -> None:
         ({"a": [{"b": "c"}]}, {"a": [1]}, {"a": [1]}),
         ({"e": None}, {"a": 1}, {"e": None, "a": 1}),
         ({}, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
+        ({"a": "foo"}, {"a": {"b": None}}, {"a": {}}),
         ({"a": "foo"}, {"a": {"b": 1}}, {"a": {"b": 1}}),
     ],
 )

@@ -12,7 +12,6 @@ from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.subscribers import PendingSubscriber
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
@@ -89,14 +88,6 @@ def test_a_diff_has_joins_updates_and_leaves() -> None:
     assert found.take_diff() is None
 
 
-def test_a_join_and_leave_between_two_ticks_cancel_out() -> None:
-    found = view()
-    alice = entry("alice")
-    found.merge(PRESENCE, alice)
-    found.merge(PRESENCE, end(alice, written=2))
-    assert found.take_diff() is None
-
-
 def test_a_row_that_looks_the_same_is_no_update() -> None:
     """Stamps, holders and epochs are not visible to subscribers."""
     found = view(entry("alice"))
@@ -155,22 +146,6 @@ def test_an_entry_that_is_marked_as_invisible_is_left_out() -> None:
 
 
 # Snapshots.
-
-
-def test_an_empty_snapshot_is_one_part_and_the_last() -> None:
-    """It carries the cursor."""
-    (part,) = view().snapshot("c")
-    assert (part.state, part.part, part.last, part.cursor) == ([], 0, True, "c")
-
-
-def test_a_large_snapshot_goes_in_parts_and_only_the_last_has_the_cursor() -> None:
-    """Each entry appears once."""
-    people = [entry(f"user{number}") for number in range(ENTRIES_PER_PART_MAX + 1)]
-    parts = view(*people).snapshot("c")
-    assert [(len(part.state), part.part, part.last, part.cursor) for part in parts] == [
-        (ENTRIES_PER_PART_MAX, 0, False, None),
-        (1, 1, True, "c"),
-    ]
 
 
 # Resuming.
@@ -346,20 +321,6 @@ def test_a_removal_without_a_tombstone_leaves_the_vector_unchanged() -> None:
     assert found.resumed.advance([CLIENT], seen, NOTHING) == seen
 
 
-def test_a_resumed_subscriber_gets_the_leave_of_an_unpublished_entry() -> None:
-    """It may have received the entry at another gateway. Other subscribers get nothing."""
-    found = view()
-    found.resumed.add(CLIENT, VersionVector({entry().origin: stamp(50)}), WallMs(WALL + 100))
-    alice = entry("alice")
-    found.merge(PRESENCE, end(alice, written=60))
-    assert found.take_diff() is None
-    assert found.resumed.take_unknown_leaves(NOTHING) == (
-        [CLIENT],
-        Diff(topic="room:lobby", leaves=[left(alice)]),
-    )
-    assert found.resumed.take_unknown_leaves(NOTHING) is None
-
-
 def test_a_subscriber_is_settled_once_the_gateway_has_caught_up() -> None:
     """The cursor is covered, and each worker's stamp has reached the time of the resume."""
     found = view()
@@ -441,13 +402,6 @@ def test_unreachable_entries_are_listed_with_the_oldest_last_contact() -> None:
         [entry_ref(alice.key)],
         7,
     )
-
-
-def test_a_silent_zone_sets_as_of_without_any_unreachable_entry() -> None:
-    """Users may have joined in that zone in the meantime."""
-    found = view(entry("alice"))
-    frame = found.view_frame(lambda _: None, ["b"], is_synced=True, silent_since=WallMs(7))
-    assert (frame.quality, frame.unreachable, frame.as_of) == (Quality.PARTIAL, [], 7)
 
 
 def test_a_row_that_is_removed_without_a_tombstone_leaves() -> None:

@@ -47,7 +47,6 @@ from tests.unit.core.builders import (
 )
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, only, told
 
-OWN = "default/user:alice"
 ROOM = Sub(topics=["room:lobby"])
 SILENT = WallMs(WALL + 7)
 
@@ -137,9 +136,9 @@ def test_a_large_room_comes_in_parts() -> None:
     carol = stage.enters("carol")
     stage.says(carol, ROOM)
     parts = told(stage.ticks(), carol)
-    assert [(part.part, part.last) for part in parts if isinstance(part, Snap)] == [
-        (0, False),
-        (1, True),
+    assert [(len(part.state), part.part, part.last, bool(part.cursor)) for part in parts] == [
+        (ENTRIES_PER_PART_MAX, 0, False, False),
+        (1, 1, True, True),
     ]
 
 

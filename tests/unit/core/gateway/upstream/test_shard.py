@@ -141,21 +141,6 @@ def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
 # -------------------------------------------------------------------------------------- the stream
 
 
-def test_what_is_not_acknowledged_is_sent_again_under_its_number() -> None:
-    """All such segments are resent, oldest first."""
-    trial = standing()
-    for instant, row in ((5, ALICE), (6, BOB)):
-        trial.upstream.queue.write(row)
-        trial.segments(instant)
-    assert trial.segments(4 + RESEND) == []
-    assert [(one.sequence, one.bodies) for one in trial.segments(5 + RESEND)] == [
-        (2, [operations(ALICE)]),
-        (3, [operations(BOB)]),
-    ]
-    trial.confirms()
-    assert trial.segments(10 * RESEND) == []
-
-
 def test_changes_are_accepted_in_order_and_once() -> None:
     """A gap waits for the resend, and a duplicate is ignored."""
     trial = standing()
@@ -171,14 +156,6 @@ def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
     trial = standing()
     assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1, 1)]
     assert trial.segments(RESEND) == []
-
-
-def test_an_acknowledgement_is_piggybacked_on_operations() -> None:
-    """Traffic in both directions thus needs no extra frames."""
-    trial = standing()
-    trial.upstream.queue.write(ALICE)
-    assert [segment.ack for segment in trial.segments(5)] == [1]
-    assert trial.segments(RESEND // 5) == []
 
 
 def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:

@@ -62,17 +62,6 @@ def changed(
 # --- one attachment: its changes
 
 
-def test_changes_are_buffered_until_they_are_taken() -> None:
-    """All go in one body."""
-    attached = attachment()
-    assert not attached.is_dirty
-    one, two = entry(session="s1"), entry(session="s2")
-    attached.gather(PRESENCE, one)
-    attached.gather(PRESENCE, two)
-    assert take(attached) == changed(one, two)
-    assert not attached.is_dirty
-
-
 def test_only_the_newest_version_of_a_row_is_sent() -> None:
     """The row takes the position of its last change."""
     attached = attachment()
@@ -199,46 +188,25 @@ def test_only_the_rest_of_a_large_update_waits_for_the_window_of_parts() -> None
     assert not attached.may_send
 
 
-# --- interest
-
-
-def test_watchers_are_listed_once_in_insertion_order() -> None:
-    attached = AttachedGateways(KNOBS)
-    first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
-    for one in (second, first, second):
-        attached.watch(one, LOBBY)
-    assert list(attached.watchers_of(LOBBY)) == [second, first]
-    assert list(attached.watchers_of(ALICE)) == []
-
-
-def test_a_topic_without_watchers_is_forgotten() -> None:
-    """Unwatching an unknown topic is harmless."""
-    attached = AttachedGateways(KNOBS)
-    first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
-    attached.watch(first, LOBBY)
-    attached.watch(second, LOBBY)
-    attached.unwatch(first, LOBBY)
-    attached.unwatch(first, ALICE)
-    assert attached.topics_watched == 1
-    attached.unwatch(second, LOBBY)
-    assert attached.topics_watched == 0
-
-
 # --- all attachments
 
 
 def test_the_watchers_of_a_topic_follow_watch_and_unwatch() -> None:
+    """Each is listed once, in insertion order. A topic without watchers is forgotten."""
     attached = AttachedGateways(KNOBS)
     first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
-    attached.watch(first, LOBBY)
-    attached.watch(second, LOBBY)
+    for one in (second, first, second):
+        attached.watch(one, LOBBY)
+    attached.unwatch(first, ALICE)
+    assert list(attached.watchers_of(ALICE)) == []
     attached.watch(second, ALICE)
-    assert list(attached.watchers_of(LOBBY)) == [first, second]
+    assert list(attached.watchers_of(LOBBY)) == [second, first]
     assert list(attached.watchers_of(ALICE)) == [second]
-    assert attached.topics_watched == 2
     attached.unwatch(second, LOBBY)
-    assert list(attached.watchers_of(LOBBY)) == [first]
+    assert (list(attached.watchers_of(LOBBY)), attached.topics_watched) == ([first], 2)
     assert list(second.topics) == [ALICE]
+    attached.unwatch(first, LOBBY)
+    assert attached.topics_watched == 1
 
 
 def test_a_new_attachment_inherits_nothing_from_the_one_it_replaces() -> None:
