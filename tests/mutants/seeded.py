@@ -216,8 +216,8 @@ MUTANTS: Final = (
     Mutant(
         "treat a restarted worker's entries as reachable while their gateway may live",
         "presence_actors/core/replica/reachability.py",
-        "is_replaced and all(",
-        "is_replaced and any(",
+        ") and all(",
+        ") and any(",
         "tests/unit/core/replica/test_reachability.py",
     ),
     Mutant(
