@@ -58,6 +58,8 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
     offline_unmarked: int
     offline_marked: int
     left: int
+    #: The frames with a mark of doubt, since the first connect.
+    marks: int
 
 
 class DayLoad:
@@ -233,6 +235,7 @@ class _Run:
             figures=DayFigures(
                 false_offline_unmarked=storm.offline_unmarked,
                 false_offline_marked=storm.offline_marked,
+                marks=day.marks,
                 false_leaves=storm.left,
                 pong_ms_max=storm.pong_ms_max,
                 all_back_s=None if storm.waiting else storm.listed_s,

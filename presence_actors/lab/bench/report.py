@@ -271,6 +271,7 @@ def _warnings(one: Outcome) -> Iterator[str]:
 
 #: For each field of `DayFigures`: its label, and the factor to the label's unit.
 _ROWS: Final = {
+    "marks": ("Marks of doubt before the kill", 1),
     "false_offline_unmarked": ("Kill: users falsely offline, no mark", 1),
     "false_offline_marked": ("Kill: users falsely offline, marked", 1),
     "false_leaves": ("Kill: users falsely leaving a room", 1),

@@ -53,6 +53,8 @@ class DayFigures(msgspec.Struct, frozen=True, kw_only=True):
     false_offline_marked: float
     #: After the kill: online users that a client saw leave a room.
     false_leaves: float
+    #: Before the kill: frames with a mark of doubt. Load alone should cause none.
+    marks: float = 0
     pong_ms_max: float
     #: None if some clients never came back.
     all_back_s: float | None

@@ -16,7 +16,7 @@ function hash(value) {
   return value >>> 0;
 }
 
-/** Reports to `witness.onStatus(user, status, isMarked, isUpdate)` and `witness.onLeave(user)`. */
+/** Reports to `witness.onStatus(user, status, isMarked, isUpdate)`, `onMark()` and `onLeave(user)`. */
 class Beliefs {
   constructor(friends, topics, witness) {
     // Typed arrays keep millions of friends away from the garbage collector.
@@ -59,6 +59,7 @@ class Beliefs {
     if (!isUpdate && status === "unknown") return;
     if (!isUpdate) this.missing--;
     const hasMark = as_of !== undefined;
+    if (hasMark) this.witness.onMark();
     this.codes[at] = hasMark ? OTHER : (CODES[status] ?? OTHER);
     this.witness.onStatus(user, status, hasMark || this.isInDoubt, isUpdate);
   }
@@ -66,7 +67,7 @@ class Beliefs {
   /** An `offline` that outlasts the doubt loses its mark without a frame of its own. */
   takeDoubt({ as_of }) {
     this.isInDoubt = as_of !== undefined;
-    if (this.isInDoubt) return;
+    if (this.isInDoubt) return this.witness.onMark();
     this.codes.forEach((code, at) => {
       if (code === CODES.offline) this.witness.onStatus(this.friends[at], "offline", false, true);
     });

@@ -25,6 +25,7 @@ const newTally = () => ({
 });
 
 let tally = newTally();
+let marks = 0;
 let clients = [];
 let tokenKey;
 let probe;
@@ -42,6 +43,9 @@ const crowd = {
     this.waiting.delete(client);
     tally.listedAt = performance.now();
     if (client.startedAt >= tally.beganAt) tally.listsMs.push(tally.listedAt - client.startedAt);
+  },
+  onMark() {
+    marks += 1;
   },
   onStatus(user, status, isMarked, isUpdate) {
     const client = this.online.get(user);
@@ -135,6 +139,7 @@ const COMMANDS = {
       offline_unmarked: tally.unmarked.size,
       offline_marked: tally.marked.size,
       left: tally.left.size,
+      marks,
     };
   },
 
