@@ -203,6 +203,8 @@ class Timing(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: The least time on the receiver's monotonic clock, and the start of that incarnation.
     echo: _Instant | None = None
     life: _Number = 0
+    #: What the vote of its zone adds to `wall`, or None if it has heard too few machines.
+    correction_ms: Annotated[int, msgspec.Meta(ge=-WALL_MS_MAX, le=WALL_MS_MAX)] | None = None
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):

@@ -7,7 +7,8 @@ receiver learns from it how long the round trip took, and the message is no olde
 *One wrong clock is outvoted.* Replicas refuse stamps from the future, so a clock that is off by
 more than `drift_ms_max` would act like a partition. Each seat therefore keeps its wall time near
 that of most machines of its zone. It stores their times against its monotonic clock, and so
-corrects a jump of its own clock before it stamps anything. Two machines have no majority.
+corrects a jump of its own clock before it stamps anything. Two machines have no majority, so a
+seat that starts while the third is away takes the word of one that remembers it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
+from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Timing
 
@@ -63,6 +64,8 @@ class PeerClocks:
         self._offsets: dict[str, int] = {}
         #: The machines whose offset comes from a message of unknown age.
         self._guessed: set[str] = set()
+        self._has_votes = False
+        #: The least and greatest offset that our own wall clock may have.
         self._bounds: tuple[int, int] | None = None
 
     def note_cluster(self, event: ClusterChanged) -> None:
@@ -97,9 +100,9 @@ class PeerClocks:
     def timing_for(self, peer: NodeName) -> Timing:
         """Return the timing of a message that leaves now."""
         now, reading = self._own, self._readings.get(peer)
-        if reading is None:
-            return Timing(now.instant, now.wall)
-        return Timing(now.instant, now.wall, reading.at(now.instant), reading.life)
+        echo, life = (None, 0) if reading is None else (reading.at(now.instant), reading.life)
+        correction_ms = self.correct(now).wall - now.wall if self._has_votes else None
+        return Timing(now.instant, now.wall, echo, life, correction_ms)
 
     def late_ms(self, peer: NodeId) -> int:
         """Return how old a peer's last dated message was. An earlier release dates none."""
@@ -124,6 +127,20 @@ class PeerClocks:
         if name in self._machines:
             late_ms = None if echo is None else reading.late_ms
             self._note_wall(self._machines[name], timing.wall - now, late_ms)
+        if not self._has_votes and reading.late_ms <= self._slack_ms:
+            self._take_word(name, timing)
+
+    def _take_word(self, peer: NodeName, timing: Timing) -> None:
+        own, slack_ms = self._own, self._slack_ms
+        if timing.correction_ms is not None and zone_of(peer) == zone_of(self._node):
+            offset = timing.wall + timing.correction_ms - own.instant
+            self._bounds = offset - slack_ms, offset + slack_ms
+        elif (
+            self.correct(own) != own
+            and peer in self._machines
+            and abs(timing.wall - own.wall) < slack_ms
+        ):
+            self._bounds = None  # Two clocks that agree count for more than an old word.
 
     def _note_wall(self, machine: str, offset: int, late_ms: int | None) -> None:
         before = self._offsets.get(machine)
@@ -142,9 +159,12 @@ class PeerClocks:
 
     def _vote(self) -> None:
         """Find the offsets beyond which a majority, of the others and us, would be against us."""
-        offsets, self._bounds = sorted(self._offsets.values()), None
-        if (voters := len(offsets) + 1) >= _VOTERS_MIN:
-            most = voters // 2 + 1
+        offsets = sorted(self._offsets.values())
+        if self._has_votes:
+            self._bounds = None
+        self._has_votes = len(offsets) + 1 >= _VOTERS_MIN
+        if self._has_votes:
+            most = (len(offsets) + 1) // 2 + 1
             self._bounds = offsets[-most] - self._slack_ms, offsets[most - 1] + self._slack_ms
 
 
