@@ -72,14 +72,15 @@ class PeerClocks:
         """Set who shares a clock: seats with one number, and those on one machine."""
         running = {} if event.roster is None else event.roster.running
         places = {_number_of(one): at for one, at in running.items()}
-        if len({*places.values()}) == 1:
+        if len({*places.values(), *(one.host for one in event.workers if one.host)}) == 1:
             places = {}  # On a single machine, only an injected fault sets a process's clock.
         seats = (name_of(self._node), *(one.name for one in event.workers), *event.gateways)
         machines = {name: places.get(_number_of(name), _number_of(name)) for name in seats}
         self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
         kept = {*self._machines.values()}
-        if len(kept) + 1 >= _VOTERS_MIN:  # Otherwise a lost machine still breaks the tie.
-            self._offsets = {at: ms for at, ms in self._offsets.items() if at in kept}
+        if len(kept) + 1 < _VOTERS_MIN:  # A lost machine still breaks the tie, but no mere number.
+            kept |= {at for at in self._offsets if not at.isdigit()}
+        self._offsets = {at: ms for at, ms in self._offsets.items() if at in kept}
         self._vote()
 
     @property
@@ -111,10 +112,12 @@ class PeerClocks:
 
     def note(self, sender: NodeId, timing: Timing | None) -> None:
         """Record the clocks of a message's sender."""
-        if timing is None:
-            return
         name, now = name_of(sender), self._own.instant
         reading = self._readings.get(name)
+        if timing is None:
+            if reading is not None and reading.node != sender:
+                del self._readings[name]
+            return
         if reading is None or reading.node != sender:
             reading = self._readings[name] = _Reading(
                 sender, started_wall(sender), timing.sent, now, now
