@@ -380,6 +380,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     public_url: str = ""
     #: Networks of proxies that are trusted to report the client's address.
     proxies: list[str] = []
+    #: The label of Ray, as `KEY=VALUE`, of the machines to use. If empty, all machines with CPUs
+    #: are used, but those with GPUs only if there are no others.
+    machine_label: str = ""
+    #: The key of the label that names a machine's rack or availability zone; empty for none.
+    rack_label: str = ""
     #: The host that peer links listen on.
     link_host: str = "127.0.0.1"
     #: The link port of the first worker; the others use the following ports. 0 picks free ports.
@@ -485,10 +490,21 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         for text in self.proxies:
             parse_network("proxies", text)
         self._check_links()
+        self._check_labels()
         self._check_logs()
         self.knobs.check()
         self.limits.check()
         return self
+
+    def _check_labels(self) -> None:
+        word = r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
+        key = rf"([a-z0-9.-]+/)?{word}"
+        if self.machine_label and not re.fullmatch(f"{key}={word}", self.machine_label):
+            raise ConfigError(
+                "machine_label", self.machine_label, "must be KEY=VALUE, such as pool=presence"
+            )
+        if self.rack_label and not re.fullmatch(key, self.rack_label):
+            raise ConfigError("rack_label", self.rack_label, "must be a label's key, such as rack")
 
     def _check_logs(self) -> None:
         if self.logs and not self.logs.startswith("/"):

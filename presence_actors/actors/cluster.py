@@ -251,11 +251,12 @@ class Cluster:
             raise preconditions.already_running(self.config.zone)
 
     def _create(self, settings: Settings, progress: Progress) -> None:
+        machine_tasks.require_machines(self.config)
         settings = replace(
             settings,
             release=this_release(),
             has_own_environment=self._state.local_ray is None
-            and machine_tasks.needs_own_environment(),
+            and machine_tasks.needs_own_environment(self.config),
         )
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
@@ -264,9 +265,16 @@ class Cluster:
         self._folder.write(self._state)
         if settings.data_folder is not None:
             with connection.translated(f"a machine of cluster {self.config.zone}"):
-                machines, folder = actor_factory.machines(), Path(settings.data_folder)
+                folder = Path(settings.data_folder)
+                machines = [*actor_factory.wanted_machines(self.config).values()]
+                # Asked in Ray's own environment, since these machines may lack ours.
+                unwanted = [
+                    one
+                    for one in actor_factory.machine_addresses().values()
+                    if one not in machines and actor_factory.run_on(one, os.path.isdir, folder)
+                ]
                 run_on = partial(actor_factory.run_on, settings=settings)
-                machine_tasks.collect_files(folder, self.config, machines, run_on)
+                machine_tasks.collect_files(folder, self.config, machines, run_on, unwanted)
         progress("the supervisor")
         # Another machine may have started the zone in the meantime.
         with contextlib.suppress(ValueError):
@@ -563,9 +571,10 @@ class Cluster:
         self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool = False
     ) -> None:
         """Check a change, and hand it to a new supervisor."""
+        machine_tasks.require_machines(wanted.config)
         # This comes first, because Ray cannot call an actor whose class fails to load here.
         if wanted.release == this_release() and wanted.has_own_environment:
-            machine_tasks.require_installed()
+            machine_tasks.require_installed(wanted.config)
         self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
         zone = wanted.config.zone
         order = replace(wanted.order, number=wanted.order.number + 1)
@@ -1044,7 +1053,9 @@ def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
     zone, folder = requested.config.zone, StateFolder(state_dir)
     if address is not None:
         preconditions.require_valid(requested, folder)
-        _prepare_ray(address, folder, zone, progress, machines=machines, timeout_s=timeout_s)
+        _prepare_ray(
+            address, folder, requested.config, progress, machines=machines, timeout_s=timeout_s
+        )
     state = folder.read()
     if state is None or not state.is_alive():
         return Cluster.start_with(
@@ -1073,7 +1084,7 @@ def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
 def _prepare_ray(
     address: str,
     folder: StateFolder,
-    zone: str,
+    config: ClusterConfig,
     progress: Progress,
     *,
     machines: int,
@@ -1083,7 +1094,7 @@ def _prepare_ray(
 
     A start without all machines would lack the records on the missing ones.
     """
-    state = folder.read()
+    zone, state = config.zone, folder.read()
     if state is not None and state.server is not None and not state.is_alive():
         state = replace(state, address=address)  # As good as a cluster that this Ray has lost.
     if state is not None and state.address != address:
@@ -1096,7 +1107,7 @@ def _prepare_ray(
         with folder.locked():
             folder.note_end(folder.read_end())
             folder.forget()
-    while len(present := actor_factory.machine_addresses()) < machines:
+    while len(present := actor_factory.machine_addresses(config.machine_label)) < machines:
         if time.monotonic() > deadline:
             raise Unavailable(
                 what=f"Ray has {len(present)} of {machines} machines ({', '.join(present)}); "

@@ -138,6 +138,16 @@ def find_node(config: ClusterConfig, text: str) -> NodeName:
     return find_seat(config, text).node_name
 
 
+class Machine(msgspec.Struct, frozen=True):
+    """A live node of Ray that has CPUs."""
+
+    ray_node: str
+    #: Whether the zone's actors belong there.
+    is_wanted: bool = True
+    #: Once Ray drains it: when it will end, or 0 if Ray has set no time.
+    ends_at: int | None = None
+
+
 # What the supervisor publishes.
 
 
@@ -228,6 +238,8 @@ class Directory(Portable, frozen=True):
     roster: Roster | None = None
     #: The same for workers: those whose files no successor has taken over.
     files: Roster = Roster()
+    #: {machine on `roster`: the id of the Ray node in which its newest gateway started}.
+    ray_nodes: dict[str, str] = msgspec.field(default_factory=dict)
 
     def seat_names(self) -> list[NodeName]:
         """Return the names of all seats, workers first."""
@@ -317,6 +329,9 @@ class Description(Portable, frozen=True):
     home: str = ""
     #: Whether it follows `Layout.table`. Release 0.1.0 does not.
     reads_tables: bool = False
+    #: The id of its Ray node, and the value of `config.rack_label` there.
+    ray_node: str = ""
+    rack: str = ""
 
 
 class PeerClock(msgspec.Struct, frozen=True):

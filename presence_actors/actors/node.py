@@ -5,10 +5,12 @@ It also copies their metrics to `ray.util.metrics`, which Ray exports as `ray_pr
 
 import asyncio
 import logging
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from importlib.util import find_spec
 from inspect import isawaitable
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -22,7 +24,9 @@ from presence_actors.actors.ray.context import (
     has_token,
     is_restarted,
     link_host,
+    rack,
     ray_node,
+    ray_node_id,
     token_file,
 )
 from presence_actors.actors.seats.gateway import HostedGateway
@@ -30,8 +34,10 @@ from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
+from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
+from presence_actors.storage.claims import keep_claim
 
 _log = logging.getLogger(__name__)
 
@@ -59,7 +65,7 @@ class NodeActor:
         actor = actor_of(settings.config, seats[0])
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
         self._settings = settings
-        self._home = home
+        self._place = {"home": home, "ray_node": ray_node_id(), "rack": rack(settings.config)}
         #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
         self._is_stopped = False
         runtime = partial(SeatRuntime, ray_node=ray_node(), link_host=link_host(settings.config))
@@ -72,6 +78,9 @@ class NodeActor:
             one.process.health.ray = self._ray
             one.process.health.key_files.append(token_file())
             self._watching.append(loop.create_task(one.process.health.run()))
+            if settings.data_folder is not None and not is_loopback(ray_node()):
+                claim = Path(settings.data_folder), one.process.node, ray_node()
+                threading.Thread(target=keep_claim, args=claim, daemon=True).start()
         if settings.config.metrics_port is not None and ray_exports_metrics():
             self._watching.append(loop.create_task(RayExport(self._readings).run()))
         for task in (*self._starting, *self._watching):
@@ -131,8 +140,7 @@ class NodeActor:
             return [msgspec.structs.replace(one, trouble="it has stopped") for one in described]
         generation = self._settings.generation
         return [
-            msgspec.structs.replace(one, home=self._home, generation=generation)
-            for one in described
+            msgspec.structs.replace(one, generation=generation, **self._place) for one in described
         ]
 
 

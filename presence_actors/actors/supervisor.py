@@ -14,7 +14,7 @@ import contextlib
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -30,21 +30,24 @@ from presence_actors.actors.directory import (
     Directory,
     Fault,
     Inspection,
+    Machine,
     Overview,
     Seat,
     actors_of,
+    seat_of,
 )
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.actors.ray import actor_factory
-from presence_actors.actors.ray.context import is_restarted
+from presence_actors.actors.ray.context import is_restarted, ray_node
 from presence_actors.actors.ray.machine_tasks import move_file
-from presence_actors.actors.seats.process import exit_on_failure
+from presence_actors.actors.seats.process import end_process, exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.files import start_logging
+from presence_actors.storage.claims import Claim, read_claims
 from presence_actors.storage.errors import DiskError
 from presence_actors.storage.worker_disk import path_of
 
@@ -91,6 +94,7 @@ class SupervisorActor:
         self._never_run: set[str] = set(self._supervision.actors) if self._is_first else set()
         #: {replaced worker: the attempts to fetch its file}.
         self._fetches: Counter[NodeId] = Counter()
+        self._folders = _Folders(settings)
         self._round_done = asyncio.Event()
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
@@ -206,6 +210,13 @@ class SupervisorActor:
         while True:
             answered = await asyncio.gather(*map(self._check_actor, supervision.actors))
             await self._recover()
+            # Before the directory names them, and so before they have clients.
+            moves = reconciler.take_urgent_moves(self._clock.now())
+            await asyncio.gather(*(self._end(move.actor) for move in moves))
+            for move in moves:
+                _log.info("ActorMoved name=%s machine=%s", move.actor, move.machine)
+                if move.actor in actors_of(self._settings.config):
+                    supervision.add(move.actor)
             step = await self._plan() if reconciler.is_changing else None
             now = self._clock.now()
             if supervision.renew_directory(instant=now.instant, wall=now.wall) and step is None:
@@ -236,27 +247,40 @@ class SupervisorActor:
         """Find out which machines are alive. The rounds never wait for these calls."""
         seen: set[str] = set()
         while True:
-            await asyncio.sleep(_SETTLED_SECONDS if len(seen) == 1 else _MACHINES_SECONDS)
             # Read before the list, which then cannot have a machine that Ray has given up since.
             directory = self._supervision.directory
             with contextlib.suppress(TimeoutError, RayError):
-                machines = await asyncio.to_thread(actor_factory.machine_addresses)
+                machines = await asyncio.to_thread(actor_factory.machines, self._settings.config)
                 seen.update(machines, directory.files.running.values())
                 await self._clear_machines(directory, machines)
                 self._reconciler.note_machines(machines)
                 if self._reconciler.is_changing:
                     self._has_work.set()
+                elif self._supervision.is_settled() and _must_leave(machines):
+                    _log.info("ActorMoved name=%s machine=%s", SUPERVISOR, "any")
+                    end_process(SystemExit())
+            is_alone = len(seen) == 1 and directory.version
+            await asyncio.sleep(_SETTLED_SECONDS if is_alone else _MACHINES_SECONDS)
 
-    async def _clear_machines(self, directory: Directory, machines: Collection[str]) -> None:
+    async def _clear_machines(self, directory: Directory, machines: Mapping[str, Any]) -> None:
         """Take replaced processes off the rosters once their machines are back, or shut down."""
-        if gateways := directory.replaced(directory.roster):
-            clear = [*machines, *await _in_thread(actor_factory.stopped_machines)]
-            self._supervision.note_ended([one for one, at in gateways.items() if at in clear])
-            await self._publish_directory()
-        workers = directory.replaced(directory.files)
-        await asyncio.gather(
-            *(self._fetch_file(*one) for one in workers.items() if one[1] in machines)
+        gateways, workers = map(directory.replaced, (directory.roster, directory.files))
+        if not (gateways or workers):
+            return
+        claims = await self._folders.search(machines, {*gateways, *workers})
+        found = self._supervision.trace(directory, claims)
+        if self._settings.data_folder is None:
+            self._supervision.note_ended(workers)
+        else:
+            # Files come first, so that the doubt lasts until the blocks in them are in force.
+            await asyncio.gather(
+                *(self._fetch_file(one, found[one]) for one in workers if one in found)
+            )
+        stopped = await _in_thread(actor_factory.stopped_machines, directory.ray_nodes)
+        self._supervision.note_ended(
+            [one for one, at in gateways.items() if one in found or at in stopped]
         )
+        await self._publish_directory()
 
     async def _fetch_file(self, worker: NodeId, machine: str) -> None:
         """Pass the file that a replaced worker has left on a machine to its successor."""
@@ -267,14 +291,16 @@ class SupervisorActor:
             or self._supervision.silent_ms(heir.actor, self._clock.now().instant) is not None
         ):
             return
+        if (heir.name, heir.host) == (name_of(worker), machine):
+            self._supervision.note_ended([worker])  # It has started with that file.
+            return
         self._fetches[worker] += 1
         if await _in_thread(_carry_file, self._settings, name_of(worker), machine, heir.host):
-            await self._ask(self._supervision.actors[heir.actor][0], "read_arrived_files")
+            await self._ask(seat_of(heir.name), "read_arrived_files")
         elif self._fetches[worker] < _FETCHES_MAX:
             return  # The worker may still be exiting.
         del self._fetches[worker]
         self._supervision.note_ended([worker])
-        await self._publish_directory()
 
     async def _plan(self) -> Step | None:
         if not self._supervision.is_informed(self._clock.now().instant):
@@ -449,6 +475,58 @@ class SupervisorActor:
                 "this cluster does not allow faults",
                 remedy=f"start it with: {command_for(self._settings.config.zone, 'up --faults')}",
             )
+
+
+class _Folders:
+    """Reads the claims on the machines. That starts a process on each, so it keeps the answers."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        #: {Ray node: the search of its folder}, since the latest of `_sought` went missing.
+        self._searches: dict[str, asyncio.Future[list[Claim] | None]] = {}
+        self._sought: Collection[NodeId] = ()
+
+    async def search(
+        self, machines: Mapping[str, Machine], sought: set[NodeId]
+    ) -> dict[str, list[Claim]]:
+        """Return the claims on each machine that has answered. A silent one delays no other."""
+        known = self._searches if sought.issubset(self._sought) else {}
+        self._sought, self._searches = (
+            sought,
+            {
+                one.ray_node: known.get(one.ray_node) or asyncio.ensure_future(self._read(one))
+                for one in machines.values()
+            },
+        )
+        if self._searches:
+            await asyncio.wait(self._searches.values(), timeout=_CALL_SECONDS)
+        found = {}
+        for address, one in machines.items():
+            if self._searches[one.ray_node].done():
+                claims = self._searches[one.ray_node].result()
+                found[address] = claims or []
+                if claims is None or any(c.node in sought and not c.has_ended for c in claims):
+                    del self._searches[one.ray_node]
+        return found
+
+    async def _read(self, machine: Machine) -> list[Claim] | None:
+        settings = self._settings
+        if settings.data_folder is None or not machine.is_wanted:
+            return []
+        run = partial(actor_factory.run_on, machine.ray_node, read_claims, settings=settings)
+        with contextlib.suppress(TimeoutError, RayError):
+            return list(await _in_thread(run, Path(settings.data_folder), settings.config.zone))
+        return None
+
+
+def _must_leave(machines: Mapping[str, Machine]) -> bool:
+    """Return whether Ray drains this process's machine, and can restart it on another."""
+    draining = [address for address, one in machines.items() if one.ends_at is not None]
+    return (
+        bool(draining)
+        and ray_node() in draining
+        and any(one.is_wanted for one in machines.values())
+    )
 
 
 async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401

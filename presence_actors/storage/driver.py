@@ -101,14 +101,14 @@ class DiskDriver:
                 await self._loop.run_in_executor(self._thread, self._disk.lock)
             self._run(self._disk.read_ahead, lambda _: None)
 
-    def read(self, neighbours: Collection[NodeName]) -> None:
+    def read(self, neighbours: Collection[NodeName], late: Collection[NodeName] = ()) -> None:
         """Read the files for the machine, except those of the other workers on this machine."""
         self._owes_read = True
-        self._run(partial(self._disk.read, neighbours), self._on_read)
+        self._run(partial(self._disk.read, neighbours, late), self._on_read)
 
-    def read_arrived(self) -> None:
-        """Read the files that have come from other machines since `read`."""
-        self._run(self._disk.read_arrived, self._post)
+    def read_arrived(self, absent: Collection[NodeName] = ()) -> None:
+        """Read the files that have come from other machines since `read`, and those of `absent`."""
+        self._run(partial(self._disk.read_arrived, absent), self._post)
 
     def carry_out(self, effect: Save | Discard) -> None:
         """Start an effect of the machine."""

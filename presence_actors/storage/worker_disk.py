@@ -6,6 +6,7 @@ no worker on this machine, and keeps them locked until their records have been h
 
 import contextlib
 import logging
+import os
 import time
 from collections.abc import Collection
 from pathlib import Path
@@ -94,19 +95,25 @@ class WorkerDisk:
         if self._file is not None:
             self._found = self._read_own(may_only_read=True)
 
-    def read(self, neighbours: Collection[NodeName]) -> DiskRead:
-        """Read the files of all workers except `neighbours`, as far as possible."""
+    def read(self, neighbours: Collection[NodeName], late: Collection[NodeName] = ()) -> DiskRead:
+        """Read the files of all workers except `neighbours`, as far as possible.
+
+        A `late` worker may yet start here, so its file is read but not taken. Otherwise it could
+        not save, and so the handover of that file would never end.
+        """
         found = self._found or self._read_own(may_only_read=True) or DiskRead()
         self._found = None
         others = {self.path, *(path_of(self.path.parent, name) for name in neighbours)}
+        left = {path_of(self.path.parent, name) for name in late}
         for path in files_of_zone(self.path.parent, self._zone):
             if path not in others:
-                found.strays.extend(self._take(path))
+                found.strays.extend(self._only_read(path) if path in left else self._take(path))
         return DiskRead(found.own, found.strays, [*self._taken])
 
-    def read_arrived(self) -> DiskRead:
-        """Read the files that `storage.moving` has added, and that no worker has taken."""
+    def read_arrived(self, absent: Collection[NodeName] = ()) -> DiskRead:
+        """Take the files that `storage.moving` has added, and those of the `absent` workers."""
         paths = sorted(self.path.parent.glob(f"{self._zone}.w*.*{_SUFFIX}"))
+        paths += filter(os.path.exists, (path_of(self.path.parent, name) for name in absent))
         new = [path for path in paths if path.name not in self._taken]
         strays = [shard for path in new for shard in self._take(path)]
         names = [path.name for path in new if path.name in self._taken]

@@ -15,6 +15,7 @@ _BY_FILE = ("cli", "machines", "ray")
 #: These groups start first. One of them that started last would leave the other workers idle.
 _LONGEST = (
     "test_promise",
+    "test_healing",
     "test_machines",
     "test_stories",
     "test_changes",

@@ -685,4 +685,12 @@ MUTANTS: Final = (
         "tests/simulation/test_messages.py",
         "invisible_user",
     ),
+    Mutant(
+        "know a machine only by its address",
+        "presence_actors/actors/control/supervision.py",
+        "(name_of(claim.node), claim.address) ==",
+        "(name_of(claim.node), here) ==",
+        "tests/unit/actors/control/test_supervision.py",
+        "its_folder",
+    ),
 )

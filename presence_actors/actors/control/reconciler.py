@@ -3,15 +3,22 @@
 This module does no I/O. The progress is kept in the directory, where a later supervisor finds it.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from presence_actors.actors.control.spreading import Move, next_move
+from presence_actors.actors.control.spreading import Move, next_move, urgent_moves
 from presence_actors.actors.control.supervision import Supervision
-from presence_actors.actors.directory import Change, Description, Inspection, Seat, actors_of
+from presence_actors.actors.directory import (
+    Change,
+    Description,
+    Inspection,
+    Machine,
+    Seat,
+    actors_of,
+)
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeName
-from presence_actors.core.instants import Instant
+from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Layout
 from presence_actors.core.rollout import (
     Actor,
@@ -62,6 +69,8 @@ class Reconciler:
         self._is_ordered = is_ordered
         #: An actor that is to run on another machine. Cleared when the actor stops.
         self._move: Move | None = None
+        #: Ray's latest list of machines.
+        self._live: Mapping[str, Machine] = {}
         #: {seat: the machine that its next actor starts on}.
         self._machines: dict[NodeName, str] = {}
         #: {text of a step since the last one that acted: when it first appeared}.
@@ -81,10 +90,27 @@ class Reconciler:
         """The time over which a gateway's clients are to move."""
         return _MOVE_SPREAD_MS if self._move else self._settings.order.over_ms
 
-    def note_machines(self, machines: Collection[str]) -> None:
-        """Plan to move an actor if the live machines share the actors unevenly."""
+    def note_machines(self, machines: Mapping[str, Machine]) -> None:
+        """Plan to move an actor if it is on an unwanted machine, or on a crowded one."""
+        self._live = machines
+        wanted = [address for address, one in machines.items() if one.is_wanted]
+        if self._move is not None and self._move.machine not in wanted:
+            self._move = None
         if not self.is_changing and self._supervision.is_settled():
-            self._move = next_move(self._supervision.describe(), machines, self._layout.hosts)
+            described, homes = self._supervision.describe(), self._layout.hosts
+            self._move = next_move(described, wanted, homes, machines.keys() - wanted)
+
+    def take_urgent_moves(self, now: Now) -> list[Move]:
+        """Return the actors to stop and start again at once, and remember where they start."""
+        supervision, actors = self._supervision, self._supervision.actors
+        silent = [name for name in actors if supervision.silent_ms(name, now.instant) is not None]
+        moves = urgent_moves(
+            supervision.describe(), self._live, supervision.directory, silent=silent, wall=now.wall
+        )
+        for move in moves:
+            self._machines |= {seat.node_name: move.machine for seat in actors[move.actor]}
+            self._move = None
+        return moves
 
     def machine_for(self, seat: Seat) -> str | None:
         """Return where a seat's actor is to start: where it ran, since its file is there."""

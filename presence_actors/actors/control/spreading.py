@@ -5,19 +5,21 @@ a shard may then share a machine. This module does no I/O.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from presence_actors.actors.directory import Description
-from presence_actors.core.ids import NodeName
-from presence_actors.core.instants import Instant
+from presence_actors.actors.directory import Description, Directory, Machine
+from presence_actors.core.ids import NodeName, name_of
+from presence_actors.core.instants import Instant, WallMs
 
-__all__ = ["AWAY_MS_MAX", "Homes", "Move", "next_move"]
+__all__ = ["AWAY_MS_MAX", "Homes", "Move", "next_move", "urgent_moves"]
 
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
+#: This long before Ray ends a machine that it drains, the remaining actors leave all at once.
+LAST_CALL_MS: Final = 12_000
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -34,7 +36,9 @@ class Homes:
     Most lost machines are soon back. Their workers then return, and no shard needs to move.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, lease_ms: int = AWAY_MS_MAX) -> None:
+        #: A machine is not awaited for longer than the doubt about it lasts.
+        self._away_ms = min(lease_ms, AWAY_MS_MAX)
         #: {worker: since when it runs away from its home}.
         self._away_since: dict[NodeName, Instant] = {}
 
@@ -50,7 +54,7 @@ class Homes:
         visiting = {
             name: homes[name]
             for name, since in self._away_since.items()
-            if instant < since + AWAY_MS_MAX
+            if instant < since + self._away_ms
         }
         return {**actual, **visiting}
 
@@ -59,6 +63,7 @@ def next_move(
     described: Sequence[Description],
     machines: Collection[str],
     homes: Mapping[NodeName, str] | None = None,
+    unwanted: Collection[str] = (),
 ) -> Move | None:
     """Return the next move, or None if all actors are where they belong.
 
@@ -67,15 +72,15 @@ def next_move(
 
     Args:
         described: The latest description of every seat.
-        machines: The addresses of the live machines.
+        machines: The addresses of the live machines that are to have actors.
         homes: The home of each worker. A gateway's home is that of the worker with its index.
+        unwanted: The other live machines. Their actors move first.
     """
-    if any(one.host not in machines for one in described):
+    if not machines or {one.host for one in described} - {*machines, *unwanted}:
         return None  # Ray is still restarting an actor, on a machine that is not known yet.
-    workers = [one for one in described if one.role == "worker"]
-    nodes = {one.actor for one in workers}
-    gateways = [one for one in described if one.actor not in nodes]
-    for seats in (workers, gateways):
+    if moves := _to_emptiest(described, machines, lambda one, _excess: one.host in unwanted):
+        return moves[0]
+    for seats in _by_kind(described):
         home_of = {
             one.actor: (homes or {}).get(NodeName(one.name.replace("/g", "/w")), "")
             for one in seats
@@ -84,6 +89,74 @@ def next_move(
         if move is not None:
             return move
     return None
+
+
+def urgent_moves(
+    described: Sequence[Description],
+    machines: Mapping[str, Machine],
+    directory: Directory,
+    *,
+    silent: Collection[str],
+    wall: WallMs,
+) -> list[Move]:
+    """Return the moves that wait neither for each other nor for a healthy cluster.
+
+    An actor that Ray has just restarted on a crowded or unwanted machine serves nobody yet. One
+    whose machine is about to end had better stop in order, which leaves no doubt.
+
+    Args:
+        described: The latest description of every seat.
+        machines: The live machines, as Ray listed them a moment ago.
+        directory: Tells where each seat ran before.
+        silent: The actors that do not answer. Ray may not have noticed that their machine is lost.
+        wall: The current time.
+    """
+    running = directory.files.running | (directory.roster.running if directory.roster else {})
+    before = {name_of(node): at for node, at in running.items()}
+    displaced = [
+        one
+        for one in described
+        if not one.directory_version and one.host not in (one.home, before.get(one.name, one.host))
+    ]
+    lost = {before[one.name] for one in displaced} | {
+        *directory.replaced(directory.roster).values()
+    }
+    lost |= {one.host for one in described if one.actor in silent}
+
+    def must_move(one: Description, excess: int) -> bool:
+        if one.actor in silent or (machine := machines.get(one.host)) is None:
+            return False
+        is_ending = 0 < (machine.ends_at or 0) <= wall + LAST_CALL_MS
+        return is_ending or (one in displaced and (excess > 1 or not machine.is_wanted))
+
+    targets = [
+        address for address, one in machines.items() if one.is_wanted and address not in lost
+    ]
+    return _to_emptiest(described, targets, must_move) if targets else []
+
+
+def _by_kind(described: Sequence[Description]) -> tuple[list[Description], list[Description]]:
+    """Return one seat for each actor: the workers, and the gateways that run apart."""
+    workers = [one for one in described if one.role == "worker"]
+    nodes = {one.actor for one in workers}
+    return workers, [one for one in described if one.actor not in nodes]
+
+
+def _to_emptiest(
+    described: Sequence[Description],
+    machines: Collection[str],
+    must_move: Callable[[Description, int], bool],
+) -> list[Move]:
+    """Return a move for each actor that must, given how much fuller its machine is."""
+    moves = []
+    for seats in _by_kind(described):
+        load = Counter(one.host for one in seats)
+        for one in seats:
+            target = min(machines, key=load.__getitem__)
+            if must_move(one, load[one.host] - load[target]):
+                load.update({one.host: -1, target: 1})
+                moves.append(Move(one.actor, target))
+    return moves
 
 
 def _homeward(

@@ -4,7 +4,7 @@ The supervisor persists nothing. After a restart it collects the actors' descrip
 the layout, the faults and the progress of a change from the newest directory that any actor has.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -25,7 +25,7 @@ from presence_actors.actors.directory import (
     url_for_clients,
 )
 from presence_actors.config import ClusterConfig
-from presence_actors.core.ids import NodeId, NodeName
+from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, ZoneReport
 from presence_actors.core.shared.placement import (
@@ -36,12 +36,15 @@ from presence_actors.core.shared.placement import (
     workers_of,
 )
 from presence_actors.errors import UsageError
+from presence_actors.storage.claims import Claim
 
 #: How long the first directory waits for a missing worker. After that, the worker's shards are
 #: served by their other replicas, or keep waiting if they have none.
 STARTUP_WAIT_MS = 15_000
 #: Delay before re-creating an actor that failed to start. Each attempt spawns a process.
 RETRY_DELAY_MS = 5_000
+#: A claim that was last touched this long before its successor started may be in a snapshot.
+CLAIM_AGE_MS_MAX = 300_000
 
 
 class Supervision:
@@ -66,7 +69,9 @@ class Supervision:
         self._again_at: dict[Seat, Instant] = {}
         #: {actor: since when it has not answered}.
         self._silent_since: dict[str, Instant] = {}
-        self._homes = Homes()
+        self._homes = Homes(config.knobs.unreachable_ms_max)
+        #: {machine: its rack}, also of machines that are away.
+        self._racks: dict[str, str] = {}
         #: Set by `set_plan`. Until then the layout stays as it is.
         self._wish: Wish | None = None
         self._change: Change | None = None
@@ -165,6 +170,8 @@ class Supervision:
         """
         if description.name in self._seats:
             self._described[description.name] = description
+            if description.rack:
+                self._racks[description.host] = description.rack
 
     def may_start(self, seat: Seat, instant: Instant) -> bool:
         """Return whether an actor may be started at a seat; False shortly after a failed start."""
@@ -253,6 +260,47 @@ class Supervision:
         )
         self._set_rosters(roster, files)
 
+    def trace(
+        self, directory: Directory, claims: Mapping[str, Sequence[Claim]]
+    ) -> dict[NodeId, str]:
+        """Return the replaced incarnations whose machines are back, each with the address now.
+
+        Such a gateway is dead, and such a worker's file can be fetched. A machine that is back at
+        another address stays the home of its workers.
+
+        Args:
+            directory: The directory from before the machines were listed.
+            claims: The claims in the data folder of each live machine.
+        """
+        gateways, workers = map(directory.replaced, (directory.roster, directory.files))
+        # A gateway cannot outlive its address, but the next machine there may have another folder.
+        found = {node: at for node, at in gateways.items() if at in claims} | {
+            node: at
+            for node, at in workers.items()
+            if at in claims and all(claim.address == at for claim in claims[at])
+        }
+        successors = {one.name: started_wall(one.node) for one in directory.gateways}
+        ended = [(here, one) for here in claims for one in claims[here] if one.has_ended]
+        for node, at in (gateways | workers).items():
+            # An incarnation without a start stands for whichever ran there, whenever.
+            lost_by = started_wall(node) and successors.get(name_of(node), 0)
+            for here, claim in ended:
+                is_same = (name_of(claim.node), claim.address) == (name_of(node), at)
+                if is_same and claim.node >= node and claim.touched > lost_by - CLAIM_AGE_MS_MAX:
+                    found[node] = here
+                    self._rename_home(at, here)
+        return found
+
+    def _rename_home(self, old: str, new: str) -> None:
+        layout = self._directory.layout
+        if layout is not None and old in layout.hosts.values() and new not in layout.hosts.values():
+            hosts = {name: new if host == old else host for name, host in layout.hosts.items()}
+            self._directory = msgspec.structs.replace(
+                self._directory,
+                version=self._directory.version + 1,
+                layout=msgspec.structs.replace(layout, hosts=hosts, version=layout.version + 1),
+            )
+
     def remove_machine(self, machine: str, wall: WallMs) -> None:
         """Record that a machine is off, and will not return.
 
@@ -302,6 +350,8 @@ class Supervision:
         if not before.workers and (is_waiting or not listening):
             return False
         layout = self._layout(listening, instant)
+        roster = self._enlisted(before.roster or Roster(), "gateway")
+        ray_nodes = before.ray_nodes | {one.host: one.ray_node for one in self._of_role("gateway")}
         renewed = msgspec.structs.replace(
             before,
             workers=self._workers(listening, layout),
@@ -309,7 +359,8 @@ class Supervision:
             zones=self._zones(),
             layout=layout,
             change=self.change,
-            roster=self._enlisted(before.roster or Roster(), "gateway"),
+            roster=roster,
+            ray_nodes={at: ray_nodes[at] for at in roster.running.values() if ray_nodes.get(at)},
             files=self._enlisted(before.files, "worker"),
         )
         if renewed == before:
@@ -324,11 +375,17 @@ class Supervision:
         layout, may_deal = self._directory.layout, self._all_read_tables()
         if layout is None:
             layout = Layout({name: homes.get(name, "") for name in wish.workers}, wish.replicas)
-            layout = dealt(layout, shards=wish.shards) if may_deal else layout
+            layout = dealt(layout, shards=wish.shards, racks=self._racks) if may_deal else layout
         hosts = self._homes.renew(layout.hosts, hosts, instant)
         lost = [name for name in workers_of(layout) if name not in self._kept_seats()]
         return next_layout(
-            layout, wish, hosts=hosts, progress=self.progress(), lost=lost, may_deal=may_deal
+            layout,
+            wish,
+            hosts=hosts,
+            progress=self.progress(),
+            lost=lost,
+            may_deal=may_deal,
+            racks=self._racks,
         )
 
     def _all_read_tables(self) -> bool:

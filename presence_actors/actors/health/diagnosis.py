@@ -46,6 +46,7 @@ _SUPERVISOR_SILENCE_MS: Final = 35_000
 #: Fewer refused tokens within `RECENT_MS` are the normal noise of expired logins.
 _REFUSED_TOKENS_MIN: Final = 20
 _TLS_CODES: Final = ("tls", "certificate")
+_NEED_RAY: Final = ("fault", "open-shards", "restart", "retire-zone", "scale")
 _RECENTLY: Final = f"in the last {RECENT_MS // 1_000} s"
 
 
@@ -113,9 +114,24 @@ def notes_of(survey: Survey) -> list[str]:
         if isinstance(view, GatewayView) and view.draining is not None and name not in planned:
             undo = command_for(survey.zone, f"drain g{seat_of(name).index} --undo")
             notes.append(f"{_long(name)} is drained; to accept clients again: {undo}")
+    directory = survey.directory
+    if gone := sorted({*directory.replaced(directory.files).values()} - _lost(survey)):
+        notes.append(
+            f"files were left on {listed(gone)}, and are merged if they return; to forget a "
+            f"machine: {command_for(survey.zone, f'remove-machine {gone[0]}')}"
+        )
     if wait := restart_wait(survey.answers().values()):
         notes.append(wait)
     return notes
+
+
+def _lost(survey: Survey) -> set[str]:
+    """Return the lost machines that may serve clients, or have the records of a closed shard."""
+    directory = survey.directory
+    views = [one.view for one in survey.answers().values() if isinstance(one.view, WorkerView)]
+    is_closed = any(replica.awaits_records for view in views for replica in view.replicas)
+    files = directory.replaced(directory.files) if is_closed else {}
+    return {*directory.replaced(directory.roster).values(), *files.values()}
 
 
 def _planned(survey: Survey) -> set[NodeName]:
@@ -157,6 +173,11 @@ class _Rules:
         self._has_clock_trouble = bool(self._wrong_clocks or self._blocked)
         #: The seats that cannot reach Ray's control service.
         self._without_ray = {name: one for name, one in self._signals.items() if one.ray_silent_ms}
+        reaching = {*map(self._machine_of, self._signals)} - {
+            *map(self._machine_of, self._without_ray)
+        }
+        #: Whether no machine reaches it, so that the commands that need Ray would fail.
+        self._is_headless = bool(self._without_ray) and not reaching
 
     def ray(self) -> Iterator[Trouble]:
         if self._without_ray:
@@ -176,7 +197,7 @@ class _Rules:
         first = min(self._without_ray.values(), key=lambda one: one.ray_silent_ms)
         service = f"Ray's control service at {first.ray_address}"
         machines = {self._machine_of(name) for name in self._without_ray}
-        if machines == {self._machine_of(name) for name in self._signals}:
+        if self._is_headless:
             remedy = "start Ray on the head again (deploy/ray-node head)"
             if first.ray_address.startswith("127."):
                 remedy = f"run {self._command('down')} and then {self._command('up')}"
@@ -208,7 +229,7 @@ class _Rules:
                     TroubleKind.MACHINE_SILENT,
                     machine,
                     f"machine {machine} is silent, with {listed(processes)}: it is down or cut "
-                    f"off, and Ray restarts its processes elsewhere; {self._about(machine)}",
+                    f"off; {self._about(machine)}",
                 )
             else:
                 yield from (self._process_silent(*one) for one in processes.items())
@@ -217,7 +238,7 @@ class _Rules:
         """Report the machines whose processes Ray has replaced, until they are back or removed."""
         directory = self._survey.directory
         serving = {*directory.replaced(directory.roster).values()}
-        for machine in sorted({*serving, *directory.replaced(directory.files).values()}):
+        for machine in sorted(_lost(self._survey)):
             effect = (
                 "may still serve clients, so no offline is certain"
                 if machine in serving
@@ -227,6 +248,8 @@ class _Rules:
             yield Trouble(TroubleKind.MACHINE_SILENT, machine, text)
 
     def _about(self, machine: str) -> str:
+        if self._is_headless:
+            return "start Ray on the head first, since nothing is restarted or removed without it"
         return (
             "start Ray on it again (deploy/ray-node), or if it is off for good, run: "
             + self._command(f"remove-machine {machine}")
@@ -476,7 +499,8 @@ class _Rules:
             )
 
     def _command(self, arguments: str) -> str:
-        return command_for(self._survey.zone, arguments)
+        must_wait = self._is_headless and arguments.startswith(_NEED_RAY)
+        return command_for(self._survey.zone, arguments) + must_wait * " (once Ray is back)"
 
     def _links_to(self, names: Iterable[str]) -> list[LinkInfo]:
         wanted = set(names)

@@ -4,14 +4,15 @@ No other module calls `ray.remote`.
 """
 
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from presence_actors.actors.directory import SUPERVISOR, actors_of
+from presence_actors.actors.directory import SUPERVISOR, Machine, actors_of
 from presence_actors.actors.settings import Settings, namespace_of
+from presence_actors.config import ClusterConfig
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -24,7 +25,8 @@ _TASK_SECONDS: Final = 120.0
 _MACHINE_LABEL: Final = "presence-machine"
 #: The labels that tell nodes apart. The last two also match a node after its restart.
 _NODE_LABELS: Final = ("ray.io/node-id", "ray.io/node-group", _MACHINE_LABEL)
-#: Ray's `EXPECTED_TERMINATION`: the machine has signed off itself.
+#: Ray's `EXPECTED_TERMINATION`: the machine has signed off itself. A preemption is no evidence,
+#: because Ray also infers one for a machine that falls silent while it drains.
 _SHUT_DOWN: Final = 1
 
 
@@ -44,22 +46,25 @@ def create_actor(
     options = _options(name, settings)
     nodes = _usable_nodes()
     home = ""
-    if len(nodes) > 1:
+    if len(nodes) > 1 and (
+        wanted := [at for at in wanted_machines(settings.config) if at in nodes]
+    ):
         # Place actors round-robin, so that two replicas rarely share a machine.
-        home = machine if machine in nodes else [*nodes][seats[0].index % len(nodes)]
-        options |= _preference(nodes[home], [*nodes.values()])
+        home = machine if machine in wanted else wanted[seats[0].index % len(wanted)]
+        options |= _preference(nodes[home], [*nodes.values()], settings.config)
     return _create(kind, options, seats, settings, first=first, home=home)
 
 
-def _preference(node: dict[str, Any], nodes: list[dict[str, Any]]) -> dict[str, Any]:
+def _preference(
+    node: dict[str, Any], nodes: list[dict[str, Any]], config: ClusterConfig
+) -> dict[str, Any]:
     """Return the options that keep an actor on a node, and let it move if that node is lost.
 
     A label also brings the actor back after a reboot, which changes the node's id.
     """
     label = node["Labels"].get(_MACHINE_LABEL)
     if label and sum(one["Labels"].get(_MACHINE_LABEL) == label for one in nodes) == 1:
-        anywhere = {"label_selector": _usable_selector()}
-        return {"label_selector": {_MACHINE_LABEL: label}, "fallback_strategy": [anywhere]}
+        return _selecting({_MACHINE_LABEL: label}, *_selectors(config))
     return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node["NodeID"], soft=True)}
 
 
@@ -92,24 +97,46 @@ def supervisors_among(names: Iterable[str]) -> list[str]:
     return sorted(found, key=lambda name: (len(name), name))
 
 
-def machines() -> list[str]:
-    """Return the ids of the Ray nodes in `machine_addresses`."""
-    return [*machine_addresses().values()]
+def machines(config: ClusterConfig) -> dict[str, Machine]:
+    """Return the machines of `machine_addresses`, and which of them a zone is to use.
+
+    GPUs are dear, and an actor would keep Ray from giving up an idle machine.
+    """
+    draining = _draining()
+    staying = [
+        one for one in _usable_nodes(config.machine_label).values() if one["NodeID"] not in draining
+    ]
+    plain = [one for one in staying if config.machine_label or not one["Resources"].get("GPU")]
+    wanted = {one["NodeID"] for one in plain or staying}
+    return {
+        address: Machine(node, node in wanted, draining.get(node))
+        for address, node in machine_addresses().items()
+    }
 
 
-def machine_addresses() -> dict[str, str]:
+def wanted_machines(config: ClusterConfig) -> dict[str, str]:
+    """Return the part of `machine_addresses` that a zone is to use."""
+    return {address: one.ray_node for address, one in machines(config).items() if one.is_wanted}
+
+
+def machine_addresses(label: str = "") -> dict[str, str]:
     """Return {address: node id} for Ray's live nodes with CPUs, in the order that they get actors.
 
     The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
     """
-    return {address: node["NodeID"] for address, node in _usable_nodes().items()}
+    return {address: node["NodeID"] for address, node in _usable_nodes(label).items()}
 
 
-def stopped_machines() -> list[str]:
-    """Return the addresses at which Ray has always shut down in order, and so ended its actors."""
-    nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
-    others = {one["NodeManagerAddress"] for one in nodes if one.get("DeathReason") != _SHUT_DOWN}
-    return sorted({one["NodeManagerAddress"] for one in nodes} - others)
+def stopped_machines(ray_nodes: Mapping[str, str]) -> list[str]:
+    """Return the addresses at which Ray has shut down in order, and so ended its actors.
+
+    Only the node in `ray_nodes` counts. At another address, all that Ray has had there do.
+    """
+    reasons: dict[str, set[int | None]] = {}
+    for one in _nodes():
+        if ray_nodes.get(address := one["NodeManagerAddress"]) in (None, one["NodeID"]):
+            reasons.setdefault(address, set()).add(one.get("DeathReason"))
+    return sorted(address for address, found in reasons.items() if found == {_SHUT_DOWN})
 
 
 def run_on(
@@ -157,22 +184,46 @@ def _create(
     return handle
 
 
-def _usable_nodes() -> dict[str, dict[str, Any]]:
-    nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
-    usable = (one for one in nodes if one["Alive"] and one["Resources"].get("CPU"))
-    return dict(sorted({one["NodeManagerAddress"]: one for one in usable}.items()))
+def _nodes() -> list[dict[str, Any]]:
+    return list(ray.nodes())  # type: ignore[no-untyped-call]  # ships no types
 
 
-def _usable_selector() -> dict[str, str]:
-    """Return a selector that excludes nodes without CPUs, such as a head kept free of work."""
-    nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
-    selector = {}
+def _draining() -> dict[str, int]:
+    """Return the deadline of each node that Ray drains. Ray has no public API for this."""
+    return dict(ray._private.state.state.get_draining_nodes())  # noqa: SLF001
+
+
+def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:
+    key, _, value = label.partition("=")
+    usable = (one for one in _nodes() if one["Alive"] and one["Resources"].get("CPU"))
+    named = (one for one in usable if one["Labels"].get(key, "") == value)
+    return dict(sorted({one["NodeManagerAddress"]: one for one in named}.items()))
+
+
+def _selectors(config: ClusterConfig) -> list[dict[str, str]]:
+    """Return the selectors for Ray's own restarts, best first. None takes a node without CPUs."""
+    usable = _selector(lambda has: has.get("CPU"))
+    if config.machine_label:
+        key, _, value = config.machine_label.partition("=")
+        return [usable | {key: value}]
+    plain = _selector(lambda has: has.get("CPU") and not has.get("GPU"))
+    return [usable] if plain == usable else [plain, usable]
+
+
+def _selector(suits: Callable[[dict[str, float]], object]) -> dict[str, str]:
+    """Return a selector that excludes the nodes whose resources do not suit."""
+    nodes, selector = _nodes(), {}
     for label in _NODE_LABELS:
         labelled = [one for one in nodes if one["Alive"] and one["Labels"].get(label)]
-        usable = {one["Labels"][label] for one in labelled if one["Resources"].get("CPU")}
+        usable = {one["Labels"][label] for one in labelled if suits(one["Resources"])}
         if excluded := {one["Labels"][label] for one in labelled} - usable:
             selector[label] = f"!in({','.join(sorted(excluded))})"
     return selector
+
+
+def _selecting(first: dict[str, str], *others: dict[str, str]) -> dict[str, Any]:
+    fallbacks = [{"label_selector": one} for one in others]
+    return {"label_selector": first, "fallback_strategy": fallbacks or None}
 
 
 def _options(name: str, settings: Settings) -> dict[str, Any]:
@@ -184,7 +235,7 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
         "max_restarts": -1,
         # Ray must not retry lost calls: callers have their own timeouts.
         "max_task_retries": 0,
-        "label_selector": _usable_selector(),
+        **_selecting(*_selectors(settings.config)),
         **_RESOURCES,
         **_environment(settings),
     }

@@ -17,6 +17,17 @@ def ray_node() -> str:
     return str(ray.util.get_node_ip_address())  # type: ignore[no-untyped-call]  # ships no types
 
 
+def ray_node_id() -> str:
+    """Return the id of this process's Ray node. Each start of Ray has a new one."""
+    return str(ray.get_runtime_context().get_node_id())
+
+
+def rack(config: ClusterConfig) -> str:
+    """Return this machine's rack or availability zone; empty if it has no such label."""
+    label = config.rack_label
+    return label and str(ray.get_runtime_context().get_node_labels().get(label, ""))
+
+
 def control_address() -> str:
     """Return the address of Ray's control service, as `HOST:PORT`."""
     return str(ray.get_runtime_context().gcs_address)

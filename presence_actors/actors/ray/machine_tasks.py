@@ -23,6 +23,7 @@ __all__ = [
     "move_file",
     "needs_own_environment",
     "require_installed",
+    "require_machines",
 ]
 
 _REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
@@ -30,30 +31,40 @@ _REPORT: Final = "import presence_actors.actors.release as release; release.prin
 _NOT_FOUND: Final = 127
 
 
-def require_installed() -> None:
+def require_machines(config: ClusterConfig) -> None:
+    """Raise `UsageError` if no machine has the label that the configuration asks for."""
+    if (label := config.machine_label) and not actor_factory.machine_addresses(label):
+        raise UsageError(
+            f"no machine of this Ray has CPUs and the label {label}",
+            remedy=f"start Ray on some with --labels={label}, or correct --machine-label",
+        )
+
+
+def require_installed(config: ClusterConfig) -> None:
     """Check that every machine has this release at the same path, with the same Ray and Python.
 
     Raises:
         UsageError: A machine does not. The message names it and the difference.
     """
-    machines = actor_factory.machine_addresses()
+    machines = actor_factory.wanted_machines(config)
     with ThreadPoolExecutor() as threads:
         errors = list(threads.map(_find_error, machines, machines.values()))
     if error := next(filter(None, errors), None):
         raise error
 
 
-def needs_own_environment() -> bool:
+def needs_own_environment(config: ClusterConfig) -> bool:
     """Return whether Ray runs in another environment, while all machines have this release's."""
 
     def prefix() -> str:
         return sys.prefix
 
     with connection.translated("a machine"):
-        if all(actor_factory.run_on(one, prefix) == prefix() for one in actor_factory.machines()):
+        machines = actor_factory.wanted_machines(config).values()
+        if all(actor_factory.run_on(one, prefix) == prefix() for one in machines):
             return False
     try:
-        require_installed()
+        require_installed(config)
     except UsageError:
         return False
     return True
@@ -98,7 +109,11 @@ class RunOn(Protocol):
 
 
 def collect_files(
-    folder: Path, config: ClusterConfig, machines: Sequence[str], run_on: RunOn
+    folder: Path,
+    config: ClusterConfig,
+    machines: Sequence[str],
+    run_on: RunOn,
+    unwanted: Sequence[str] = (),
 ) -> None:
     """Move the zone's files from the machines without a worker to those with one.
 
@@ -108,17 +123,18 @@ def collect_files(
     Args:
         folder: The data folder on every machine.
         config: The cluster's configuration.
-        machines: All machines, in the order in which they get workers.
+        machines: The wanted machines, in the order in which they get workers.
         run_on: Calls a function on a machine.
+        unwanted: The other machines that have the folder.
 
     Raises:
         UsageError: A file cannot be moved. It stays where it is.
     """
-    used, idle = machines[: config.workers], machines[config.workers :]
-    if not idle:
+    used, idle = machines[: config.workers], [*machines[config.workers :], *unwanted]
+    if not (used and idle):
         return
     try:
-        files = {one: run_on(one, moving.list_files, folder, config.zone) for one in machines}
+        files = {one: run_on(one, moving.list_files, folder, config.zone) for one in (*used, *idle)}
         seen = {file for machine in used for file in files[machine]}
         for place, source in enumerate(idle):
             for file in files[source]:

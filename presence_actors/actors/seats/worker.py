@@ -38,7 +38,6 @@ from presence_actors.core.limits import SAVED_ROWS_MAX
 from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
-from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.runtime.clock import SystemClock
@@ -102,6 +101,8 @@ class HostedWorker(HostedSeat):
             self._disk = DiskDriver(files, post=host.post, on_broken=process.on_broken)
         #: Set by the first directory that lists workers.
         self._has_read = False
+        #: The workers that had no machine then, until they have one.
+        self._late: set[NodeName] = set()
         #: Set by `stop`, until the last save has been answered.
         self._owes_save = False
         self._restored = RestoreResult(None)
@@ -134,12 +135,17 @@ class HostedWorker(HostedSeat):
 
     def set_directory(self, directory: Directory) -> int:
         """Apply a directory. The first one tells which files belong to other workers here."""
+        here = self.process.ray_node
         if self._disk is not None and directory.workers and not self._has_read:
-            self._has_read, here = True, self.process.describe().host
-            # A late worker has no machine yet. On a local Ray it can only start here. If its file
-            # were taken, it could not save, and so the handover of that file would never end.
-            hosts = (here, "") if is_loopback(here) else (here,)
-            self._disk.read([entry.name for entry in directory.workers if entry.host in hosts])
+            self._has_read = True
+            self._late = {entry.name for entry in directory.workers if not entry.host}
+            neighbours = [entry.name for entry in directory.workers if entry.host == here]
+            self._disk.read(neighbours, late=[*self._late])
+        for node, machine in directory.files.running.items():
+            if self._disk is not None and (name := name_of(node)) in self._late:
+                self._late.remove(name)
+                if machine != here and name != name_of(self.process.node):
+                    self._disk.read_arrived([name])
         return super().set_directory(directory)
 
     def read_arrived_files(self) -> None:

@@ -250,6 +250,8 @@ OPTIONS: Final = (
     _count("gateways", "Instead of nodes: number of processes that only serve clients; default 2."),
     Option("shards", NUMBER, "Number of shards."),
     _count("replicas", "Number of replicas per shard; default 2, or 1 on a single node."),
+    Option("machine_label", TEXT, "Use only the machines with this label of Ray, KEY=VALUE."),
+    Option("rack_label", TEXT, "Key of Ray's label for racks or availability zones."),
     Option("port", NUMBER, "First of the gateways' consecutive ports."),
     Option("host", TEXT, "Host that gateways listen on."),
     Option(

@@ -25,7 +25,14 @@ if TYPE_CHECKING:
     from presence_actors.actors.one_process import OneProcessZone
     from presence_actors.actors.settings import Settings
 
-_CLUSTER_OPTIONS: Final = ("address", "workers", "gateways", "faults")
+_CLUSTER_OPTIONS: Final = (
+    "address",
+    "workers",
+    "gateways",
+    "faults",
+    "machine_label",
+    "rack_label",
+)
 #: The help of the flags that differ from those of `up`. None hides a flag.
 _HELP: Final = {
     "nodes": "Number of nodes in this process, each with a port; default 1. A cut needs 2.",

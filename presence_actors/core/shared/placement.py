@@ -5,8 +5,8 @@ which moves only the shards of a worker that joins or leaves. Both are pure func
 must give the same result in every process, zone and release. The built-in ``hash`` does not.
 
 Hashing gives some workers twice their share, so the supervisor evens it out (`dealt`), and hands
-out the result as a table. The table also depends only on the names and hosts. A cluster that
-restarts therefore finds each shard in the file of the worker that it is placed on.
+out the result as a table. The table also depends only on the names, hosts and racks. A cluster
+that restarts therefore finds each shard in the file of the worker that it is placed on.
 
 Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
 another host. Only the supervisor changes the layout, by `next_layout`.
@@ -61,6 +61,7 @@ __all__ = [
 
 #: The size of the hash cache. Every message needs the hashes of a few topics.
 _HASHES_KEPT: Final = 1 << 15
+_NO_RACKS: Final[Mapping[str, str]] = {}
 
 
 @lru_cache(maxsize=_HASHES_KEPT)
@@ -88,21 +89,27 @@ def replicas_of(shard: ShardId, workers: Sequence[Worker], *, replicas: int) -> 
     Hosts without a replica are preferred, so that losing one host loses one replica. A host gets
     two only if there are fewer hosts than replicas. A late worker counts as being on its own host.
     """
-    return _first_on_distinct_hosts(_ranked(shard, workers), replicas)
+    return _first_apart(_ranked(shard, workers), replicas)
 
 
 def _ranked(shard: ShardId, workers: Sequence[Worker]) -> list[Worker]:
     return sorted(workers, key=lambda worker: (rank(str(shard), worker.name), worker.name))
 
 
-def _first_on_distinct_hosts(ranked: Sequence[Worker], replicas: int) -> list[NodeName]:
+def _first_apart(
+    ranked: Sequence[Worker], replicas: int, racks: Mapping[str, str] = _NO_RACKS
+) -> list[NodeName]:
+    """Choose the best workers in distinct racks, then on distinct hosts, and then any."""
     chosen: list[Worker] = []
-    for fresh_hosts_only in (True, False):
+    for domains in (racks, _NO_RACKS, None):
         for worker in ranked:
             if len(chosen) == replicas:
                 break
-            host_taken = any(worker.host == other.host != "" for other in chosen)
-            if worker not in chosen and not (fresh_hosts_only and host_taken):
+            is_taken = domains is not None and any(
+                domains.get(worker.host, worker.host) == domains.get(other.host, other.host) != ""
+                for other in chosen
+            )
+            if worker not in chosen and not is_taken:
                 chosen.append(worker)
     return [worker.name for worker in chosen]
 
@@ -112,39 +119,47 @@ def layout_of(workers: Iterable[Worker], *, replicas: int) -> Layout:
     return Layout({worker.name: worker.host for worker in workers}, replicas)
 
 
-def dealt(layout: Layout, *, shards: int) -> Layout:
+def dealt(layout: Layout, *, shards: int, racks: Mapping[str, str] = _NO_RACKS) -> Layout:
     """Return the layout with a table that gives each worker the mean number of replicas.
 
-    The mean is rounded up or down. Distinct hosts come first, so a host with far more workers than
-    the others gives each of them fewer. The table stays empty if hashing is as even.
+    The mean is rounded up or down. Distinct racks and hosts come first, so one with far more
+    workers than the others gives each of them fewer. A host that `racks` lacks is a rack of its
+    own. Without racks, the table stays empty if hashing is as even.
     """
-    table = _deal(tuple(layout.hosts.items()), layout.replicas, shards)
+    table = _deal(tuple(layout.hosts.items()), tuple(racks.items()), layout.replicas, shards)
     return msgspec.structs.replace(layout, table=table)
 
 
 @lru_cache(maxsize=8)
 def _deal(
-    hosts: tuple[tuple[NodeName, str], ...], replicas: int, shards: int
+    hosts: tuple[tuple[NodeName, str], ...],
+    racks: tuple[tuple[str, str], ...],
+    replicas: int,
+    shards: int,
 ) -> dict[ShardId, tuple[NodeName, ...]]:
     """Begin with hashing, and pass replicas from fuller workers to those with two fewer."""
     workers = [Worker(name, host or name) for name, host in hosts]
     host_of = {worker.name: worker.host for worker in workers}
+    rack_of = {host: host for host in host_of.values()} | dict(racks)
     ranked = {shard: _ranked(shard, workers) for shard in map(ShardId, range(shards))}
-    table = {shard: _first_on_distinct_hosts(one, replicas) for shard, one in ranked.items()}
+    table = {shard: _first_apart(one, replicas, rack_of) for shard, one in ranked.items()}
     held: dict[NodeName, list[ShardId]] = {name: [] for name in host_of}
     for shard, names in table.items():
         for name in names:
             held[name].append(shard)
 
     def offers(giver: NodeName) -> Iterator[tuple[int, ShardId, NodeName, NodeName]]:
-        """Yield for each shard the best-ranked taker that costs it none of its hosts."""
+        """Yield for each shard the best-ranked taker that costs it none of its hosts or racks."""
         for shard in held[giver]:
             kept = {host_of[name] for name in table[shard] if name != giver}
+            kept_racks = {rack_of[host] for host in kept}
+            is_spare = rack_of[host_of[giver]] in kept_racks
             for place, taker in enumerate(ranked[shard]):
                 if (
                     len(held[taker.name]) < len(held[giver]) - 1
                     and taker.name not in table[shard]
                     and (taker.host not in kept or host_of[giver] in kept)
+                    and (rack_of[taker.host] not in kept_racks or is_spare)
                 ):
                     yield place, shard, giver, taker.name
                     break
@@ -153,7 +168,7 @@ def _deal(
         fullest_first = sorted(held, key=lambda name: (-len(held[name]), name))
         return next(filter(None, (min(offers(one), default=None) for one in fullest_first)), None)
 
-    if next_move() is None:
+    if next_move() is None and not racks:
         return {}
     # Each move lowers the sum of the squared loads, so the loop ends.
     while move := next_move():
@@ -242,6 +257,7 @@ def next_layout(
     progress: Mapping[NodeName, Progress],
     lost: Collection[NodeName] = (),
     may_deal: bool = True,
+    racks: Mapping[str, str] = _NO_RACKS,
 ) -> Layout:
     """Return the layout to publish next, which is `layout` itself if no step is possible.
 
@@ -252,15 +268,16 @@ def next_layout(
         progress: The latest report of each worker.
         lost: Workers that will not return. Their leaving replicas are removed without a report.
         may_deal: Whether every process of the zone reads tables. It does if the layout has one.
+        racks: The rack or availability zone of each host that names one.
     """
     if all(name in hosts or name in layout.hosts for name in wish.workers):
         actual = {name: hosts.get(name) or layout.hosts[name] for name in wish.workers}
         wanted = Layout(actual, wish.replicas, resting=wish.resting, version=layout.version + 1)
         if may_deal or layout.table:
-            wanted = dealt(wanted, shards=wish.shards)
+            wanted = dealt(wanted, shards=wish.shards, racks=racks)
         is_resized = actual.keys() != layout.hosts.keys() or wish.replicas != layout.replicas
         may_spread = not (layout.leaving or wish.resting) and all(name in hosts for name in actual)
-        if is_resized or (may_spread and _spreads_better(wanted, layout, wish.shards)):
+        if is_resized or (may_spread and _spreads_better(wanted, layout, wish.shards, racks)):
             return _with_leaving(wanted, layout, wish.shards)
     released = {name: one.released for name, one in _current(layout, progress).items()}
     leaving = {
@@ -329,14 +346,15 @@ def _current(layout: Layout, progress: Mapping[NodeName, Progress]) -> dict[Node
     return {name: one for name, one in progress.items() if one.layout == layout.version}
 
 
-def _spreads_better(wanted: Layout, layout: Layout, shards: int) -> bool:
-    """Return whether `wanted` puts the replicas on more of the actual hosts than `layout` does."""
+def _spreads_better(wanted: Layout, layout: Layout, shards: int, racks: Mapping[str, str]) -> bool:
+    """Return whether `wanted` puts the replicas on more of the actual hosts and racks."""
 
     def spread(one: Layout) -> int:
         placed = (placed_on(ShardId(shard), one) for shard in range(shards))
-        return sum(len({wanted.hosts[name] for name in names}) for names in placed)
+        used = ({wanted.hosts[name] for name in names} for names in placed)
+        return sum(len(hosts) + len({racks.get(host, host) for host in hosts}) for hosts in used)
 
-    return wanted.hosts != layout.hosts and spread(wanted) > spread(layout)
+    return (wanted.hosts != layout.hosts or bool(racks)) and spread(wanted) > spread(layout)
 
 
 def _with_leaving(wanted: Layout, layout: Layout, shards: int) -> Layout:

@@ -66,6 +66,7 @@ def plan(  # noqa: PLR0913  # one for each option
         str | None, _option("N", "Zones. By default the fewest that suffice.", _HOST)
     ] = None,
     replicas: Annotated[str, _option("N", "Replicas of each shard in a zone.", _HOST)] = "2",
+    racks: Annotated[str, _option("N", "Racks or availability zones of a zone.", _HOST)] = "3",
     costs: Annotated[
         Path | None, _option("FILE", "Costs that were measured on your machine.", _HOST)
     ] = None,
@@ -123,6 +124,7 @@ def plan(  # noqa: PLR0913  # one for each option
         _read_costs(costs),
         zones=None if zones is None else _whole("--zones", zones, most=limits.ZONES_MAX),
         replicas=_whole("--replicas", replicas, most=16),
+        racks=_whole("--racks", racks, most=4_096),
     )
     if as_json:
         print_json(report)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import textwrap
 from collections.abc import Iterator
 from typing import Final
@@ -59,6 +60,17 @@ class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
     users_max: int
 
 
+class RackLoss(msgspec.Struct, frozen=True, kw_only=True):
+    """What a zone loses with its fullest rack or availability zone."""
+
+    racks: int
+    machines: int
+    connections: int
+    #: The shards that lose all replicas: with `--rack-label`, and on average without it.
+    shards: int
+    shards_without_label: float
+
+
 class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the whole service. Each cluster has `zones` zones."""
 
@@ -88,6 +100,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     command: str
     #: {dimension: its value in one cluster, over the largest measured one}.
     extrapolation: dict[str, float]
+    rack_loss: RackLoss
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,7 +112,13 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def report_on(
-    workload: Workload, hardware: Hardware, costs: Costs, *, zones: int | None, replicas: int
+    workload: Workload,
+    hardware: Hardware,
+    costs: Costs,
+    *,
+    zones: int | None,
+    replicas: int,
+    racks: int = 3,
 ) -> Report:
     """Plan a service for the workload."""
     planner = Planner(costs, hardware, replicas=replicas)
@@ -119,11 +138,11 @@ def report_on(
             workload=workload, machine=hardware, zones=zones, replicas=replicas, costs=origin
         ),
         shortfall=shortfall,
-        result=None if plan is None else _result(plan, planner, costs),
+        result=None if plan is None else _result(plan, planner, costs, racks),
     )
 
 
-def _result(plan: Plan, planner: Planner, costs: Costs) -> Result:
+def _result(plan: Plan, planner: Planner, costs: Costs, racks: int) -> Result:
     zone, size, zones, work = plan.zone, plan.zone.size, plan.zones, plan.zone.work
     machines, largest = zones * plan.machines_per_zone, costs.largest
     lasting = planner.estimate(msgspec.structs.replace(plan.workload, session_s=None), size)
@@ -161,6 +180,20 @@ def _result(plan: Plan, planner: Planner, costs: Costs) -> Result:
             "nodes": size.zones * size.nodes / largest.nodes,
             "shards": size.shards / largest.shards,
         },
+        rack_loss=_rack_loss(plan, min(racks, plan.machines_per_zone)),
+    )
+
+
+def _rack_loss(plan: Plan, racks: int) -> RackLoss:
+    size, machines = plan.zone.size, plan.machines_per_zone
+    lost = math.ceil(machines / racks)
+    by_chance = size.shards * math.comb(lost, size.replicas) / math.comb(machines, size.replicas)
+    return RackLoss(
+        racks=racks,
+        machines=lost,
+        connections=round(plan.zone.work["connection"] * lost / machines),
+        shards=0 if min(racks, size.replicas) > 1 else math.ceil(by_chance),
+        shards_without_label=by_chance,
     )
 
 
@@ -309,6 +342,13 @@ def _result_lines(result: Result) -> Iterator[str]:
         "Per second",
         f"{_number(result.connects_per_s)} connects, {_number(result.writes_per_s)} writes, "
         f"{_number(result.deliveries_per_s)} deliveries",
+    )
+    loss = result.rack_loss
+    yield from _row(
+        "Lost rack",
+        f"1 of {loss.racks} takes {_some(loss.machines, 'machine')} and {loss.connections:,} "
+        f"connections. It closes {_some(loss.shards, 'shard')} with --rack-label, and about "
+        f"{loss.shards_without_label:,.0f} without",
     )
 
 

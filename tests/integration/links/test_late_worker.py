@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 
 import pytest
+from msgspec.structs import replace
 
 from presence_actors.actors.control.supervision import STARTUP_WAIT_MS, Supervision
 from presence_actors.actors.directory import Seat
@@ -21,9 +22,9 @@ pytestmark = pytest.mark.sockets
 
 @pytest.mark.parametrize(
     ("machine", "opening"),
-    [("127.0.0.1", contextlib.nullcontext()), ("one of several", pytest.raises(FileLocked))],
+    [("here", contextlib.nullcontext()), ("other", pytest.raises(FileLocked))],
 )
-def test_its_file_is_taken_over_only_if_it_may_start_on_another_machine(tmp_path, machine, opening):
+def test_its_file_is_taken_over_only_once_it_runs_on_another_machine(tmp_path, machine, opening):
     with Server(nodes=2, data=tmp_path) as server:
         server.backend.set_intent("bob", "invisible")
     config = ClusterConfig()
@@ -31,7 +32,7 @@ def test_its_file_is_taken_over_only_if_it_may_start_on_another_machine(tmp_path
 
     async def story():
         process = SeatRuntime(
-            seat=Seat("a", "worker", 1), settings=settings, ray_node=machine, link_host="127.0.0.1"
+            seat=Seat("a", "worker", 1), settings=settings, ray_node="here", link_host="127.0.0.1"
         )
         worker = HostedWorker(process, settings, Ticker(config.knobs), first=True)
         await worker.start()
@@ -41,6 +42,11 @@ def test_its_file_is_taken_over_only_if_it_may_start_on_another_machine(tmp_path
         worker.set_directory(supervision.directory)
         try:
             await asyncio.wrap_future(worker._disk._thread.submit(int))  # The files have been read.
+            RecordFile(tmp_path / "a.w0.sqlite").close()
+            supervision.learn(replace(worker.describe(), name="a/w0", node="a/w0/1", host=machine))
+            supervision.renew_directory(instant=STARTUP_WAIT_MS, wall=2)
+            worker.set_directory(supervision.directory)
+            await asyncio.wrap_future(worker._disk._thread.submit(int))
             with opening:
                 RecordFile(tmp_path / "a.w0.sqlite").close()
         finally:

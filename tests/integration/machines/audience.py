@@ -5,24 +5,25 @@ import contextlib
 import itertools
 import random
 import time
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from urllib.parse import urlsplit
 
 import aiohttp
 from aiohttp import web
 
 from presence_actors.client import PresenceClient, connect
-from presence_actors.config import Knobs
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
     NEVER,
+    SETTLED_MS,
     STATUS,
     Device,
     Hiding,
     Interface,
+    Judge,
     Look,
     Record,
     Screen,
@@ -47,7 +48,7 @@ class Audience:
     def __init__(self, zone: Zone) -> None:
         self._zone, self._began, self._run = zone, time.monotonic(), next(_RUNS)
         self._random = random.Random(0)
-        self.record = Record(Knobs().client_lease_ms, Knobs().grace_connection_ms)
+        self.record = Record(zone.knobs.client_lease_ms, zone.knobs.grace_connection_ms)
         kinds = ["churner", "hidden", "hider", *(f"steady{n}" for n in range(STEADY))]
         self.users = [self.name(kind, one) for one in zone.servers for kind in kinds] + ["nobody"]
         self.clients: dict[str, PresenceClient] = {}
@@ -57,6 +58,9 @@ class Audience:
         #: The watchers that have a connection, each with the address of its gateway.
         self._taps: dict[asyncio.Timeout, str] = {}
         self._rests = False
+        self._loop = asyncio.get_running_loop()
+        #: {gateway: the address of its machine}, until that loses power.
+        self._homes = {f"a/g{index}": one.address for index, one in enumerate(zone.servers)}
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -88,11 +92,11 @@ class Audience:
         await asyncio.gather(*(self._sign_in(user, machine) for user in staying))
         await self.hide(self.name("hidden", machine))
         for watcher in (self._churn, self._native, self._poll):
-            self._spawn(watcher(machine))
-        self._spawn(self._keep_tapping(machine, Interface.STREAM))
-        self._spawn(self._keep_tapping(machine, Interface.STOCK))
+            self.spawn(watcher(machine))
+        self.spawn(self._keep_tapping(machine, Interface.STREAM))
+        self.spawn(self._keep_tapping(machine, Interface.STOCK))
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+    def spawn(self, work: Coroutine[None, None, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
 
     async def _leave(self) -> None:
@@ -109,12 +113,23 @@ class Audience:
         self._rests = True
         await asyncio.sleep(FRESH_MS / 1_000 + 1)
 
-    def note_power_off(self, machine: Machine) -> None:
-        """Record that the connections to a machine are dead, which their clients cannot know."""
-        self._off[machine.address] = self.now
+    def power_off(self, machine: Machine) -> None:
+        """Switch a machine off, from a thread. Its clients cannot know that; the record does."""
+        self._loop.call_soon_threadsafe(self._note_off, machine.address)
+        machine.power_off()
+
+    def _note_off(self, off: str) -> None:
+        self._off[off] = self.now
+        self._homes = {gateway: at for gateway, at in self._homes.items() if at != off}
         for tap, address in self._taps.items():
-            if address == machine.address:
+            if address == off:
                 tap.reschedule(0)
+
+    def sees_marks(self) -> bool:
+        """Return whether a native watcher is uncertain about anybody."""
+        screens = [one for one in self.record.screens if one.interface is Interface.NATIVE]
+        looks = {looks[-1][1] for screen in screens for looks in screen.looks.values()}
+        return not looks <= {Look.ABSENT, Look.PRESENT}
 
     # Users.
 
@@ -123,7 +138,8 @@ class Audience:
             (one for one in self._zone.servers if one.is_on), key=lambda one: one is not machine
         )
         token = mint(user, key=self._zone.key)
-        self.clients[user] = await connect([self.url(one, "ws") for one in servers], token).open()
+        urls = self._zone.balancer or [self.url(one, "ws") for one in servers]
+        self.clients[user] = await connect(urls, token).open()
         return self.clients[user]
 
     async def _gateways(self, client: PresenceClient) -> AsyncIterator[str | None]:
@@ -131,11 +147,13 @@ class Audience:
         events, resume, since = client.events(), None, 0
         while client in self.clients.values():
             view = client.inspect()
-            address = urlsplit(view.url).hostname
             if not client.connected:
                 resume = None
             elif view.resume != resume:
                 resume, since = view.resume, self.now
+                gateway = client.machine._handshake.gateway
+                address = urlsplit(view.url).hostname
+                address = self._homes.get(gateway, gateway) if self._zone.balancer else address
                 yield None
             yield address if client.connected and self._off.get(address, -1) < since else None
             with contextlib.suppress(TimeoutError, StopAsyncIteration):
@@ -145,7 +163,7 @@ class Audience:
         client = await self._open(user, machine)
         device = self._devices[user] = Device(user)
         self.record.devices.append(device)
-        self._spawn(self._follow(client, device))
+        self.spawn(self._follow(client, device))
         room = self._random.choice(ROOMS)
         device.rooms[room] = self.now
         await client.join(room)
@@ -200,11 +218,11 @@ class Audience:
                 show_client(screen, self.now, client.machine, self.users)
 
     async def _poll(self, machine: Machine) -> None:
-        screen, url = self._screen(Interface.HTTP, machine), self.url(machine)
+        screen = self._screen(Interface.HTTP, machine)
         headers = {"Authorization": f"Bearer {self._token(Interface.HTTP, machine)}"}
 
         async def read(path: str) -> dict:
-            async with self.http.get(f"{url}/v1/{path}", headers=headers) as response:
+            async with self.http.get(f"{self.url(machine)}/v1/{path}", headers=headers) as response:
                 response.raise_for_status()
                 return await response.json()
 
@@ -255,7 +273,7 @@ class Audience:
             beat_at = self.now
             while not socket.closed:
                 if self.now >= beat_at:
-                    beat_at += Knobs().heartbeat_ms
+                    beat_at += self._zone.knobs.heartbeat_ms
                     await socket.send_json([None, "0", "phoenix", "heartbeat", {}])
                 with contextlib.suppress(TimeoutError):
                     frame = await socket.receive(timeout=1)
@@ -283,3 +301,35 @@ class Audience:
             yield
         finally:
             await runner.cleanup()
+
+
+Fault = Callable[[Audience], Awaitable[None]]
+
+
+def judge(zone: Zone, fault: Fault, *, settled_ms: int = SETTLED_MS) -> None:
+    """Run a fault before an audience, wait until the zone is whole, and judge the record.
+
+    The marks have `settled_ms` to go. If they go sooner, the judge demands all else sooner too.
+    """
+
+    async def run() -> tuple[Record, int]:
+        audience = Audience(zone)
+        async with audience.present():
+            await asyncio.sleep(FRESH_MS / 1_000 + 1)
+            began = audience.now
+            await fault(audience)
+            await asyncio.to_thread(zone.wait_until_whole, within_s=60)
+            whole = marked = audience.now
+            audience.record.faults.append((began, whole))
+            while audience.now < min(marked + FRESH_MS, whole + settled_ms):
+                marked = audience.now if audience.sees_marks() else marked
+                await asyncio.sleep(0.1)
+            taken_ms = min(audience.now - whole, settled_ms)
+            await audience.rest()
+        return audience.record, taken_ms
+
+    with zone.outside.entered():
+        record, taken_ms = asyncio.run(run())
+    found = Judge(record, settled_ms=taken_ms)
+    assert found.breaches() == [], f"faults at {record.faults} ms, settled in {taken_ms} ms"
+    assert {case.split(", ")[1] for case in found.cases} == {*Interface}

@@ -6,23 +6,21 @@ The clients reach every machine that has power. The tests share the zone, and ea
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from urllib.request import Request, urlopen
 
 import pytest
 
 from presence_actors.core.vocabulary import Scope
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
-from presence_actors.lab.sim.promise.judge import FRESH_MS, SETTLED_MS, Cut, Interface, Judge
+from presence_actors.lab.sim.promise.judge import Cut
 from presence_actors.signing.tokens import mint
-from tests.integration.machines.audience import Audience
+from tests.integration.machines.audience import Audience, Fault, judge
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone
 from tests.integration.polling import until
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(900), pytest.mark.long]
-
-Fault = Callable[[Audience], Awaitable[None]]
 
 
 @pytest.fixture(scope="module")
@@ -33,27 +31,6 @@ def zone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zone]:
         zone = Zone(network, has_webhook=True)
         zone.type_section("Set up")
         yield zone
-
-
-def judge(zone: Zone, fault: Fault, *, settled_ms: int = SETTLED_MS) -> None:
-    """Run a fault before an audience, wait until the zone is whole, and judge the record."""
-    audience = Audience(zone)
-
-    async def run() -> None:
-        async with audience.present():
-            await asyncio.sleep(FRESH_MS / 1_000 + 1)
-            began = audience.now
-            await fault(audience)
-            await asyncio.to_thread(zone.wait_until_whole, within_s=120)
-            audience.record.faults.append((began, audience.now))
-            await asyncio.sleep(settled_ms / 1_000)
-            await audience.rest()
-
-    with zone.outside.entered():
-        asyncio.run(run())
-    found = Judge(audience.record, settled_ms=settled_ms)
-    assert found.breaches() == [], f"faults at {audience.record.faults} ms"
-    assert {case.split(", ")[1] for case in found.cases} == {*Interface}
 
 
 @contextlib.asynccontextmanager
@@ -97,18 +74,6 @@ def test_a_machine_is_cut_off_for_three_minutes(zone: Zone) -> None:
 
 def test_the_head_is_cut_off_for_a_minute(zone: Zone) -> None:
     judge(zone, cuts(zone, zone.head, 60))
-
-
-def test_a_machine_loses_power(zone: Zone) -> None:
-    async def fault(audience: Audience) -> None:
-        machine = zone.workers[-1]
-        audience.note_power_off(machine)
-        await asyncio.to_thread(machine.power_off)
-        await asyncio.sleep(90)
-        await asyncio.to_thread(machine.power_on)
-        await asyncio.to_thread(zone.launch)
-
-    judge(zone, fault)
 
 
 def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(

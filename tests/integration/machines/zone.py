@@ -1,4 +1,4 @@
-"""A zone on three machines, set up by the commands of `cluster.yaml`, and its users."""
+"""A zone on several machines, set up by the commands of `cluster.yaml`, and its users."""
 
 import contextlib
 import json
@@ -14,6 +14,7 @@ from pathlib import Path
 import yaml
 
 from presence_actors.client import Event, blocking
+from presence_actors.config import Knobs
 from presence_actors.lab.experiments.real.network import Machine, Network
 from presence_actors.signing.tokens import mint
 from tests.integration.polling import until
@@ -33,11 +34,22 @@ def commands_under(heading: str) -> list[str]:
 class Zone:
     """Acts as Ray's launcher, without SSH, and as the operator."""
 
-    def __init__(self, network: Network, *, has_webhook: bool = False) -> None:
+    def __init__(
+        self,
+        network: Network,
+        *,
+        size: int = 3,
+        has_webhook: bool = False,
+        knobs: dict | None = None,
+    ) -> None:
+        self.knobs = Knobs(**knobs or {})
+        #: The URL through which users connect, if there is one.
+        self.balancer = ""
         self._has_webhook = has_webhook
         self.network = network
         self.head, *self.workers = self.servers = [
-            network.add(name, {"COLUMNS": "300"}) for name in ("head", "second", "third")
+            network.add(name, {"COLUMNS": "300"})
+            for name in ("head", "second", "third", "fourth")[:size]
         ]
         #: The machine of all clients.
         self.outside = network.add("outside")
@@ -101,7 +113,7 @@ class Zone:
 
     def gateways(self) -> dict[int, list[str]]:
         """Return the machines that listen on each gateway's port."""
-        found: dict[int, list[str]] = {4000: [], 4001: [], 4002: []}
+        found: dict[int, list[str]] = {4000 + index: [] for index in range(len(self.servers))}
         for machine in self.servers:
             listening = machine.run("ss -Hltn").stdout if machine.is_on else ""
             for port, machines in found.items():
@@ -110,11 +122,12 @@ class Zone:
         return found
 
     def wait_until_whole(self, *, within_s: float) -> None:
-        """Wait until each node runs on its own machine only, and the status shows no trouble."""
+        """Wait until each node runs at home only, if that is on, and the status has no trouble."""
 
         def is_whole() -> bool:
-            time.sleep(0.5)
-            if self.gateways() != {4000: ["head"], 4001: ["second"], 4002: ["third"]}:
+            time.sleep(0.5 if all(one.is_on for one in self.servers) else 3)
+            places = zip(self.servers, self.gateways().values(), strict=True)
+            if any(home.is_on and found != [home.name] for home, found in places):
                 return False
             return self.on_head("presence status", check=False).returncode == 0
 
@@ -124,6 +137,9 @@ class Zone:
         """Return the id of each seat's incarnation."""
         seats = json.loads(self.on_head("presence status --json").stdout)
         return {name: seat["description"]["node"] for name, seat in seats.items()}
+
+    def logs(self) -> str:
+        return "".join(log.read_text() for one in self.servers for log in one.disk.rglob("a.log"))
 
     def record_files(self) -> list[list[str]]:
         """Return the names of the workers' files on each machine."""

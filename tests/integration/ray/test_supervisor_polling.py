@@ -79,7 +79,7 @@ def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(
         monkeypatch.setattr(
             supervisor.actor_factory, "create_actor", lambda *_, **__: node.handle()
         )
-        monkeypatch.setattr(supervisor.actor_factory, "machine_addresses", dict)
+        monkeypatch.setattr(supervisor.actor_factory, "machines", lambda _config: {})
 
         async def rounds_until_settled() -> int:
             await asyncio.wait_for(node.is_awaited.wait(), SOON_S)

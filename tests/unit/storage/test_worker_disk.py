@@ -151,7 +151,7 @@ def test_a_damaged_file_is_set_aside_and_its_intact_shards_are_handed_over(disk,
 def test_a_disk_that_hangs_is_given_up_and_used_when_it_answers(disk, monkeypatch, caplog) -> None:
     written(disk.path)
     answers, read = threading.Event(), disk.read
-    monkeypatch.setattr(disk, "read", lambda names: answers.wait() and read(names))
+    monkeypatch.setattr(disk, "read", lambda *names: answers.wait() and read(*names))
 
     async def scenario() -> None:
         events: asyncio.Queue[object] = asyncio.Queue()

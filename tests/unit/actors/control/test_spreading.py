@@ -4,15 +4,23 @@ from itertools import product
 
 import pytest
 
-from presence_actors.actors.control.spreading import AWAY_MS_MAX, Homes, Move, next_move
-from presence_actors.actors.directory import Description
+from presence_actors.actors.control.spreading import (
+    AWAY_MS_MAX,
+    LAST_CALL_MS,
+    Homes,
+    Move,
+    next_move,
+    urgent_moves,
+)
+from presence_actors.actors.directory import Description, Directory, Machine
+from presence_actors.core.messages import Roster
 
 HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
 
 
 def seat(name, host, actor):
     role = "worker" if "/w" in name else "gateway"
-    return Description(name, f"{name}/0", role, host, 1, 1, None, None, None, actor=actor)
+    return Description(name, f"{name}/0", role, host, 1, 0, None, None, None, actor=actor)
 
 
 def nodes(hosts):
@@ -45,6 +53,30 @@ def test_a_node_that_shares_its_machine_moves_home_or_else_to_a_free_machine(hos
 
 def test_nothing_moves_while_an_actor_was_last_seen_on_a_lost_machine():
     assert next_move(nodes("xxz"), ["x", "y"], HOMES) is None
+
+
+def test_a_node_leaves_an_unwanted_machine_if_there_is_another():
+    assert next_move(nodes("xxz"), ["x", "y"], HOMES, ["z"]) == Move("node-2", "y")
+    assert next_move(nodes("zz"), [], HOMES, ["z"]) is None
+
+
+@pytest.mark.parametrize(
+    ("hosts", "z", "silent", "moves"),
+    [
+        pytest.param("wxww", Machine(""), [], [Move("node-2", "x")], id="both on the head"),
+        pytest.param("wxwx", Machine(""), [], [], id="evenly"),
+        pytest.param("wxww", Machine(""), ["node-1"], [], id="no other machine answers"),
+        pytest.param("wxzw", Machine("", False), [], [Move("node-2", "x")], id="unwanted"),
+        pytest.param("wxyz", Machine("", False, LAST_CALL_MS + 1), [], [], id="a drain has time"),
+        pytest.param(
+            "wxyz", Machine("", False, LAST_CALL_MS), [], [Move("node-3", "w")], id="late"
+        ),
+    ],
+)
+def test_the_supervisor_corrects_rays_choice_and_beats_its_deadline(hosts, z, silent, moves):
+    directory = Directory(files=Roster({one.node: one.host for one in nodes("wxyz")}))
+    machines = dict.fromkeys("wxy", Machine("")) | {"z": z}
+    assert urgent_moves(nodes(hosts), machines, directory, silent=silent, wall=0) == moves
 
 
 def test_separate_gateways_are_spread_too():

@@ -4,7 +4,12 @@ import msgspec
 import pytest
 
 from presence_actors.actors.control.spreading import AWAY_MS_MAX
-from presence_actors.actors.control.supervision import RETRY_DELAY_MS, STARTUP_WAIT_MS, Supervision
+from presence_actors.actors.control.supervision import (
+    CLAIM_AGE_MS_MAX,
+    RETRY_DELAY_MS,
+    STARTUP_WAIT_MS,
+    Supervision,
+)
 from presence_actors.actors.directory import (
     Description,
     Directory,
@@ -20,6 +25,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.errors import UsageError
+from presence_actors.storage.claims import Claim
 
 CONFIG = ClusterConfig(workers=2, gateways=1)
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))
@@ -280,6 +286,41 @@ def test_a_process_that_is_replaced_on_another_machine_stays_on_the_roster() -> 
     successor.note_ended([NodeId("a/g0/01")])
     assert replaced(successor) == ["a/w1/01"]
     assert successor.directory.version > supervision.directory.version
+
+
+@pytest.mark.parametrize(
+    ("machine", "change", "back"),
+    [
+        pytest.param("new", {}, "a/g0/01 a/w1/01", id="the folder"),
+        pytest.param("new", {"has_ended": False}, "", id="a folder that is still in use"),
+        pytest.param("new", {"touched": -CLAIM_AGE_MS_MAX + 1}, "a/w1/01", id="a snapshot"),
+        pytest.param("new", {"node": "a/g0/00"}, "", id="an earlier folder of that address"),
+        pytest.param("ray-node", {"address": "far"}, "a/g0/01", id="another folder at the address"),
+    ],
+)
+def test_a_machine_is_back_when_its_folder_is(machine, change, back) -> None:
+    supervision = replaced_on("other")
+    claims = [Claim(one, "ray-node", 1, True)._replace(**change) for one in replaced(supervision)]
+    found = supervision.trace(supervision.directory, {"other": [], machine: claims})
+    assert found == dict.fromkeys(back.split(), machine)
+    assert supervision.directory.layout.hosts["a/w1"] == (machine if back else "ray-node")
+
+
+def test_a_machine_without_claims_is_known_by_its_address() -> None:
+    supervision = replaced_on("other")
+    assert supervision.trace(supervision.directory, {"new": []}) == {}
+    assert [*supervision.trace(supervision.directory, {"ray-node": []})] == replaced(supervision)
+
+
+def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:
+    supervision = Supervision(ClusterConfig(workers=4, gateways=1), started=Instant(0))
+    for racks in (4 * [""], "rrss"):
+        for index, rack in enumerate(racks):
+            one = description_of(f"a/w{index}", host=str(index))
+            supervision.learn(msgspec.structs.replace(one, rack=rack, reads_tables=True))
+        assert supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
+    table = supervision.directory.layout.table
+    assert {len({racks[int(name[-1])] for name in names}) for names in table.values()} == {2}
 
 
 def test_an_operator_removes_a_machine_that_the_zone_knows() -> None:

@@ -9,6 +9,7 @@ from presence_actors.actors.health.diagnosis import diagnose, notes_of
 from presence_actors.actors.health.survey import clock_offsets, decode_survey
 from presence_actors.cli.examine.survey_client import merge
 from presence_actors.cli.examine.tables import tables_of
+from presence_actors.core.messages import Roster
 from presence_actors.core.views import PeerLag, ZoneView
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import SeedInfo
@@ -108,6 +109,25 @@ def test_a_silent_control_service_hides_the_supervisor_and_precedes_a_dead_worke
     zone.silence("a/w1", trouble=REFUSED)
     assert found(zone) == ["ray_silent 10.0.0.0:6379", "process_silent worker-1"]
     assert "once Ray is back" in diagnose(zone.survey())[1].text
+
+
+def test_without_the_head_no_advice_needs_it() -> None:
+    zone = Zone(nodes=3)
+    zone.silence("a/w0", "a/g0", "a/w1", "a/g1", trouble=TIMED_OUT)
+    zone.change_replica("a/w2", awaits_records=True)
+    assert "remove-machine" in str(diagnose(zone.survey()))
+    zone.change("a/w2", "signals", ray_silent_ms=5_000)
+    assert "remove-machine" not in str(troubles := diagnose(zone.survey()))
+    assert troubles[-1].text.endswith("open-shards (once Ray is back)")
+
+
+def test_the_files_of_a_lost_machine_are_a_trouble_only_while_a_shard_is_closed() -> None:
+    zone = Zone()
+    zone.directory = replace(zone.directory, files=Roster({"a/w1/00": "gone"}))
+    assert found(zone) == []
+    assert notes_of(zone.survey())[0].startswith("files were left on gone")
+    zone.change_replica("a/w1", awaits_records=True)
+    assert found(zone) == ["machine_silent gone", "not_ready worker-1"]
 
 
 def test_a_control_service_that_one_machine_misses_is_a_matter_of_the_network() -> None:

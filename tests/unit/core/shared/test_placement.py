@@ -128,6 +128,14 @@ def test_a_deal_is_even_and_uses_distinct_hosts(nodes, hosts, shards, replicas) 
         assert len({layout.hosts[name] for name in names}) == min(hosts, replicas)
 
 
+def test_the_loss_of_a_rack_leaves_a_replica_of_every_shard_of_an_even_deal() -> None:
+    racks = {f"host {index}": f"rack {index % 3}" for index in range(8)}
+    layout = dealt(dealt_on(40, 8), shards=SHARDS, racks=racks)
+    table = layout.table.values()
+    assert {len({racks[layout.hosts[name]] for name in names}) for names in table} == {2}
+    assert {*Counter(name for names in table for name in names).values()} == {3, 4}
+
+
 def test_distinct_hosts_outrank_an_even_deal() -> None:
     layout = dealt(layout_of(workers("x", "x", "x", "y"), replicas=2), shards=SHARDS)
     counts = Counter(name for shard in range(SHARDS) for name in placed_on(shard, layout))

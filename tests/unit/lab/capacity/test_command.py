@@ -124,3 +124,9 @@ def test_millions_of_users_fit_one_cluster(words):
     result = plan(*words.split())["result"]
     assert result["clusters"] == 1
     assert result["shards"] >= result["nodes_per_zone"]
+
+
+def test_the_loss_of_a_rack_closes_shards_unless_they_have_a_replica_in_another():
+    for words, shards in (("--racks 2", 0), ("--racks 1", 16), ("--replicas 1", 16)):
+        loss = plan("--users", "1k", *words.split())["result"]["rack_loss"]
+        assert (loss["shards"], loss["connections"]) == (shards, 1_000 if shards else 500)
