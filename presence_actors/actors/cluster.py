@@ -61,6 +61,7 @@ from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, ge
 from presence_actors.config import NO_DATA, ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
+from presence_actors.core.views import GatewayView
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 from presence_actors.runtime.clock import SystemClock
 
@@ -225,7 +226,18 @@ class Cluster:
             Unavailable: An actor is not ready within `timeout_s`.
             UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
         """
-        wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
+
+        def lacking() -> list[str]:
+            gateways = self._inspect_seats(seats_of(self.config, "gateway")).items()
+            return [
+                name
+                for name, one in gateways
+                if not (one and isinstance(one.view, GatewayView) and one.view.is_whole)
+            ]
+
+        wait_until_ready(
+            self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s, lacking=lacking
+        )
         self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
 
     def _begin(self, settings: Settings, progress: Progress, *, ready_by: float | None) -> None:

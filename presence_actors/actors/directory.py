@@ -19,6 +19,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
+from presence_actors.core.shared.doubt_lease import LeaseReport, Testimony
 from presence_actors.core.shared.placement import Progress
 from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
 from presence_actors.errors import UsageError
@@ -332,6 +333,16 @@ class Description(Portable, frozen=True):
     #: The id of its Ray node, and the value of `config.rack_label` there.
     ray_node: str = ""
     rack: str = ""
+    #: Its `Knobs.lease_ms`; 0 if it takes no part in leases, like an earlier release.
+    lease_ms: int = 0
+
+
+class LeaseAnswer(Portable, frozen=True):
+    """A gateway's or a worker's answer in a round of leases (`core.shared.doubt_lease`)."""
+
+    machine: str
+    report: LeaseReport | None = None
+    testimony: Testimony | None = None
 
 
 class PeerClock(msgspec.Struct, frozen=True):

@@ -92,7 +92,7 @@ def require_another(
             continue
         if inspection.view.draining is not None:
             closed.append(seat)
-        elif inspection.description.url is not None:
+        elif inspection.description.url is not None and inspection.view.unready != "lapsed":
             return
     remedy = f"wait until one does: {command_for(config.zone, 'status')}"
     if closed:

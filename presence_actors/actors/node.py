@@ -65,7 +65,15 @@ class NodeActor:
         actor = actor_of(settings.config, seats[0])
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
         self._settings = settings
-        self._place = {"home": home, "ray_node": ray_node_id(), "rack": rack(settings.config)}
+        is_local = is_loopback(ray_node())
+        #: The part of a description that only the actor knows.
+        self._facts = {
+            "generation": settings.generation,
+            "lease_ms": 0 if is_local else settings.config.knobs.lease_ms,
+            "home": home,
+            "ray_node": ray_node_id(),
+            "rack": rack(settings.config),
+        }
         #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
         self._is_stopped = False
         runtime = partial(SeatRuntime, ray_node=ray_node(), link_host=link_host(settings.config))
@@ -78,7 +86,7 @@ class NodeActor:
             one.process.health.ray = self._ray
             one.process.health.key_files.append(token_file())
             self._watching.append(loop.create_task(one.process.health.run()))
-            if settings.data_folder is not None and not is_loopback(ray_node()):
+            if settings.data_folder is not None and not is_local:
                 claim = Path(settings.data_folder), one.process.node, ray_node()
                 threading.Thread(target=keep_claim, args=claim, daemon=True).start()
         if settings.config.metrics_port is not None and ray_exports_metrics():
@@ -138,10 +146,7 @@ class NodeActor:
         described = [one.describe() for one in self._hosted.values()]
         if self._is_stopped:
             return [msgspec.structs.replace(one, trouble="it has stopped") for one in described]
-        generation = self._settings.generation
-        return [
-            msgspec.structs.replace(one, generation=generation, **self._place) for one in described
-        ]
+        return [msgspec.structs.replace(one, **self._facts) for one in described]
 
 
 def ray_exports_metrics() -> bool:

@@ -6,7 +6,8 @@ creating a successor. The successor ends its predecessor, and carries out the st
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
 settled cluster it keeps one call open at each actor. The call returns when the actor's description
-changes, and fails when the actor dies.
+changes, and fails when the actor dies. Only the leases of gateways need regular calls, and a local
+Ray has none.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ import contextlib
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -44,6 +45,7 @@ from presence_actors.actors.seats.process import end_process, exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
+from presence_actors.core.shared.doubt_lease import LEASE_ROUND_MS
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.files import start_logging
@@ -99,7 +101,8 @@ class SupervisorActor:
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
         loop = asyncio.get_running_loop()
-        self._tasks = [loop.create_task(self._watch()), loop.create_task(self._watch_machines())]
+        leases = _keep_leases(self._supervision, self._ask, self._has_work)
+        self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines(), leases))]
         for task in self._tasks:
             exit_on_failure(task)
 
@@ -267,7 +270,8 @@ class SupervisorActor:
         gateways, workers = map(directory.replaced, (directory.roster, directory.files))
         if not (gateways or workers):
             return
-        claims = await self._folders.search(machines, {*gateways, *workers})
+        staying = {address: one for address, one in machines.items() if one.ends_at is None}
+        claims = await self._folders.search(staying, {*gateways, *workers})
         found = self._supervision.trace(directory, claims)
         if self._settings.data_folder is None:
             self._supervision.note_ended(workers)
@@ -334,19 +338,25 @@ class SupervisorActor:
         seat = self._supervision.actors[name][0]
         described = [one for one in self._supervision.describe() if one.actor == name]
         hosts = {one.name: one.host for one in described}
+        closed: dict[str, list[NodeId]] = {"gateway": [], "worker": []}
         for method, role in (("stop", "gateway"), ("save_and_close", "worker")):
             with contextlib.suppress(TimeoutError, RayError, KeyError):
                 await self._call(self._handles[name], method, timeout_s=_CLOSE_SECONDS)
-                # Published before the process falls silent, which then causes no doubt.
-                self._supervision.note_ended([one.node for one in described if one.role == role])
+                closed[role] = [one.node for one in described if one.role == role]
+        # Published before the process falls silent, which then causes no doubt.
+        self._supervision.note_ended(closed["gateway"])
         await self._publish_directory()
         with contextlib.suppress(TimeoutError, RayError):
             await _in_thread(actor_factory.end_actor, name, self._settings.config.zone)
             self._handles.pop(name, None)
             self._supervision.remove(name)
             source, target = hosts.get(seat.node_name), self._reconciler.machine_for(seat)
-            if seat.role == "worker" and source and target and source != target:
-                await _in_thread(_carry_file, self._settings, seat.node_name, source, target)
+            moves = seat.role == "worker" and source and target and source != target
+            # Ray runs no task on a machine that it drains. Its file is fetched when it returns.
+            if not moves or await _in_thread(
+                _carry_file, self._settings, seat.node_name, source, target
+            ):
+                self._supervision.note_ended(closed["worker"])
 
     async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Call a method of a seat. Return None if its actor does not answer."""
@@ -475,6 +485,28 @@ class SupervisorActor:
                 "this cluster does not allow faults",
                 remedy=f"start it with: {command_for(self._settings.config.zone, 'up --faults')}",
             )
+
+
+async def _keep_leases(
+    supervision: Supervision, ask: Callable[..., Awaitable[Any]], has_work: asyncio.Event
+) -> None:
+    """Renew the leases of the gateways that answer, and end those that have run out."""
+    while True:
+        await asyncio.sleep(LEASE_ROUND_MS / 1_000)
+        if not (nodes := [one.node for one in supervision.describe() if one.lease_ms]):
+            continue
+        with contextlib.suppress(TimeoutError, RayError):
+            # Waits while the head is away. Behind a partition, a successor may be ending leases.
+            await asyncio.to_thread(actor_factory.machine_addresses)
+            echoes = supervision.keeper.renewals
+            calls = (
+                ask(seat_of(name_of(one)), "answer_lease", one, echoes.get(one)) for one in nodes
+            )
+            answers = [*filter(None, await asyncio.gather(*calls))]
+            for machine in supervision.settle_leases(answers, SystemClock().now().instant):
+                _log.warning("MachineRemoved machine=%s", machine)
+            if supervision.behind():
+                has_work.set()
 
 
 class _Folders:

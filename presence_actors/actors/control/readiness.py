@@ -37,14 +37,17 @@ def wait_until_ready(
     progress: Progress,
     *,
     timeout_s: float,
+    lacking: Callable[[], list[str]] = list,
 ) -> None:
     """Wait until all actors are ready, then wait briefly for links to the joined zones.
+
+    `lacking` names the gateways that lack a shard, since these may pass `/readyz`.
 
     Raises:
         Unavailable: An actor is not ready within `timeout_s`.
         UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
     """
-    _wait_for_actors(config, describe, progress, timeout_s=timeout_s)
+    _wait_for_actors(config, describe, progress, lacking, timeout_s=timeout_s)
     deadline = time.monotonic() + _CONTACT_SECONDS
     while time.monotonic() < deadline:
         contact = Contact(config, describe())
@@ -60,6 +63,7 @@ def _wait_for_actors(
     config: ClusterConfig,
     describe: Callable[[], Sequence[Description]],
     progress: Progress,
+    lacking: Callable[[], list[str]],
     *,
     timeout_s: float,
 ) -> None:
@@ -68,7 +72,7 @@ def _wait_for_actors(
     while True:
         described = describe()
         Contact(config, described).require_not_refused()
-        waiting = not_ready(config, described)
+        waiting = not_ready(config, described) or lacking()
         if not waiting:
             return
         progress(", ".join(waiting))

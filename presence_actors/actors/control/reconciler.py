@@ -165,7 +165,7 @@ class Reconciler:
             is_up=failure is None,
             ailment=ailment,
             is_broken=is_broken,
-            accepts=view is not None and view.draining is None,
+            accepts=view is not None and view.draining is None and view.ready,
             is_draining=view is not None and view.draining == DRAIN_REASON,
             clients=0 if view is None else max(view.connections, view.sessions),
             http_sessions=inspection.http_sessions if inspection else None,

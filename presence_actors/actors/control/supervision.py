@@ -5,6 +5,7 @@ the layout, the faults and the progress of a change from the newest directory th
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -15,6 +16,7 @@ from presence_actors.actors.directory import (
     Directory,
     Fault,
     GatewayEntry,
+    LeaseAnswer,
     Role,
     Seat,
     WorkerEntry,
@@ -28,6 +30,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, ZoneReport
+from presence_actors.core.shared.doubt_lease import LeaseKeeper, with_leases
 from presence_actors.core.shared.placement import (
     Progress,
     Wish,
@@ -45,6 +48,8 @@ STARTUP_WAIT_MS = 15_000
 RETRY_DELAY_MS = 5_000
 #: A claim that was last touched this long before its successor started may be in a snapshot.
 CLAIM_AGE_MS_MAX = 300_000
+
+_Key = TypeVar("_Key")
 
 
 class Supervision:
@@ -70,6 +75,7 @@ class Supervision:
         #: {actor: since when it has not answered}.
         self._silent_since: dict[str, Instant] = {}
         self._homes = Homes(config.knobs.unreachable_ms_max)
+        self.keeper = LeaseKeeper()
         #: {machine: its rack}, also of machines that are away.
         self._racks: dict[str, str] = {}
         #: Set by `set_plan`. Until then the layout stays as it is.
@@ -266,7 +272,7 @@ class Supervision:
         """Return the replaced incarnations whose machines are back, each with the address now.
 
         Such a gateway is dead, and such a worker's file can be fetched. A machine that is back at
-        another address stays the home of its workers.
+        another address stays the home of its workers, and keeps its vote on leases.
 
         Args:
             directory: The directory from before the machines were listed.
@@ -289,17 +295,26 @@ class Supervision:
                 if is_same and claim.node >= node and claim.touched > lost_by - CLAIM_AGE_MS_MAX:
                     found[node] = here
                     self._rename_home(at, here)
+                    if node in gateways:
+                        self._rename_voter(at, here)
         return found
 
     def _rename_home(self, old: str, new: str) -> None:
         layout = self._directory.layout
-        if layout is not None and old in layout.hosts.values() and new not in layout.hosts.values():
-            hosts = {name: new if host == old else host for name, host in layout.hosts.items()}
+        if layout is not None and (hosts := _renamed(layout.hosts, old, new)) != layout.hosts:
             self._directory = msgspec.structs.replace(
                 self._directory,
                 version=self._directory.version + 1,
                 layout=msgspec.structs.replace(layout, hosts=hosts, version=layout.version + 1),
             )
+
+    def _rename_voter(self, old: str, new: str) -> None:
+        roster = self._directory.roster or Roster()
+        leases = tuple(
+            msgspec.structs.replace(one, voters=_renamed(one.voters, old, new))
+            for one in roster.leases
+        )
+        self._set_rosters(msgspec.structs.replace(roster, leases=leases), self._directory.files)
 
     def remove_machine(self, machine: str, wall: WallMs) -> None:
         """Record that a machine is off, and will not return.
@@ -359,14 +374,35 @@ class Supervision:
             zones=self._zones(),
             layout=layout,
             change=self.change,
-            roster=roster,
             ray_nodes={at: ray_nodes[at] for at in roster.running.values() if ray_nodes.get(at)},
             files=self._enlisted(before.files, "worker"),
         )
+        renewed = msgspec.structs.replace(renewed, roster=self._with_leases(roster, renewed))
         if renewed == before:
             return False
         self._directory = renewed.with_version(max(before.version + 1, wall))
         return True
+
+    def _with_leases(self, roster: Roster, directory: Directory) -> Roster:
+        """Offer a lease to the gateways that answer. A worker keeps its vote while it restarts."""
+        machines = {node: at for lease in roster.leases for node, at in lease.voters.items()}
+        machines |= directory.files.running
+        up = [one for one in self._of_role("gateway") if one.actor not in self._silent_since]
+        return with_leases(
+            roster,
+            {one.node: one.lease_ms for one in up if one.lease_ms},
+            {one.node: machines[one.node] for one in directory.workers if one.node in machines},
+            informed={one.node for one in up if one.directory_version == directory.version},
+        )
+
+    def settle_leases(self, answers: Sequence[LeaseAnswer], instant: Instant) -> list[str]:
+        """End the gateways whose leases have run out, and return their machines."""
+        before = self._directory.roster or Roster()
+        reports = [(one.report, one.machine) for one in answers if one.report]
+        testimonies = [(one.testimony, one.machine) for one in answers if one.testimony]
+        roster = self.keeper.settle(before, reports, testimonies, instant)
+        self._set_rosters(roster, self._directory.files)
+        return sorted({at for node, at in before.running.items() if node not in roster.running})
 
     def _layout(self, listening: list[Description], instant: Instant) -> Layout:
         wish, hosts = self.wish, {actor.name: actor.host for actor in listening}
@@ -475,3 +511,10 @@ class Supervision:
             for name, seat in self._seats.items()
             if seat.role == role and name in self._described
         ]
+
+
+def _renamed(machines: dict[_Key, str], old: str, new: str) -> dict[_Key, str]:
+    """Give a machine another address, unless that would make one machine of two."""
+    if new in machines.values():
+        return machines
+    return {key: new if at == old else at for key, at in machines.items()}

@@ -293,7 +293,7 @@ class _Rules:
                 owners[0],
                 f"the clock of {listed(owners)}{'' if is_own else f' in zone {zone}'} is "
                 f"{seconds(offset_ms)} {'ahead' if is_ahead else 'behind'}, and clocks may differ "
-                f"by {seconds(self._survey.drift_ms_max)}, so replicas refuse each other's writes; "
+                f"by {seconds(self._survey.drift_ms_max)}, so replicas may refuse writes; "
                 f"synchronise machine {machine}, for example with: chronyc makestep",
             )
         for name in [] if groups else self._blocked:
@@ -390,7 +390,8 @@ class _Rules:
 
     def refusals(self) -> Iterator[Trouble]:
         for name, view in self._gateways.items():
-            if view.draining is None and (signals := self._signals.get(name)) is not None:
+            is_open = view.draining is None and view.unready != "lapsed"
+            if is_open and (signals := self._signals.get(name)) is not None:
                 for cause in self._refusals_at(signals):
                     yield Trouble(TroubleKind.REFUSING, _long(name), f"{_long(name)} {cause}")
 
@@ -435,13 +436,30 @@ class _Rules:
             elif isinstance(view, WorkerView) and not view.ready:
                 ready = sum(replica.ready for replica in view.replicas)
                 cause = f"{ready} of {len(view.replicas)} shards are; it syncs from its peers"
-            elif isinstance(view, GatewayView) and not view.ready and view.draining is None:
-                missing = sum(not (one.attached and one.ready) for one in view.attachments)
-                cause = f"{missing} shards have no ready worker; mend the workers, or wait for them"
+            elif isinstance(view, GatewayView) and not view.is_whole and view.draining is None:
+                cause = self._gateway_unready(name, view)
             else:
                 continue
-            text = f"{_long(name)} is not ready: {cause}"
+            is_useful = isinstance(view, GatewayView) and view.ready and start_error is None
+            text = f"{_long(name)} is {'only partly' if is_useful else 'not'} ready: {cause}"
             yield Trouble(TroubleKind.NOT_READY, _long(name), text)
+
+    def _gateway_unready(self, name: NodeName, view: GatewayView) -> str:
+        machine = self._machine_of(name)
+        if view.unready == "unsteady":
+            return (
+                "it keeps stalling, losing contact or restarting, and is ready again once that "
+                f"ends; check the load, memory and network of {machine}, and see: "
+                + self._command(f"logs --process {self._survey.process_of(name)}")
+            )
+        if view.unready == "lapsed":
+            return (
+                "it has reached neither the supervisor nor most machines for unreachable_ms_max, "
+                f"and sends its clients away until it does; check the network of {machine}"
+            )
+        missing = sum(not (one.attached and one.ready) for one in view.attachments)
+        cause = f"{missing} shards have no ready worker" if missing else "too few workers answer it"
+        return f"{cause}; mend the workers, or wait for them"
 
     def lags(self) -> Iterator[Trouble]:
         """Report each worker's greatest lag behind a ready peer."""

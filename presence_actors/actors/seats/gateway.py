@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from presence_actors.actors.directory import Inspection, Seat
+from presence_actors.actors.directory import Inspection, LeaseAnswer, Seat
 from presence_actors.actors.health import metrics
 from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
@@ -15,8 +15,10 @@ from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, Seat
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
+from presence_actors.core.events import LeaseRenewed
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
+from presence_actors.core.instants import Instant
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -109,6 +111,14 @@ class HostedGateway(HostedSeat):
         """Accept clients again."""
         self._driver.end_drain()
 
+    def answer_lease(self, node: str, echo: int | None) -> LeaseAnswer | None:
+        """Take the supervisor's renewal if it is for this incarnation, and ask for the next."""
+        if self._driver.host.stopped:
+            return None
+        if echo is not None and node == self.process.node:
+            self._driver.host.post(LeaseRenewed(self.process.node, Instant(echo)))
+        return LeaseAnswer(self.process.ray_node, self._machine.lease_report(SystemClock().now()))
+
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close all connections."""
         await self._server.stop()
@@ -124,7 +134,7 @@ class HostedGateway(HostedSeat):
         """Return whether the seat is ready, and what it holds."""
         view = self._machine.inspect()
         return SeatState(
-            is_ready=view.ready,
+            is_ready=view.is_whole,
             is_draining=view.draining is not None,
             connections=view.connections,
             sessions=view.sessions,

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from crdt import KeyHasher, Row
-from presence_actors.actors.directory import Description, Directory, Inspection
+from presence_actors.actors.directory import Description, Directory, Inspection, LeaseAnswer
 from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import (
@@ -152,6 +152,11 @@ class HostedWorker(HostedSeat):
         """Take over the files that the supervisor has brought from other machines."""
         if self._disk is not None and self._has_read:
             self._disk.read_arrived()
+
+    def answer_lease(self, _node: str, _echo: None) -> LeaseAnswer:
+        """Tell the supervisor when each gateway was last heard here."""
+        testimony = self._machine.testimony(SystemClock().now())
+        return LeaseAnswer(self.process.ray_node, testimony=testimony)
 
     def open_shards(self) -> list[ShardId]:
         """Let the shards that wait for their records serve without them, and return those."""

@@ -16,8 +16,10 @@ from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.sim.promise.judge import (
+    ALL,
     FRESH_MS,
     NEVER,
+    READY,
     SETTLED_MS,
     STATUS,
     Device,
@@ -43,9 +45,11 @@ _LOST = (aiohttp.ClientError, OSError, Unavailable)
 
 
 class Audience:
-    """Users and watchers of all kinds. Use it in `zone.outside`."""
+    """Users and watchers of all kinds. Use it in `zone.outside`. A fault will strike `sick`."""
 
-    def __init__(self, zone: Zone) -> None:
+    def __init__(self, zone: Zone, sick: list[Machine]) -> None:
+        self._sick = [one.address for one in sick]
+        self.is_served = zone.served_without(sick)
         self._zone, self._began, self._run = zone, time.monotonic(), next(_RUNS)
         self._random = random.Random(0)
         self.record = Record(zone.knobs.client_lease_ms, zone.knobs.grace_connection_ms)
@@ -105,6 +109,7 @@ class Audience:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await asyncio.gather(*(client.close() for client in self.clients.values()))
+        await asyncio.sleep(1)  # For the last webhooks.
         for task in failed:
             task.result()
 
@@ -124,6 +129,19 @@ class Audience:
         for tap, address in self._taps.items():
             if address == off:
                 tap.reschedule(0)
+
+    def note_fault(self, began: int, ended: int) -> None:
+        """Excuse the sick machines, the shards that only they had, and the moment of failover."""
+        record = self.record
+        record.faults.append((began, ended))
+        needs = [*ROOMS, *self.users, *(screen.user for screen in record.screens)]
+        out = [need for need in needs if not self.is_served(need)]
+        for at in {
+            stay.machine for one in (*record.devices, *record.screens) for stay in one.stays
+        }:
+            record.troubles[at, ALL] = [(began, began + 1_000)]
+            for need in (ALL, READY) if at in self._sick else out:
+                record.troubles[at, need] = [(began, ended)]
 
     def sees_marks(self) -> bool:
         """Return whether a native watcher is uncertain about anybody."""
@@ -201,20 +219,22 @@ class Audience:
     # Watchers.
 
     def _screen(self, interface: Interface, machine: Machine) -> Screen:
-        self.record.screens.append(Screen(f"the {interface} watcher of {machine.name}", interface))
+        user = self.name(interface, machine)
+        self.record.screens.append(Screen(user, interface, user=user))
         return self.record.screens[-1]
 
     def _token(self, interface: Interface, machine: Machine) -> str:
         return mint(self.name(interface, machine), key=self._zone.key)
 
     async def _native(self, machine: Machine) -> None:
-        client = await self._open(self.name("watcher", machine), machine)
+        client = await self._open(self.name(Interface.NATIVE, machine), machine)
         screen = self._screen(Interface.NATIVE, machine)
         await asyncio.gather(client.watch(self.users), *map(client.observe, ROOMS))
         async for address in self._gateways(client):
             if address is None:
                 screen.darken(self.now)
             else:
+                screen.connect(self.now, address)
                 show_client(screen, self.now, client.machine, self.users)
 
     async def _poll(self, machine: Machine) -> None:
@@ -226,16 +246,32 @@ class Audience:
                 response.raise_for_status()
                 return await response.json()
 
+        # A gateway that has only just started owes nothing yet.
+        owes_from = 0
         for room in itertools.cycle(ROOMS):
-            with contextlib.suppress(*_LOST):
+            try:
                 async with asyncio.timeout(2):
+                    async with self.http.get(f"{self.url(machine)}/readyz") as response:
+                        why = (await response.json())["reason"]
+                    if self.now > owes_from and why not in ("draining", "stopped"):
+                        self.record.probes.append((self.now, machine.address, why is None))
+                        screen.connect(self.now, machine.address)
                     found = (await read(f"users?ids={','.join(self.users)}"))["users"]
                     looks = {one["user"]: look_of(one["status"], one.get("as_of")) for one in found}
                     screen.show(self.now, STATUS, looks)
                     page = await read(f"topics/{room}")
                 listed = {entry["key"] for entry in page["entries"]}
+                sure = [
+                    one["key"]
+                    for one in page["entries"]
+                    if one["ref"] not in page.get("unreachable", ())
+                ]
                 is_marked = page["quality"] != "complete"
-                screen.show_room(self.now, room, self.users, listed, is_marked=is_marked)
+                screen.show_room(self.now, room, self.users, listed, is_marked=is_marked, sure=sure)
+            except _LOST:
+                owes_from = self.now + FRESH_MS
+                for stay in screen.stays:
+                    stay.end = min(stay.end, self.now)
             await asyncio.sleep(0.3)
 
     async def _keep_tapping(self, machine: Machine, interface: Interface) -> None:
@@ -259,6 +295,7 @@ class Audience:
         async with self.http.get(url, headers={"Authorization": f"Bearer {token}"}) as response:
             async for line in response.content:
                 if line.startswith(b'data: {"type"'):
+                    screen.connect(self.now, urlsplit(url).hostname)
                     show_frame(
                         screen, self.now, state, decode_server(line[6:].decode()), self.users
                     )
@@ -278,6 +315,7 @@ class Audience:
                 with contextlib.suppress(TimeoutError):
                     frame = await socket.receive(timeout=1)
                     if frame.type is aiohttp.WSMsgType.TEXT:
+                        screen.connect(self.now, urlsplit(url).hostname)
                         members.take(self.now, frame.data)
 
     @contextlib.asynccontextmanager
@@ -306,30 +344,32 @@ class Audience:
 Fault = Callable[[Audience], Awaitable[None]]
 
 
-def judge(zone: Zone, fault: Fault, *, settled_ms: int = SETTLED_MS) -> None:
+def judge(zone: Zone, fault: Fault, sick: list[Machine], *, settled_ms: int = SETTLED_MS) -> None:
     """Run a fault before an audience, wait until the zone is whole, and judge the record.
 
     The marks have `settled_ms` to go. If they go sooner, the judge demands all else sooner too.
     """
 
     async def run() -> tuple[Record, int]:
-        audience = Audience(zone)
+        audience = Audience(zone, sick)
         async with audience.present():
             await asyncio.sleep(FRESH_MS / 1_000 + 1)
             began = audience.now
             await fault(audience)
             await asyncio.to_thread(zone.wait_until_whole, within_s=60)
             whole = marked = audience.now
-            audience.record.faults.append((began, whole))
             while audience.now < min(marked + FRESH_MS, whole + settled_ms):
                 marked = audience.now if audience.sees_marks() else marked
                 await asyncio.sleep(0.1)
             taken_ms = min(audience.now - whole, settled_ms)
             await audience.rest()
+        audience.note_fault(began, whole)
         return audience.record, taken_ms
 
     with zone.outside.entered():
         record, taken_ms = asyncio.run(run())
     found = Judge(record, settled_ms=taken_ms)
-    assert found.breaches() == [], f"faults at {record.faults} ms, settled in {taken_ms} ms"
+    breaches = "\n".join(map(str, found.breaches()))
+    assert not breaches, f"faults at {record.faults} ms, settled in {taken_ms} ms:\n{breaches}"
+    assert all(found.cases[one] for one in ("needless doubt, native", "unready, http"))
     assert {case.split(", ")[1] for case in found.cases} == {*Interface}

@@ -5,15 +5,12 @@ The tests share the zone. Each leaves it whole, except the last.
 
 import asyncio
 import itertools
-import json
 import time
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from presence_actors.client import connect
-from presence_actors.core.ids import user_topic
-from presence_actors.core.shared.placement import shard_of
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
 from presence_actors.lab.sim.promise.judge import FRESH_MS, Cut
@@ -53,10 +50,6 @@ def zone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zone]:
 
 def heals(zone: Zone, sick: list[Machine], fault: Callable[[Audience], None]) -> None:
     """Judge a fault. From 10 s into it, each user with a replica elsewhere must get online."""
-    seats = json.loads(zone.on_head("presence status --json").stdout).values()
-    away = {one.address for one in sick}
-    views = [one["view"] for one in seats if one["description"]["host"] not in away]
-    alive = {replica["shard"] for view in views for replica in view.get("replicas", ())}
     logins: dict[int, bool] = {}
 
     async def log_in(user: str, at: int) -> None:
@@ -73,7 +66,7 @@ def heals(zone: Zone, sick: list[Machine], fault: Callable[[Audience], None]) ->
     async def keep_logging_in(audience: Audience) -> None:
         await asyncio.sleep(10)
         for user in (f"guest{number}" for number in _LOGINS):
-            if shard_of(user_topic("default", user), shards=16) in alive:
+            if audience.is_served(user):
                 audience.spawn(log_in(user, audience.now))
                 await asyncio.sleep(0.5)
 
@@ -81,7 +74,7 @@ def heals(zone: Zone, sick: list[Machine], fault: Callable[[Audience], None]) ->
         audience.spawn(keep_logging_in(audience))
         await asyncio.to_thread(fault, audience)
 
-    judge(zone, run)
+    judge(zone, run, sick)
     assert {*logins.values()} == {True}, [at for at in logins if not logins[at]]
 
 
@@ -118,10 +111,10 @@ def test_a_machine_is_stopped_in_order(zone: Zone) -> None:
     def fault(_audience: Audience) -> None:
         machine.run("presence-actors/deploy/ray-node stop")
         assert "draining a/g1" in zone.logs()
-        assert not says(zone, f"machine {machine.address}")
+        assert not says(zone, f"trouble: machine {machine.address}")
         zone.launch()
 
-    heals(zone, [machine], fault)
+    heals(zone, [], fault)
 
 
 def test_a_machine_lags(zone: Zone) -> None:

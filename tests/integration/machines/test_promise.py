@@ -64,16 +64,17 @@ def cuts(zone: Zone, machine: Machine, seconds: int) -> Fault:
 
 def test_a_cut_of_ten_seconds_ends_nothing(zone: Zone) -> None:
     before = zone.incarnations()
-    judge(zone, cuts(zone, zone.workers[-1], 10), settled_ms=10_000)
+    judge(zone, cuts(zone, zone.workers[-1], 10), zone.workers[-1:], settled_ms=10_000)
     assert zone.incarnations() == before
 
 
 def test_a_machine_is_cut_off_for_three_minutes(zone: Zone) -> None:
-    judge(zone, cuts(zone, zone.workers[-1], 180))
+    judge(zone, cuts(zone, zone.workers[-1], 180), zone.workers[-1:])
 
 
 def test_the_head_is_cut_off_for_a_minute(zone: Zone) -> None:
-    judge(zone, cuts(zone, zone.head, 60))
+    """Ray gives up the other two, so no machine is spared."""
+    judge(zone, cuts(zone, zone.head, 60), zone.servers)
 
 
 def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(

@@ -8,13 +8,14 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import yaml
 
 from presence_actors.client import Event, blocking
 from presence_actors.config import Knobs
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.lab.experiments.real.network import Machine, Network
 from presence_actors.signing.tokens import mint
 from tests.integration.polling import until
@@ -137,6 +138,16 @@ class Zone:
         """Return the id of each seat's incarnation."""
         seats = json.loads(self.on_head("presence status --json").stdout)
         return {name: seat["description"]["node"] for name, seat in seats.items()}
+
+    def served_without(self, machines: Iterable[Machine]) -> Callable[[str], bool]:
+        """Return whether a user or a room has a replica on another machine, as they are now."""
+        seats = json.loads(self.on_head("presence status --json").stdout).values()
+        away = {one.address for one in machines}
+        views = [one["view"] for one in seats if one["description"]["host"] not in away]
+        alive = {replica["shard"] for view in views for replica in view.get("replicas", ())}
+        return lambda name: (
+            shard_of(f"default/{'' if ':' in name else 'user:'}{name}", shards=16) in alive
+        )
 
     def logs(self) -> str:
         return "".join(log.read_text() for one in self.servers for log in one.disk.rglob("a.log"))

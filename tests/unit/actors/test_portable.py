@@ -33,7 +33,8 @@ DIRECTORY = Directory(
 
 #: {module: the names in it that another release unpickles or runs}
 SHARED_NAMES = {
-    "actors.directory": "Description Directory Fault Inspection LinkSample Overview Seat",
+    "actors.directory": """
+        Description Directory Fault Inspection LeaseAnswer LinkSample Overview Seat""",
     "actors.node": "NodeActor",
     "actors.portable": "restore",
     "actors.release": "print_installation",
@@ -46,6 +47,7 @@ SHARED_NAMES = {
     "core.stored": "Restored SessionNote Sessions ShardChanges ShardKey",
     "errors": "ConfigError Unavailable UsageError",
     "runtime.logs.files": "read_after",
+    "storage.claims": "Claim read_claims",
     "storage.errors": "DiskError",
     "storage.moving": "add_file list_files read_file remove_file",
 }
@@ -60,9 +62,9 @@ SHARED_METHODS = {
         _take_over _wait_for_change _wait_for_first_round _watch _watch_machines describe directory
         heal inject overview process_id remove_machine restore_zone retire_zone set_faults settings
         stop""",
-    HostedGateway: "describe drain end_drain inspect sample_links",
+    HostedGateway: "answer_lease describe drain end_drain inspect sample_links",
     HostedWorker: """
-        ask_zone describe export inspect open_shards read_arrived_files report restore
+        answer_lease ask_zone describe export inspect open_shards read_arrived_files report restore
         sample_links""",
 }
 

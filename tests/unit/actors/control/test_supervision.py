@@ -14,6 +14,7 @@ from presence_actors.actors.directory import (
     Description,
     Directory,
     Fault,
+    LeaseAnswer,
     Seat,
     cluster_changed,
     seats_of,
@@ -24,6 +25,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
+from presence_actors.core.shared import doubt_lease
 from presence_actors.errors import UsageError
 from presence_actors.storage.claims import Claim
 
@@ -310,6 +312,20 @@ def test_a_machine_without_claims_is_known_by_its_address() -> None:
     supervision = replaced_on("other")
     assert supervision.trace(supervision.directory, {"new": []}) == {}
     assert [*supervision.trace(supervision.directory, {"ray-node": []})] == replaced(supervision)
+
+
+@pytest.mark.parametrize(("lease_ms", "removed"), [(60_000, ["z"]), (0, [])])
+def test_a_replaced_pod_votes_on_a_lost_gateway_if_that_knew_of_leases(lease_ms, removed) -> None:
+    supervision = Supervision(ClusterConfig(nodes=3), started=Instant(0))
+    for incarnation, hosts in (("01", "xyz"), ("02", "xnx")):
+        for seat in seats_of(ClusterConfig(nodes=3)):
+            one = description_of(seat.node_name, incarnation=incarnation, host=hosts[seat.index])
+            supervision.learn(msgspec.structs.replace(one, lease_ms=lease_ms))
+        supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
+    claims = {"n": [Claim("a/g1/01", "y", 1, True)]}
+    supervision.note_ended(supervision.trace(supervision.directory, claims))
+    answers = [LeaseAnswer(at, testimony=doubt_lease.Testimony(80_000, {})) for at in "xn"]
+    assert [supervision.settle_leases(answers, at) for at in (0, 80_000)] == [[], removed]
 
 
 def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:

@@ -249,6 +249,17 @@ def test_a_seat_that_is_not_ready_says_why_and_causes_no_lag() -> None:
     assert "port 4001 is taken" in diagnose(zone.survey())[2].text
 
 
+def test_a_gateway_that_lacks_a_shard_or_is_unsteady_or_has_lapsed_says_so() -> None:
+    zone = Zone()
+    zone.change("a/g1", "view", shards_missing=1)
+    assert "is only partly ready" in only(zone, "not_ready gateway-1")
+    zone.change("a/g1", "view", ready=False, unready="unsteady")
+    assert "keeps stalling" in only(zone, "not_ready gateway-1")
+    zone.change("a/g1", "view", unready="lapsed")
+    zone.change("a/g1", "signals", refusing="it has lapsed")
+    assert "sends its clients away" in only(zone, "not_ready gateway-1")
+
+
 def test_a_lag_is_a_trouble_once_users_are_unreachable_and_follows_its_cause() -> None:
     zone = Zone()
     lag(zone, "a/w0", "a/w1", 2_999)
