@@ -67,8 +67,8 @@ groups:
         annotations:
           summary: The clock of {{ $labels.subject }} is off, seen from zone {{ $labels.zone }}
           description: >-
-            The clock differs from the others by more than drift_ms_max, so replicas refuse each
-            other's writes. `presence status` has the remedy.
+            The clock differs from the others by more than drift_ms_max, so replicas may refuse
+            writes. `presence status` has the remedy.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceDiskFailing
@@ -137,8 +137,8 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} is not ready
           description: >-
-            The process cannot start, or its shards have not synced. `presence status` has the
-            remedy.
+            The process cannot start, lacks shards, keeps failing, or has lost its lease. `presence
+            status` has the remedy.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceReplicaLagging
@@ -209,6 +209,17 @@ groups:
             {{ $labels.process }} of zone {{ $labels.zone }} keeps restarting
           description: >-
             The process has started {{ $value }} times in 30 minutes. Its log has the cause.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceProcessUnsteady
+        expr: quantile by (zone, seat) (0.5, resets(presence_seat_up[15m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.seat }} of zone {{ $labels.zone }} keeps falling silent
+          description: >-
+            The process stalls or loses contact again and again. Check the load, memory and network
+            of its machine.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceProcessBusy

@@ -264,7 +264,7 @@ class Audience:
                 sure = [
                     one["key"]
                     for one in page["entries"]
-                    if one["ref"] not in page.get("unreachable", ())
+                    if one["ref"] not in page["unreachable"]
                 ]
                 is_marked = page["quality"] != "complete"
                 screen.show_room(self.now, room, self.users, listed, is_marked=is_marked, sure=sure)

@@ -130,9 +130,10 @@ def test_a_machine_lags(zone: Zone) -> None:
         cut = Cut([machine.address], [one.address for one in others], audience.now)
         audience.record.cuts.append(cut)
         machine.run("\n".join(f"tc {line}" for line in slow))
-        time.sleep(20)
+        time.sleep(18)
         was_late = audience.sees_marks()
-        machine.run("tc qdisc del dev eth0 root")
+        # All that has waited now arrives.
+        machine.run("tc class change dev eth0 parent 1: classid 1:1 htb rate 1gbit")
         cut.end = audience.now
         assert was_late
 

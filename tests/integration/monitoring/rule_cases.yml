@@ -42,6 +42,8 @@ tests:
       - {series: 'up{job="presence", instance="g0"}', values: 1x30}
       - {series: 'presence_process_start_time_seconds{zone="a", process="node-0"}', values: 1 2 3 4x27}
       - {series: 'presence_process_start_time_seconds{zone="a", process="node-1"}', values: 1 2 3x28}
+      - {series: 'presence_seat_up{zone="a", seat="g0"}', values: 1x14 0 1 0 1 0 1x10}
+      - {series: 'presence_seat_up{zone="a", seat="g1"}', values: 1x14 0 1 0 1x12}
       - {series: 'presence_process_cpu_seconds_total{zone="a", process="node-0"}', values: 0+54x30}
       # Two gateways report this process. Their sum would exceed the threshold.
       - {series: 'presence_process_cpu_seconds_total{instance="g0", zone="a", process="node-1"}', values: 0+42x30}
@@ -66,6 +68,7 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="PresenceProcessRestarting"}', value: 1}
+          - {labels: '{alertname="PresenceProcessUnsteady"}', value: 1}
           - {labels: '{alertname="PresenceProcessBusy"}', value: 1}
           - {labels: '{alertname="PresenceGatewayNearlyFull"}', value: 1}
           - {labels: '{alertname="PresenceChangesSlow"}', value: 1}
