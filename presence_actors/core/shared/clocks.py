@@ -18,7 +18,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall, zone_of
+from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of, started_wall, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Timing
 
@@ -40,8 +40,9 @@ class _Reading:
     #: `Timing.sent` of its quickest recent message, and when that arrived.
     sent: int
     arrived: int
-    #: When its first message arrived, and how old its last one was.
+    #: When its first and its last message arrived, and how old that was.
     met: int
+    heard: int = 0
     late_ms: int = 0
 
     def at(self, now: int) -> Instant:
@@ -55,6 +56,7 @@ class PeerClocks:
     def __init__(self, node: NodeId, knobs: Knobs, now: Now) -> None:
         self._node, self._life = node, started_wall(node)
         self._slack_ms = knobs.drift_ms_max // _SLACKS_PER_DRIFT
+        self._silence_ms = knobs.peer_silence_ms
         #: The time of the present event, without the correction.
         self._own = now
         self._readings: dict[NodeName, _Reading] = {}
@@ -114,16 +116,21 @@ class PeerClocks:
         """Record the clocks of a message's sender."""
         name, now = name_of(sender), self._own.instant
         reading = self._readings.get(name)
+        if reading is not None and reading.node != sender:
+            # A replaced incarnation may still run, but our messages go to its successor.
+            if is_newer(reading.node, sender) and now - reading.heard < self._silence_ms:
+                return
+            del self._readings[name]
+            reading = None
         if timing is None:
-            if reading is not None and reading.node != sender:
-                del self._readings[name]
             return
-        if reading is None or reading.node != sender:
+        if reading is None:
             reading = self._readings[name] = _Reading(
                 sender, started_wall(sender), timing.sent, now, now
             )
         elif timing.sent >= reading.at(now):
             reading.sent, reading.arrived = timing.sent, now
+        reading.heard = now
         echo = timing.echo if timing.life == self._life else None
         # Without an echo, the first round trip is still under way.
         reading.late_ms = max(0, now - (reading.met if echo is None else echo))

@@ -262,9 +262,7 @@ class Audience:
                     page = await read(f"topics/{room}")
                 listed = {entry["key"] for entry in page["entries"]}
                 sure = [
-                    one["key"]
-                    for one in page["entries"]
-                    if one["ref"] not in page["unreachable"]
+                    one["key"] for one in page["entries"] if one["ref"] not in page["unreachable"]
                 ]
                 is_marked = page["quality"] != "complete"
                 screen.show_room(self.now, room, self.users, listed, is_marked=is_marked, sure=sure)
