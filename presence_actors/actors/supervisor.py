@@ -50,7 +50,8 @@ from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.files import start_logging
 from presence_actors.storage.claims import Claim, read_claims
-from presence_actors.storage.errors import DiskError
+from presence_actors.storage.errors import DiskError, FileLocked
+from presence_actors.storage.moving import list_files
 from presence_actors.storage.worker_disk import path_of
 
 if TYPE_CHECKING:
@@ -256,7 +257,8 @@ class SupervisorActor:
                 machines = await asyncio.to_thread(actor_factory.machines, self._settings.config)
                 seen.update(machines, directory.files.running.values())
                 await self._clear_machines(directory, machines)
-                self._reconciler.note_machines(machines)
+                # A worker that left for home now would miss the file that is fetched for it.
+                self._reconciler.note_machines(machines, may_move=not self._folders.is_searching)
                 if self._reconciler.is_changing:
                     self._has_work.set()
                 elif self._supervision.is_settled() and _must_leave(machines):
@@ -269,6 +271,7 @@ class SupervisorActor:
         """Take replaced processes off the rosters once their machines are back, or shut down."""
         gateways, workers = map(directory.replaced, (directory.roster, directory.files))
         if not (gateways or workers):
+            self._folders.is_searching = False
             return
         staying = {address: one for address, one in machines.items() if one.ends_at is None}
         claims = await self._folders.search(staying, {*gateways, *workers})
@@ -292,6 +295,7 @@ class SupervisorActor:
         heir = min(running, key=lambda one: one.name != name_of(worker), default=None)
         if (
             heir is None
+            or heir.name in self._supervision.wish.resting
             or self._supervision.silent_ms(heir.actor, self._clock.now().instant) is not None
         ):
             return
@@ -517,6 +521,8 @@ class _Folders:
         #: {Ray node: the search of its folder}, since the latest of `_sought` went missing.
         self._searches: dict[str, asyncio.Future[list[Claim] | None]] = {}
         self._sought: Collection[NodeId] = ()
+        #: Whether the latest result lacked a machine.
+        self.is_searching = False
 
     async def search(
         self, machines: Mapping[str, Machine], sought: set[NodeId]
@@ -539,6 +545,7 @@ class _Folders:
                 found[address] = claims or []
                 if claims is None or any(c.node in sought and not c.has_ended for c in claims):
                     del self._searches[one.ray_node]
+        self.is_searching = len(found) < len(machines)
         return found
 
     async def _read(self, machine: Machine) -> list[Claim] | None:
@@ -577,15 +584,20 @@ def _create_node(
 
 
 def _carry_file(settings: Settings, worker: NodeName, source: str, target: str) -> bool:
-    """Move a stopped worker's file, if it has one, to another machine. Return False on failure."""
+    """Move a stopped worker's files, if it has any, to another machine. Return False on failure."""
     if settings.data_folder is None:
         return True
     path = path_of(Path(settings.data_folder), worker)
     try:
         nodes = actor_factory.machine_addresses()
         run_on = partial(actor_factory.run_on, settings=settings)
-        if run_on(nodes[source], os.path.exists, path):
-            move_file(path, nodes[source], nodes[target], run_on)
+        for name, _ in run_on(nodes[source], list_files, path.parent, settings.config.zone):
+            if name == path.name:
+                move_file(path, nodes[source], nodes[target], run_on)
+            elif name.startswith(f"{path.stem}."):
+                # Fetched for it, and not yet handed over. Another worker may have taken it.
+                with contextlib.suppress(FileLocked):
+                    move_file(path.with_name(name), nodes[source], nodes[target], run_on)
     except (DiskError, RayError, KeyError) as error:
         _log.warning("FileLeftBehind path=%s machine=%s reason=%r", path, source, repr(error))
         return False

@@ -90,13 +90,13 @@ class Reconciler:
         """The time over which a gateway's clients are to move."""
         return _MOVE_SPREAD_MS if self._move else self._settings.order.over_ms
 
-    def note_machines(self, machines: Mapping[str, Machine]) -> None:
+    def note_machines(self, machines: Mapping[str, Machine], *, may_move: bool = True) -> None:
         """Plan to move an actor if it is on an unwanted machine, or on a crowded one."""
         self._live = machines
         wanted = [address for address, one in machines.items() if one.is_wanted]
         if self._move is not None and self._move.machine not in wanted:
             self._move = None
-        if not self.is_changing and self._supervision.is_settled():
+        if may_move and not self.is_changing and self._supervision.is_settled():
             described, homes = self._supervision.describe(), self._layout.hosts
             self._move = next_move(described, wanted, homes, machines.keys() - wanted)
 
@@ -205,6 +205,10 @@ class Reconciler:
             if not all(one.attached and one.ready for one in gateway.view.attachments):
                 return f"{actor.gateway} lacks a synced replica"
         tasks = awaited(self._layout, supervision.wish, supervision.progress())
+        # A machine that returns brings a file. A rest would hold up the blocks in it.
+        if self._move is not None and not self._layout.resting:
+            busy = [name for name, one in supervision.progress().items() if one.is_clearing]
+            tasks = dict.fromkeys(busy, "hands over records") | tasks
         return f"{actor.worker} {tasks[actor.worker]}" if actor.worker in tasks else None
 
     @property

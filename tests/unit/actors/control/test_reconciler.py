@@ -10,7 +10,7 @@ from presence_actors.actors.control.reconciler import (
     Reconciler,
 )
 from presence_actors.actors.control.supervision import Supervision
-from presence_actors.actors.directory import Description, Inspection, actors_of
+from presence_actors.actors.directory import Description, Inspection, Machine, actors_of
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.rollout import Drain, Rest, Start, Stop, Undrain, Wait
@@ -33,7 +33,7 @@ class Node:
     def __init__(self, generation: str, host: str) -> None:
         self.generation, self.host = generation, host
         self.answers, self.trouble = True, None
-        self.syncing, self.released = (), ()
+        self.syncing, self.released, self.is_clearing = (), (), False
         self.draining, self.sessions, self.http_sessions = None, 0, None
 
 
@@ -95,7 +95,9 @@ class Stage:
                 )
                 for seat in actors_of(CONFIG)[name]
             )
-            progress = Progress(layout.version if layout else 0, node.syncing, node.released)
+            progress = Progress(
+                layout.version if layout else 0, node.syncing, node.released, node.is_clearing
+            )
             self.supervision.learn(replace(worker, progress=progress))
             self.supervision.learn(gateway)
             view = GatewayView(
@@ -195,3 +197,16 @@ def test_a_rollback_ends_its_own_drain_and_leaves_that_of_an_operator() -> None:
     stage.nodes["node-0"].draining = None
     assert stage.round() is None
     assert not stage.reconciler.is_changing
+
+
+def test_a_node_moves_only_after_a_fetched_file_has_been_handed_over() -> None:
+    stage = Stage()
+    stage.order("old")
+    stage.nodes["node-1"].host, stage.nodes["node-1"].is_clearing = "x", True
+    assert stage.round() is None
+    for name in stage.directory.seat_names():
+        stage.supervision.note_version(name, stage.directory.version)
+    stage.reconciler.note_machines(dict.fromkeys("xy", Machine("")))
+    assert stage.round() == Wait("a/w1 hands over records")
+    stage.nodes["node-1"].is_clearing = False
+    assert isinstance(stage.round(), Drain)
