@@ -384,7 +384,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """A request for the revocations of a shard, or its answer (`core.gateway.access.loans`)."""
+    """A request for the revocations of a shard, or its answer (`core.gateway.clients.loans`)."""
 
     borrower: NodeId
     lender: NodeName

@@ -56,9 +56,9 @@ from presence_actors.core.events import (
     TokenRenewed,
 )
 from presence_actors.core.explanation import SeatReport
-from presence_actors.core.gateway.access.loans import Loans
 from presence_actors.core.gateway.clients.admission import Admission
 from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.loans import Loans
 from presence_actors.core.gateway.clients.permissions import ForgottenUsers, Permissions
 from presence_actors.core.gateway.clients.requests import ClientRequests
 from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
