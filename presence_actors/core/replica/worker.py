@@ -159,7 +159,7 @@ class WorkerMachine:
             case MessagesReceived():
                 self._on_messages(event, batch)
             case ClusterChanged():
-                self._clocks.note_cluster(event)
+                self._clocks.note_cluster(event.workers, event.gateways, event.roster)
                 self._attendance.note_cluster(event)
                 if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
                     self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)

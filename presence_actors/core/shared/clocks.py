@@ -13,14 +13,14 @@ seat that starts while the third is away takes the word of one that remembers it
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of, started_wall, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.messages import Timing
+from presence_actors.core.messages import Roster, Timing, Worker
 
 __all__ = ["PeerClocks"]
 
@@ -70,13 +70,15 @@ class PeerClocks:
         #: The least and greatest offset that our own wall clock may have.
         self._bounds: tuple[int, int] | None = None
 
-    def note_cluster(self, event: ClusterChanged) -> None:
+    def note_cluster(
+        self, workers: list[Worker], gateways: Iterable[NodeName], roster: Roster | None
+    ) -> None:
         """Set who shares a clock: seats with one number, and those on one machine."""
-        running = {} if event.roster is None else event.roster.running
+        running = {} if roster is None else roster.running
         places = {_number_of(one): at for one, at in running.items()}
-        if len({*places.values(), *(one.host for one in event.workers if one.host)}) == 1:
+        if len({*places.values(), *(one.host for one in workers if one.host)}) == 1:
             places = {}  # On a single machine, only an injected fault sets a process's clock.
-        seats = (name_of(self._node), *(one.name for one in event.workers), *event.gateways)
+        seats = (name_of(self._node), *(one.name for one in workers), *gateways)
         machines = {name: places.get(_number_of(name), _number_of(name)) for name in seats}
         self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
         kept = {*self._machines.values()}

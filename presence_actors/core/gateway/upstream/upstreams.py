@@ -235,7 +235,7 @@ class Upstreams:
     def note_cluster(self, event: ClusterChanged) -> None:
         """Update the workers, and the candidates of each shard."""
         hosts = {worker.name: worker.host for worker in event.workers}
-        self.clocks.note_cluster(event)
+        self.clocks.note_cluster(event.workers, event.gateways, event.roster)
         self.lease.note_roster(event.roster)
         ranks = self._rank_workers(event)
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
