@@ -19,7 +19,7 @@ def test_each_threat_has_a_test_that_carries_its_id():
     names = [
         name
         for path in python_files("tests")
-        for name in re.findall(r"^def (test_s_\w+)", text_of(path), re.MULTILINE)
+        for name in re.findall(r"^(?:async )?def (test_s_\w+)", text_of(path), re.MULTILINE)
     ]
     assert len(threats) == len(set(threats)) == 25
     marks = {threat: f"_{threat.lower().replace('-', '_')}_" for threat in threats}

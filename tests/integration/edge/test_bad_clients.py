@@ -99,39 +99,31 @@ async def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
 
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 3_000_000])
-def test_s_size_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> None:
+async def test_s_size_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> None:
     """The frame is never buffered. The client gets an error with the limit, and close 1009."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, connection = await gateway.greet()
-            await client.say("x" * size)
-            answer = await client.hear()
-            assert answer["code"] == "too_big"
-            assert str(CLIENT_FRAME_BYTES_MAX) in answer["message"]
-            assert (await client.end())[0] == 1009
-            assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, connection = await gateway.greet()
+        await client.say("x" * size)
+        answer = await client.hear()
+        assert answer["code"] == "too_big"
+        assert str(CLIENT_FRAME_BYTES_MAX) in answer["message"]
+        assert (await client.end())[0] == 1009
+        assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(connection)]
 
 
-def test_s_size_the_size_limit_applies_to_fragmented_messages(play: Play) -> None:
+async def test_s_size_the_size_limit_applies_to_fragmented_messages(play: Play) -> None:
     """The limit is enforced before the last fragment arrives."""
-
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            client, _ = await gateway.greet()
-            connection = client.socket._response.connection
-            assert connection is not None
-            assert connection.transport is not None
-            piece = b"x" * 16_384
-            head = bytes((0x01, 0xFE)) + len(piece).to_bytes(2, "big") + bytes(4)
-            more = bytes((0x00, 0xFE)) + len(piece).to_bytes(2, "big") + bytes(4)
-            connection.transport.write(head + piece + 5 * (more + piece))
-            assert (await client.hear())["code"] == "too_big"
-            assert (await client.end())[0] == 1009
-
-    play(story)
+    async with Gateway() as gateway, witness(gateway):
+        client, _ = await gateway.greet()
+        connection = client.socket._response.connection
+        assert connection is not None
+        assert connection.transport is not None
+        piece = b"x" * 16_384
+        head = bytes((0x01, 0xFE)) + len(piece).to_bytes(2, "big") + bytes(4)
+        more = bytes((0x00, 0xFE)) + len(piece).to_bytes(2, "big") + bytes(4)
+        connection.transport.write(head + piece + 5 * (more + piece))
+        assert (await client.hear())["code"] == "too_big"
+        assert (await client.end())[0] == 1009
 
 
 async def hear_the_end(client: Client, code: str, closing: int) -> None:
@@ -196,37 +188,29 @@ async def test_bad_frames_before_hello_are_answered_and_counted(play: Play) -> N
         assert gateway.machine.events == []
 
 
-def test_s_preauth_a_client_without_hello_times_out(play: Play) -> None:
+async def test_s_preauth_a_client_without_hello_times_out(play: Play) -> None:
     """The close code allows a reconnect."""
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(hello_ms=50)) as gateway, witness(gateway):
-            client = await gateway.connect()
-            assert await client.end() == (4508, "no hello within 50 ms")
-            assert len(gateway.machine.told(ClientConnected)) == 1
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(hello_ms=50)) as gateway, witness(gateway):
+        client = await gateway.connect()
+        assert await client.end() == (4508, "no hello within 50 ms")
+        assert len(gateway.machine.told(ClientConnected)) == 1
 
 
-def test_s_preauth_silent_connections_have_a_limit(play: Play) -> None:
+async def test_s_preauth_silent_connections_have_a_limit(play: Play) -> None:
     """A hello or a disconnect frees a slot."""
-
-    async def story() -> None:
-        async with Gateway(limits=EdgeLimits(unauthenticated_max=2)) as gateway:
-            first, second = await gateway.connect(), await gateway.connect()
-            assert gateway.driver.unauthenticated == 2
-            assert await gateway.refusal() == 503
-            await first.say(Hello(token="dev:alice"))
-            await first.hear()
-            third = await gateway.connect()
-            assert await gateway.refusal() == 503
-            await second.socket.close()
-            await third.say(Hello(token="dev:bob"))
-            await third.hear()
-            assert gateway.driver.unauthenticated == 0
-            await gateway.greet("carol")
-
-    play(story)
+    async with Gateway(limits=EdgeLimits(unauthenticated_max=2)) as gateway:
+        first, second = await gateway.connect(), await gateway.connect()
+        assert gateway.driver.unauthenticated == 2
+        assert await gateway.refusal() == 503
+        await first.say(Hello(token="dev:alice"))
+        await first.hear()
+        third = await gateway.connect()
+        assert await gateway.refusal() == 503
+        await second.socket.close()
+        await third.say(Hello(token="dev:bob"))
+        await third.hear()
+        assert gateway.driver.unauthenticated == 0
+        await gateway.greet("carol")
 
 
 async def test_frames_after_bye_are_dropped(play: Play) -> None:
@@ -268,32 +252,24 @@ async def test_without_a_common_protocol_there_is_no_connection(
         pytest.param("http://127.0.0.1", 403, id="our host at another port"),
     ],
 )
-def test_s_cswsh_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> None:
+async def test_s_cswsh_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> None:
     """This prevents cross-site WebSocket hijacking."""
-
-    async def story() -> None:
-        async with Gateway(allowed_origins=["https://good.example"]) as gateway:
-            headers = {"Origin": origin.format(host=f"127.0.0.1:{gateway.port}")}
-            assert await gateway.refusal(headers=headers) == status
-            assert gateway.driver.connections == (1 if status == 101 else 0)
-
-    play(story)
+    async with Gateway(allowed_origins=["https://good.example"]) as gateway:
+        headers = {"Origin": origin.format(host=f"127.0.0.1:{gateway.port}")}
+        assert await gateway.refusal(headers=headers) == status
+        assert gateway.driver.connections == (1 if status == 101 else 0)
 
 
-def test_s_cswsh_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
+async def test_s_cswsh_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
     """After DNS rebinding, a page still sends its own host name."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            evil = {"Host": f"evil.example:{gateway.port}"}
-            assert await gateway.refusal(headers=evil) == 403
-            origin = {**evil, "Origin": f"http://evil.example:{gateway.port}"}
-            assert await gateway.refusal(headers=origin) == 403
-            for path in ("/", "/readyz", "/v1/stats"):
-                assert (await gateway.get(path, **evil))[0] == 403
-            assert (await gateway.get("/healthz", Host="localhost:1"))[0] == 200
-
-    play(story)
+    async with Gateway() as gateway:
+        evil = {"Host": f"evil.example:{gateway.port}"}
+        assert await gateway.refusal(headers=evil) == 403
+        origin = {**evil, "Origin": f"http://evil.example:{gateway.port}"}
+        assert await gateway.refusal(headers=origin) == 403
+        for path in ("/", "/readyz", "/v1/stats"):
+            assert (await gateway.get(path, **evil))[0] == 403
+        assert (await gateway.get("/healthz", Host="localhost:1"))[0] == 200
 
 
 async def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:

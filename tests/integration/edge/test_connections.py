@@ -111,30 +111,28 @@ async def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) 
         assert await client.end() == (4508, "ä" * 61)
 
 
-def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play) -> None:
+async def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_all(
+    play: Play,
+) -> None:
     """The slow client gets close 4513 after its backlog, and delays no other client.
 
     slow   . . . . . (does not read) . . . . . reads ... 4513
     quick  1 2 3 4 ...                           n
     """
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            slow, lagging = await gateway.greet("slow")
-            quick, keeping_up = await gateway.greet("quick")
-            count = 0
-            while not gateway.machine.told(ClientDisconnected):
-                count += 1
-                assert count < 1_000
-                gateway.perform(Deliver([lagging, keeping_up], Ok(id="x" * 60_000)))
-                await quick.hear()
-            assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(lagging)]
-            assert count * 60_000 > UNSENT_BYTES_MAX
-            assert gateway.driver.counts["too_slow"] == 1
-            assert await slow.end() == (4513, "too slow to read")
-            assert await quick.is_served()
-
-    play(story)
+    async with Gateway() as gateway:
+        slow, lagging = await gateway.greet("slow")
+        quick, keeping_up = await gateway.greet("quick")
+        count = 0
+        while not gateway.machine.told(ClientDisconnected):
+            count += 1
+            assert count < 1_000
+            gateway.perform(Deliver([lagging, keeping_up], Ok(id="x" * 60_000)))
+            await quick.hear()
+        assert gateway.machine.told(ClientDisconnected) == [ClientDisconnected(lagging)]
+        assert count * 60_000 > UNSENT_BYTES_MAX
+        assert gateway.driver.counts["too_slow"] == 1
+        assert await slow.end() == (4513, "too slow to read")
+        assert await quick.is_served()
 
 
 async def test_one_batch_may_exceed_the_backlog_limit(play: Play) -> None:
@@ -157,19 +155,15 @@ async def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play:
         assert gateway.driver.connections == 0
 
 
-def test_s_slow_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
+async def test_s_slow_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
     """Pings detect a dead peer. A live one answers and stays."""
-
-    async def story() -> None:
-        async with Gateway(lease_ms=150) as gateway:
-            _mute, dead = await gateway.greet("dead", autoping=False)
-            alive, _ = await gateway.greet("alive")
-            reading = asyncio.create_task(alive.socket.receive())
-            assert (await gateway.machine.until(ClientDisconnected)).connection == dead
-            assert not reading.done()
-            reading.cancel()
-
-    play(story)
+    async with Gateway(lease_ms=150) as gateway:
+        _mute, dead = await gateway.greet("dead", autoping=False)
+        alive, _ = await gateway.greet("alive")
+        reading = asyncio.create_task(alive.socket.receive())
+        assert (await gateway.machine.until(ClientDisconnected)).connection == dead
+        assert not reading.done()
+        reading.cancel()
 
 
 async def test_stopping_sends_all_clients_elsewhere(play: Play) -> None:

@@ -18,30 +18,26 @@ from tests.integration.edge.scripted import Gateway, Play
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 
-def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:
+async def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:
     """A retry in its slot is admitted. Refused clients never reach the machine."""
-
-    async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=2, admissions_burst=2, hello_wait_ms_max=0)
-        async with Gateway(limits=limits) as gateway:
-            waits = []
-            for number in range(5):
-                client = await gateway.connect()
-                await client.say(Hello(token=f"dev:user-{number}"))
-                answer = await client.hear()
-                if answer["type"] == "welcome":
-                    continue
-                assert (answer["type"], answer["code"]) == ("err", "rate_limited")
-                waits.append(answer["retry_after_ms"])
-                assert (await client.end())[0] == 4529
-            assert len(gateway.machine.told(ClientConnected)) == 2
-            assert gateway.driver.counts["turned_away"] == len(waits) == 3
-            first, second, third = waits
-            assert first < second < third <= 1_500
-            await asyncio.sleep(third / 1_000)
-            await gateway.greet("user-4")
-
-    play(story)
+    limits = EdgeLimits(admissions_per_s=2, admissions_burst=2, hello_wait_ms_max=0)
+    async with Gateway(limits=limits) as gateway:
+        waits = []
+        for number in range(5):
+            client = await gateway.connect()
+            await client.say(Hello(token=f"dev:user-{number}"))
+            answer = await client.hear()
+            if answer["type"] == "welcome":
+                continue
+            assert (answer["type"], answer["code"]) == ("err", "rate_limited")
+            waits.append(answer["retry_after_ms"])
+            assert (await client.end())[0] == 4529
+        assert len(gateway.machine.told(ClientConnected)) == 2
+        assert gateway.driver.counts["turned_away"] == len(waits) == 3
+        first, second, third = waits
+        assert first < second < third <= 1_500
+        await asyncio.sleep(third / 1_000)
+        await gateway.greet("user-4")
 
 
 async def test_a_refused_upgrade_gets_its_own_retry_slot(play: Play) -> None:
@@ -168,21 +164,20 @@ async def test_queued_disconnects_reach_the_machine_before_a_reconnect(
         assert last not in gone
 
 
-def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(play: Play) -> None:
-    async def story() -> None:
-        limits = EdgeLimits(admissions_per_s=1, admissions_burst=0, hello_wait_ms_max=0)
-        async with Gateway(limits=limits) as gateway:
-            for hello, code, reports in (
-                (Hello(token="forged", session="s", resume=1), "unauthorized", 0),
-                (Hello(token="dev:new"), "rate_limited", 0),
-                (Hello(token="dev:back", session="s", resume=1), "rate_limited", 1),
-            ):
-                client = await gateway.connect()
-                await client.say(hello)
-                assert (await client.hear())["code"] == code
-                assert len(gateway.machine.told(ClientTurnedAway)) == reports
-
-    play(story)
+async def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(
+    play: Play,
+) -> None:
+    limits = EdgeLimits(admissions_per_s=1, admissions_burst=0, hello_wait_ms_max=0)
+    async with Gateway(limits=limits) as gateway:
+        for hello, code, reports in (
+            (Hello(token="forged", session="s", resume=1), "unauthorized", 0),
+            (Hello(token="dev:new"), "rate_limited", 0),
+            (Hello(token="dev:back", session="s", resume=1), "rate_limited", 1),
+        ):
+            client = await gateway.connect()
+            await client.say(hello)
+            assert (await client.hear())["code"] == code
+            assert len(gateway.machine.told(ClientTurnedAway)) == reports
 
 
 @pytest.mark.parametrize(

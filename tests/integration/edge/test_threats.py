@@ -26,22 +26,19 @@ def bearer(token: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"}
 
 
-def test_s_zip_a_compressed_frame_is_never_inflated(play: Play) -> None:
-    async def story() -> None:
-        async with Gateway() as gateway, witness(gateway):
-            raw = await RawSocket.connect(gateway)
-            raw.send(upgrade(gateway, Sec_WebSocket_Extensions="permessage-deflate"))
-            status, headers = await raw.response()
-            assert (status, "sec-websocket-extensions" in headers) == (101, False)
-            raw.send(text('{"type":"hello","token":"dev:raw"}'))
-            await raw.frame()
-            posted = len(gateway.machine.told(ClientSent))
-            deflated = zlib.compress(b'{"type":"ping"}' + b" " * 1_000_000, wbits=-15)
-            raw.send(frame(FINAL | COMPRESSED | TEXT, deflated))
-            assert await raw.end() == 1002
-            assert len(gateway.machine.told(ClientSent)) == posted
-
-    play(story)
+async def test_s_zip_a_compressed_frame_is_never_inflated(play: Play) -> None:
+    async with Gateway() as gateway, witness(gateway):
+        raw = await RawSocket.connect(gateway)
+        raw.send(upgrade(gateway, Sec_WebSocket_Extensions="permessage-deflate"))
+        status, headers = await raw.response()
+        assert (status, "sec-websocket-extensions" in headers) == (101, False)
+        raw.send(text('{"type":"hello","token":"dev:raw"}'))
+        await raw.frame()
+        posted = len(gateway.machine.told(ClientSent))
+        deflated = zlib.compress(b'{"type":"ping"}' + b" " * 1_000_000, wbits=-15)
+        raw.send(frame(FINAL | COMPRESSED | TEXT, deflated))
+        assert await raw.end() == 1002
+        assert len(gateway.machine.told(ClientSent)) == posted
 
 
 @pytest.mark.parametrize("path", ["/v1/heartbeat", "/realtime/v1/api/broadcast"])

@@ -104,17 +104,13 @@ async def test_frames_sent_with_the_request_are_not_lost(play: Play) -> None:
             assert b'"t":5' in (await raw.frame()).payload
 
 
-def test_s_size_a_head_without_end_gets_no_socket(play: Play) -> None:
+async def test_s_size_a_head_without_end_gets_no_socket(play: Play) -> None:
     """The request is refused instead of being buffered without limit."""
-
-    async def story() -> None:
-        async with Gateway() as gateway:
-            raw = await RawSocket.connect(gateway)
-            raw.send(upgrade(gateway)[:-2] + b"X-Filler: " + b"x" * 100_000)
-            assert (await raw.response())[0] == 400
-            assert gateway.driver.connections == 0
-
-    play(story)
+    async with Gateway() as gateway:
+        raw = await RawSocket.connect(gateway)
+        raw.send(upgrade(gateway)[:-2] + b"X-Filler: " + b"x" * 100_000)
+        assert (await raw.response())[0] == 400
+        assert gateway.driver.connections == 0
 
 
 async def test_http_and_sockets_share_the_port(play: Play) -> None:
