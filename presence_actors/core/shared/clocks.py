@@ -82,7 +82,8 @@ class PeerClocks:
         machines = {name: places.get(_number_of(name), _number_of(name)) for name in seats}
         self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
         kept = {*self._machines.values()}
-        if len(kept) + 1 < _VOTERS_MIN:  # A lost machine still breaks the tie, but no mere number.
+        # Among few machines, a lost one still breaks the tie. A mere number does not.
+        if sum(not at.isdigit() for at in kept) + 1 < _VOTERS_MIN:
             kept |= {at for at in self._offsets if not at.isdigit()}
         self._offsets = {at: ms for at, ms in self._offsets.items() if at in kept}
         self._vote()
