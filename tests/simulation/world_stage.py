@@ -100,7 +100,7 @@ class WorldStage:
         knobs: Knobs = STORY_KNOBS,
         zones: tuple[str, ...] = ("a",),
     ) -> None:
-        self.knobs = knobs
+        self.knobs, self.lingers_ms = knobs, 0
         self.nodes = nodes
         config = ClusterConfig(
             nodes=2 if nodes else 0, workers=2, gateways=2, shards=8, knobs=knobs

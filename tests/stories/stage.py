@@ -81,6 +81,8 @@ class Stage(Protocol):
     """
 
     knobs: Knobs
+    #: How long a mark may linger, because an earlier story on the same cluster has caused one.
+    lingers_ms: int = 0
 
     @property
     def nodes(self) -> bool:

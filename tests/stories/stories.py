@@ -15,12 +15,12 @@ from tests.stories.telling import (
     event_log,
     gone_after_ms,
     is_back,
-    is_lobby_whole,
     meet_in_lobby,
     of_kind,
     shows,
     statuses_of,
     until_all,
+    until_complete,
     until_true,
 )
 
@@ -258,7 +258,7 @@ async def a_crowd_outlives_its_gateway(
             if not (isinstance(event, Status) and event.status in ("unreachable", "online"))
         ]
     if may_be_late or "w0" in victims:
-        assert all(view.quality == "complete" for view in of_kind(watcher, View)[-1:])
+        await until_complete(stage, [watcher], within_ms=0)
         changes = [event for event in changes if not isinstance(event, View)]
     assert changes == [], event_log(watcher, before)
     assert set(watcher.who("hall")) == names
@@ -366,7 +366,7 @@ async def two_sides_of_a_cut(stage: Stage) -> None:
         ),
         within_ms=SOON_MS,
     )
-    await until_all(stage, clients, "see a complete view", is_lobby_whole)
+    await until_complete(stage, clients)
     for person in clients:
         changes = [
             event

@@ -17,12 +17,12 @@ __all__ = [
     "event_log",
     "gone_after_ms",
     "is_back",
-    "is_lobby_whole",
     "meet_in_lobby",
     "of_kind",
     "shows",
     "statuses_of",
     "until_all",
+    "until_complete",
     "until_true",
 ]
 
@@ -68,10 +68,13 @@ def shows(person: Person, user: str, meta: dict[str, object]) -> bool:
     return [entry.meta for entry in person.who("lobby").get(user, ())] == [meta]
 
 
-def is_lobby_whole(person: Person) -> bool:
-    """Return whether the client's latest view of the lobby is complete."""
-    views = [view for view in of_kind(person, View) if view.topic == "room:lobby"]
-    return views[-1].quality == "complete"
+async def until_complete(stage: Stage, people: list[Person], within_ms: int = SOON_MS) -> None:
+    """Wait until the latest view of each client is complete."""
+    await stage.until(
+        "all see a complete view",
+        lambda: all(v.quality == "complete" for one in people for v in of_kind(one, View)[-1:]),
+        within_ms=within_ms + stage.lingers_ms,
+    )
 
 
 async def is_back(stage: Stage, worker: str, old: str) -> bool:

@@ -14,6 +14,7 @@ from tests.stories.telling import (
     meet_in_lobby,
     of_kind,
     until_all,
+    until_complete,
     until_true,
 )
 
@@ -68,9 +69,7 @@ async def two_zones_cut_apart(stage: Stage) -> None:
     await until_all(stage, people, "see the net change", lambda p: set(p.who("lobby")) == inside)
     await until_all(stage, people[1:], "see alice's intent", lambda p: p.status("alice") == "dnd")
     await until_all(stage, people, "see bert", lambda p: p.name == "bert" or _online(p, "bert"))
-    await until_all(
-        stage, people, "see a complete view", lambda p: of_kind(p, View)[-1].quality == "complete"
-    )
+    await until_complete(stage, people)
     for person in people:
         changes = changes_since(person, before[person.name])
         joined = [event.entry.key for event in changes if isinstance(event, Join)]

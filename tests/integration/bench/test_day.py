@@ -93,7 +93,7 @@ def evaluate(script, given):
 def test_a_list_comes_in_frames_of_either_kind_and_marks_come_in_either_form():
     script = """
     const seen = [];
-    const witness = { onStatus: (user, status, isMarked) => seen.push([user, status, isMarked]) };
+    const witness = { onMark() {}, onStatus: (...told) => seen.push(told.slice(0, 3)) };
     const beliefs = new (require("./beliefs.cjs").Beliefs)([1, 2, 3], [], witness);
     JSON.stringify(given.map((one) => (beliefs.take(one), [beliefs.missing, ...seen.splice(0)])))
     """

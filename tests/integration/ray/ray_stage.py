@@ -99,7 +99,7 @@ class RayStage:
         others: Other zones, each with its state folder.
     """
 
-    knobs = REAL_KNOBS
+    knobs, lingers_ms = REAL_KNOBS, REAL_KNOBS.relapse_ms
 
     def __init__(
         self,

@@ -39,7 +39,8 @@ _ALL: Final = {
     "a_gateway_is_killed": partial(a_gateway_is_killed, may_be_late=True),
     "a_node_is_killed": partial(a_node_is_killed, may_be_late=True),
 }
-_ALONE: Final = [name for name in STORIES if name not in _SIDE_BY_SIDE]
+#: The cut comes first, since its marks would linger after another fault.
+_ALONE: Final = [one for one in {"two_sides_of_a_cut": 0} | STORIES if one not in _SIDE_BY_SIDE]
 #: {form: the scenarios that run one after another}. On nodes, `a_node_is_killed` contains all of
 #: `a_gateway_is_killed`.
 _ALONE_BY_FORM: Final = {
