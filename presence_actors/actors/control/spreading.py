@@ -113,10 +113,9 @@ def urgent_moves(
     """
     running = directory.files.running | (directory.roster.running if directory.roster else {})
     before = {name_of(node): at for node, at in running.items()}
+    # Not yet on a roster. It may have a directory all the same, which was sent to its predecessor.
     displaced = [
-        one
-        for one in described
-        if not one.directory_version and one.host not in (one.home, before.get(one.name, one.host))
+        one for one in described if one.host not in (one.home, before.get(one.name, one.host))
     ]
     lost = {before[one.name] for one in displaced} | {
         *directory.replaced(directory.roster).values()

@@ -190,7 +190,9 @@ def _nodes() -> list[dict[str, Any]]:
 
 def _draining() -> dict[str, int]:
     """Return the deadline of each node that Ray drains. Ray has no public API for this."""
-    return dict(ray._private.state.state.get_draining_nodes())  # noqa: SLF001
+    with contextlib.suppress(AttributeError):  # A later Ray may lack it, and must still start us.
+        return dict(ray._private.state.state.get_draining_nodes())  # noqa: SLF001
+    return {}
 
 
 def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:

@@ -20,7 +20,7 @@ HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
 
 def seat(name, host, actor):
     role = "worker" if "/w" in name else "gateway"
-    return Description(name, f"{name}/0", role, host, 1, 0, None, None, None, actor=actor)
+    return Description(name, f"{name}/0", role, host, 1, 1, None, None, None, actor=actor)
 
 
 def nodes(hosts):
