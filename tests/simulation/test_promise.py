@@ -304,7 +304,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [51, *long_cases(12, 19, 24, 41, 43, 141, 263, 316, 1427)])
+@pytest.mark.parametrize("seed", [51, *long_cases(12, 19, 24, 41, 43, 141, 263, 316, 1427, 1487)])
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     assert run_seed(seed, Options(PROMISE)).violation is None
 

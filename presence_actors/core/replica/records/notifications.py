@@ -624,8 +624,15 @@ class Notifications:
         return decode_notified(row.value), epoch_resume(row.epoch)
 
     def _has_rows(self, key: _UserKey) -> bool:
-        """Return whether the user has an entry or a tombstone."""
-        return bool(self._store.presence.topic_rows(key[0], beyond=_NOTHING))
+        """Return whether the user has an entry, or a tombstone since the last notification.
+
+        An older tombstone does not show that the session of that notification has ended.
+        """
+        rows, since = (
+            self._store.presence.topic_rows(key[0], beyond=_NOTHING),
+            self._last_notified(key)[0].at,
+        )
+        return any(row.live or stamp_wall(row.stamp) >= since for row in rows)
 
     def _changed_at(self, key: _UserKey) -> WallMs:
         """Return the wall time of the user's newest row, ignoring rules and notifications.
