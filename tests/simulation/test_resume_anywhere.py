@@ -41,7 +41,7 @@ _QUIET_MS: Final = 2 * KNOBS.drift_ms_max + 1_500
 
 # Each of the fixed seeds catches a mutant.
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [2, 18, *long_cases(*fresh_seeds(20))])
+@pytest.mark.parametrize("seed", [2, 18, *long_cases(264655052, *fresh_seeds(20))])
 def test_a_subscriber_that_resumes_anywhere_misses_nothing_and_gets_no_duplicates(
     seed: int,
 ) -> None:

@@ -10,17 +10,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from crdt import Row
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
-from presence_actors.core.messages import DURABLE
+from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.rules import HIDDEN_FROM, is_on
 from presence_actors.core.vocabulary import Diff, Leave
 
 __all__ = ["HeldRooms"]
+
+#: A leave, its user, and its tombstone if it has one.
+_Found = tuple[Leave, UserView, Row | None]
 
 
 class HeldRooms:
@@ -55,28 +60,32 @@ class HeldRooms:
                 if self._may_watch(connection, topic):
                     self._send(connection, topic, news if clients[connection.id] else leaves)
                     self._clients[topic][connection.id] = True
-            self._sent[topic] = {leave.ref for leave, _ in leaves}
+            self._sent[topic] = {leave.ref for leave, *_ in leaves}
 
     def _may_watch(self, connection: Connection, topic: Topic) -> bool:
         revocations, name = self._gateway.revocations, topic.partition("/")[2]
         refusal = revocations.refusal(connection.credentials, Action.WATCH, [name])
         return refusal is None and revocations.are_loaded(connection.identity)
 
-    def _leaves(self, topic: Topic) -> Iterator[tuple[Leave, UserView]]:
+    def _leaves(self, topic: Topic) -> Iterator[_Found]:
         subscriptions = self._gateway.subscriptions
         view = subscriptions.want_room(topic)
         leaves = view.all_leaves() if subscriptions.is_authoritative(view) else []
+        ended = {entry_ref(key): row for key, row in view.rows[PRESENCE].items() if not row.live}
         for leave in sorted(leaves, key=lambda one: one.ref):
             user = subscriptions.want_user(user_topic(topic.partition("/")[0], leave.key))
             subscriptions.settle(user)
             if subscriptions.is_authoritative(user):
-                yield leave, user
+                yield leave, user, ended.get(leave.ref)
 
-    def _send(self, to: Connection, topic: Topic, found: list[tuple[Leave, UserView]]) -> None:
+    def _send(self, to: Connection, topic: Topic, found: list[_Found]) -> None:
         keys, block = to.rooms[topic].keys, HIDDEN_FROM + to.identity.user
+        cursor, _ = (to.held or {})[topic]
         leaves = [
             leave
-            for leave, user in found
+            for leave, user, end in found
+            # A client that has seen the tombstone may also have seen the entry return.
+            if cursor and not (end and cursor.covers(end.origin, end.stamp))
             if keys is None or leave.key in keys
             if not is_on(user.rows[DURABLE].get((user.topic, leave.key, block)))
         ]

@@ -38,12 +38,6 @@ from presence_actors.wire.native import NativeAdapter
 from presence_actors.wire.stock.channels import Introduction, Turn
 
 
-class Ready:
-    """A minimal inspection."""
-
-    ready = True
-
-
 class Machine:
     """Records its events, and returns preset effects."""
 
@@ -60,9 +54,6 @@ class Machine:
 
     def deadline(self) -> Instant | None:
         return None
-
-    def inspect(self) -> Ready:
-        return Ready()
 
 
 class FakeConn(FlushOnlyConn):
