@@ -59,6 +59,8 @@ class Supervisors:
         #: The processes that a rollout has taken out of the directory.
         self.removed: set[NodeName] = set()
         self.rosters: dict[ZoneId, Roster] = {}
+        #: If not, no gateway ever stops behind a partition, as in a zone of two machines.
+        self.grants_leases = True
         self._versions = count(1)
 
     def machine_of(self, name: NodeName) -> str:

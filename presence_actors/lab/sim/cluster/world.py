@@ -341,6 +341,7 @@ class World:
         voters = {one.node: at for one, at in seats if is_worker(one.name)}
         up = [one.node for one, _ in seats if self.answers_supervisor(one)]
         if zone in rosters:
+            voters = voters if self.supervisors.grants_leases else {}
             terms = dict.fromkeys(up, self.config.knobs.lease_ms)
             rosters[zone] = with_leases(rosters[zone], terms, voters, informed=up)
 

@@ -44,6 +44,8 @@ class Swarm(Scenario):
             plan.config(), seed=plan.seed, zones=tuple(plan.zones), late=late, disks=plan.disks
         )
         super().__init__(plan, world)
+        # The core is checked whatever its size, so it must serve beside a lasting partition.
+        self.world.supervisors.grants_leases = not plan.lost
         self.nemesis = Nemesis(world, self.log)
         self.workload = Workload(world, plan, self.history)
         self.app = AppServer(world, plan, self.history)
