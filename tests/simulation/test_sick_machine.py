@@ -226,7 +226,7 @@ def test_a_lost_shard_keeps_gateways_ready_and_a_new_one_borrows_its_revocations
         assert (refusal and refusal.code) == (None if token == "good" else "unauthorized")
 
 
-def test_a_watcher_without_its_own_shard_gets_all_leaves_but_those_of_who_blocked_it() -> None:
+def test_a_watcher_without_its_own_shard_gets_goodbyes_but_those_of_who_blocked_it() -> None:
     world = World(ClusterConfig(nodes=5, shards=8), seed=1, check_every=500)
     world.run(2_000)
 

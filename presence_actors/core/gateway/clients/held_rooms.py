@@ -2,8 +2,8 @@
 
 Such a client is held (`clients.watchers`), and keeps the lists from its previous connection. Its
 blocks are unknown, and a leave would tell it of a user who has blocked it. But each block is also
-listed in that user's topic, so a leave can go out once that has loaded. All kinds of leave do,
-since hiding must look like signing off.
+listed in that user's topic, so a leave can go out once that has loaded. Goodbyes go too, since
+hiding must look like one. Timeouts wait: the client may know that the session has resumed.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.rules import HIDDEN_FROM, is_on
+from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import Diff, Leave
 
 __all__ = ["HeldRooms"]
@@ -72,7 +73,8 @@ class HeldRooms:
         view = subscriptions.want_room(topic)
         leaves = view.all_leaves() if subscriptions.is_authoritative(view) else []
         ended = {entry_ref(key): row for key, row in view.rows[PRESENCE].items() if not row.live}
-        for leave in sorted(leaves, key=lambda one: one.ref):
+        goodbyes = (one for one in leaves if one.reason == LeaveReason.LEFT)
+        for leave in sorted(goodbyes, key=lambda one: one.ref):
             user = subscriptions.want_user(user_topic(topic.partition("/")[0], leave.key))
             subscriptions.settle(user)
             if subscriptions.is_authoritative(user):
