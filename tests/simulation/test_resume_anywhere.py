@@ -39,9 +39,9 @@ pytestmark = pytest.mark.simulation
 _QUIET_MS: Final = 2 * KNOBS.drift_ms_max + 1_500
 
 
-# Each of the fixed seeds catches a mutant.
+# The fixed seeds catch mutants.
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [2, 18, *long_cases(264655052, *fresh_seeds(20))])
+@pytest.mark.parametrize("seed", [2, 4, 18, *long_cases(264655052, *fresh_seeds(20))])
 def test_a_subscriber_that_resumes_anywhere_misses_nothing_and_gets_no_duplicates(
     seed: int,
 ) -> None:
