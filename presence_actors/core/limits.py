@@ -8,6 +8,7 @@ __all__ = [
     "BAD_FRAMES_MAX",
     "BLOCKS_PER_COMMAND_MAX",
     "BLOCKS_PER_USER_MAX",
+    "BRIEF_STALL_MS",
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
@@ -238,6 +239,8 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: that a mass disconnect does not delay the remaining clients. Likewise the entries of a lost
 #: gateway that a replica ends in one step.
 DUE_AT_ONCE: Final = 50
+#: A stall of a gateway that fits into the promised 5 s. Beyond: it counts against clients' leases.
+BRIEF_STALL_MS: Final = 3_000
 #: The work of one kind (lists, sweeps, attaching) that a gateway does in one tick. A unit is about
 #: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.
 WORK_PER_TICK: Final = 800

@@ -11,7 +11,7 @@ from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import user_topic
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.shared.rules import ALL
-from presence_actors.core.vocabulary import Bye, Identity, Intent
+from presence_actors.core.vocabulary import Bye, Identity, Intent, Set
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.promise.judge import Cut, Look
 from presence_actors.lab.sim.promise.machines import Machines
@@ -133,6 +133,20 @@ def test_a_query_that_waited_out_a_stall_gets_no_old_answer() -> None:
     world.resume("a/w1")
     world.run(1_100)
     assert [one.users[0].status for one in world.answers.values()] == ["offline"]
+
+
+@pytest.mark.parametrize("stall_ms", [45_000, *long_cases(90_000)])
+def test_heartbeats_that_waited_out_a_stall_prolong_no_vanished_device(stall_ms: int) -> None:
+    world = cluster(2)
+    clients, alice = sign_in(world, [0]), watcher(world)
+    world.pause("a/w0")
+    for client in clients:
+        client.ask(Set(topic=ROOM, meta={"last": "frame"}))
+        world.after(100, client.vanish)
+    world.after(stall_ms, lambda: world.resume("a/w0"))
+    world.run(80_000)
+    assert not world.run_until(lambda: Look.PRESENT in looks(alice), 30_000)
+    assert looks(alice) == {Look.ABSENT}
 
 
 def test_a_first_hello_that_was_abandoned_leaves_no_session() -> None:

@@ -71,7 +71,7 @@ from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import HELLO_WAIT_MS_MIN, WORK_PER_TICK
+from presence_actors.core.limits import BRIEF_STALL_MS, HELLO_WAIT_MS_MIN, WORK_PER_TICK
 from presence_actors.core.messages import (
     PRESENCE,
     BeatAck,
@@ -469,6 +469,9 @@ class GatewayMachine:
         if may_expire:
             connections.close_expired()
             gateway.registry.run_due()
+        if gateway.stall_guard.is_waking(now.instant, after_ms=BRIEF_STALL_MS):
+            connections.close_expired(since_ms=gateway.knobs.grace_connection_ms)
+            gateway.registry.doubt_unconnected(gateway.stall_guard.stalled_at)
         self._forgotten.run_due()
         self._admission.guests.run_due()
         gateway.registry.history.ring.run_due(now)

@@ -14,7 +14,6 @@ from presence_actors.core.gateway.upstream.shard import PendingAcks
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Now, WallMs
-from presence_actors.core.shared.lease import StallGuard
 
 __all__ = ["GatewayState"]
 
@@ -38,9 +37,6 @@ class GatewayState(Context):
     ) -> None:
         super().__init__(node, knobs, now)
         self.rng = rng
-        self.stall_guard = StallGuard(
-            now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
-        )
         #: The URL of each gateway of the zone, sorted by name.
         self.urls: dict[NodeName, str] = {}
         self.upstreams = Upstreams(

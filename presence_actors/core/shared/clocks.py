@@ -86,6 +86,7 @@ class PeerClocks:
         if sum(not at.isdigit() for at in kept) + 1 < _VOTERS_MIN:
             kept |= {at for at in self._offsets if not at.isdigit()}
         self._offsets = {at: ms for at, ms in self._offsets.items() if at in kept}
+        self._guessed &= kept
         self._vote()
 
     @property

@@ -15,6 +15,7 @@ from operator import itemgetter
 from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
+from presence_actors.core.limits import BRIEF_STALL_MS
 
 __all__ = ["Agenda", "AwaitedClients", "LeaseTable", "StallGuard", "earliest_deadline"]
 
@@ -165,7 +166,7 @@ class StallGuard:
     (True, False)
     """
 
-    __slots__ = ("_ran_at", "_span_ms", "_stall_ms", "_stalled_at", "until")
+    __slots__ = ("_ran_at", "_slept_ms", "_span_ms", "_stall_ms", "stalled_at", "until")
 
     def __init__(self, now: Instant, *, stall_ms: int, span_ms: int) -> None:
         self._stall_ms = stall_ms
@@ -173,24 +174,32 @@ class StallGuard:
         #: Nothing expires before this instant.
         self.until = now
         #: When the machine last ran, and when it last ran before the latest stall.
-        self._ran_at = self._stalled_at = now
+        self._ran_at = self.stalled_at = now
+        #: The length of that stall. A row of stalls with input between them does not add up.
+        self._slept_ms = 0
 
     def note(self, *, due: Instant | None, now: Instant) -> None:
         """Record that the machine runs at `now` and was scheduled for `due`."""
         if due is not None and now - due >= self._stall_ms:
             # A machine stays late for each input until its next tick, which is still one stall.
-            self._stalled_at = self._stalled_at if self.is_active(now) else self._ran_at
+            self.stalled_at = self.stalled_at if self.is_active(now) else self._ran_at
+            if now - self._ran_at >= self._stall_ms or not self.is_active(now):
+                self._slept_ms = now - self._ran_at
             self.until = Instant(now + self._span_ms)
         self._ran_at = now
 
     def unread_since(self, now: Instant) -> Instant:
         """Return the earliest time at which input that is read now can have arrived."""
-        return self._stalled_at if self.is_active(now) else now
+        return self.stalled_at if self.is_active(now) else now
+
+    def input_age_ms(self, now: Instant) -> int:
+        """Return how long input that is read now may have waited, beyond `BRIEF_STALL_MS`."""
+        return max(0, self._slept_ms - BRIEF_STALL_MS) if now < self.until else 0
 
     def is_waking(self, now: Instant, *, after_ms: int) -> bool:
         """Return whether a stall of at least `after_ms` has ended within twice the span."""
         woke_at = self.until - self._span_ms
-        return woke_at - self._stalled_at >= after_ms and now < woke_at + 2 * self._span_ms
+        return woke_at - self.stalled_at >= after_ms and now < woke_at + 2 * self._span_ms
 
     def is_active(self, now: Instant) -> bool:
         """Return whether expiry is suspended."""

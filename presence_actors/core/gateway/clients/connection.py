@@ -192,7 +192,12 @@ class Heartbeats:
     def renew(self, connection: Connection) -> None:
         """Grant or renew the lease of a connection. Event streams have none."""
         if connection.lease_ms is not None:
-            self.leases.renew(connection.id, self._context.after(connection.lease_ms))
+            self.leases.renew(connection.id, self._expiry(connection.lease_ms))
+
+    def _expiry(self, lease_ms: int) -> Instant:
+        """Count from the start of a stall, since the device may have vanished during it."""
+        now = self._context.now.instant
+        return Instant(now + lease_ms - self._context.stall_guard.input_age_ms(now))
 
     def last_frame_at(self, connection: Connection) -> Instant:
         """Return when a connection last renewed its lease, which may have expired just now."""
@@ -204,7 +209,7 @@ class Heartbeats:
 
         Only clients of our own protocol are batched, and all of those have the default lease.
         """
-        self.leases.prolong(connections, self._context.after(self._lease_ms))
+        self.leases.prolong(connections, self._expiry(self._lease_ms))
         self.count += len(connections)
 
     def on_ping(self, connection: Connection, ping: Ping) -> None:

@@ -172,9 +172,9 @@ class Connections:
                 self._gateway.refuse(session.connection, None, ErrorCode.KICKED, error)
                 self.close(session.connection, CloseCode.KICKED, "kicked")
 
-    def close_expired(self) -> None:
-        """Close connections with an expired lease or token, up to `DUE_AT_ONCE` of each."""
-        now = self._gateway.now.instant
+    def close_expired(self, *, since_ms: int = 0) -> None:
+        """Close up to `DUE_AT_ONCE` connections whose lease, or token, expired this long ago."""
+        now = self._gateway.after(-since_ms)
         for connection_id in self.heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")
         for connection_id in self.tokens.take_expired(now, at_most=DUE_AT_ONCE):

@@ -584,6 +584,14 @@ class SessionRegistry:
             self.history.note(session, Cause.IDLE if idle else Cause.ACTIVE)
             self._rewrite(session)
 
+    def doubt_unconnected(self, since: Instant) -> None:
+        """Keep the sessions in a grace period unreachable, since a stall has delayed its end."""
+        now = self._context.now
+        for session in self._table.awaiting(Deadline.GRACE):
+            if session.overdue is None:
+                session.overdue = Now(since, WallMs(now.wall - now.instant + since))
+                self._rewrite(session)
+
     def _prolong_grace(self, session: Session) -> bool:
         """Keep a session as unreachable if its client may have been turned away, and say so."""
         grace_ms = self._context.knobs.grace_connection_ms

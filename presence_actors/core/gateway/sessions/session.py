@@ -442,6 +442,10 @@ class SessionTable:
         sessions = self._by_user.get(topic)
         return [] if sessions is None else list(sessions.values())
 
+    def awaiting(self, deadline: Deadline) -> list[Session]:
+        """Return the sessions that have this deadline."""
+        return [*map(self._sessions.__getitem__, self._deadlines[deadline].keys())]
+
     def count_http(self, topic: Topic) -> int:
         """Return the number of a user's HTTP sessions at this gateway."""
         return sum(session.is_http for session in self.of_user(topic))

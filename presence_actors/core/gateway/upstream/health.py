@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Final
 
@@ -162,7 +163,8 @@ class RestartGrace:
 
     A gateway expects such clients if its driver reports a previous run, or once a client resumes a
     session or a cursor that is older than the state of the replicas. Neither happens in a new
-    cluster, so an empty room is reported as empty at once.
+    cluster, so an empty room is reported as empty at once. Nor does it wait if any worker is older:
+    then only some machines have failed, and the other gateways do not wait either.
 
     `ended` is when the previous run of the cluster ended, or None if there was none.
     """
@@ -177,6 +179,8 @@ class RestartGrace:
         self._since = WallMs(now.wall - longest_ms)
         #: The start of the oldest session that is known to have existed.
         self._oldest = None if ended is None else WallMs(0)
+        #: The start of the oldest worker that has answered.
+        self.zone_began = math.inf
 
     def note_start(self, started: WallMs | None) -> None:
         """Record the start of a session that a client resumes, or of a replica in its cursor."""
@@ -199,4 +203,5 @@ class RestartGrace:
         """
         if self._oldest is None or self._context.now.instant >= self._until:
             return False
-        return began > max(self._since, self._oldest + self._context.knobs.drift_ms_max)
+        oldest = self._oldest + self._context.knobs.drift_ms_max
+        return min(began, self.zone_began) > max(self._since, oldest)

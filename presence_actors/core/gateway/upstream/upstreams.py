@@ -41,6 +41,7 @@ from presence_actors.core.ids import (
     ZoneId,
     is_newer,
     name_of,
+    started_wall,
 )
 from presence_actors.core.instants import JITTER_MS, Instant, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
@@ -313,6 +314,8 @@ class Upstreams:
         now = self._context.now
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
+            grace = self.restart_grace
+            grace.zone_began = min(grace.zone_began, started_wall(message.worker))
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
         state.finds_us_unsteady = message.is_unsteady

@@ -115,10 +115,14 @@ class GatewayLiveness:
             if contact is None or (report.beat or 0) > now.wall:
                 continue  # No honest counter is that great, and none could overtake it.
             since, beat = report.silent_since, report.beat
-            if since is None:
+            late_ms = link_ms + (delays.get(report.gateway, 0) if delays else 0)
+            if late_ms >= self._after_ms and not contact.beat and self.is_dead(report.gateway):
+                # No better news will come, so it gets no time to be heard.
+                contact.beat = beat or 1
+                self.note_silent(report.gateway, since or WallMs(now.wall - late_ms), now)
+            elif since is None:
                 beat = contact.beat + 1 if beat is None else beat
                 contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
-                late_ms = link_ms + (delays.get(report.gateway, 0) if delays else 0)
                 # The same beat by a quicker way shows that it was younger than we had to assume.
                 at = (
                     now.instant if beat > contact.beat else contact.at + contact.late_ms

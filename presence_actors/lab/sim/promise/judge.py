@@ -3,7 +3,7 @@
 1. A connected user who is not hidden is never absent without a mark, from 5 s after connecting.
    A hidden user has a mark whenever an absent one has.
 2. A user is present without a mark only if that was true 5 s ago. A device that vanishes has its
-   lease and grace period, which start over if its last frames have waited out a stall.
+   lease and grace period.
 3. The device that chose `invisible` shows nothing new. The user's other entries are gone once
    that device has been connected for 5 s without a fault.
 4. A connected user who is not hidden is present without a mark, and a gateway is ready, unless the
@@ -12,7 +12,7 @@
 
 Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
 place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
-for too long, roamed across a cut or been kicked, or a machine has been silent for `doubt_ms`.
+for too long, roamed across a cut or been kicked, or its machine has been silent for `doubt_ms`.
 
 A watcher without a gateway shows nothing, and neither does an `unknown` status or a native client's
 `starting` room. A node that Ray has replaced counts as cut off until it ends.
@@ -242,8 +242,6 @@ class Record:
     troubles: dict[tuple[str, str], list[Span]] = field(default_factory=dict)
     #: (time, machine, answer) for each check of a gateway that has started and does not drain.
     probes: list[tuple[int, str, bool]] = field(default_factory=list)
-    #: While a machine stood still.
-    stalls: list[Span] = field(default_factory=list)
     #: `unreachable_ms_max`.
     doubt_ms: int = NEVER
 
@@ -319,12 +317,6 @@ class Judge:
         self._vanish_ms = record.lease_ms + record.grace_ms
         self._unsettled = [
             (begin, end + min(settled_ms, SETTLED_MS)) for begin, end in record.faults
-        ]
-        self._given_up = [
-            (begin + record.doubt_ms, self._news_by(end))
-            for (_, need), spans in record.troubles.items()
-            for begin, end in spans
-            if need == ALL and end + FRESH_MS - begin > record.doubt_ms
         ]
         self._truth = cache(self._truth_of)
         #: {rule and interface: the number of looks that it applied to}.
@@ -469,7 +461,6 @@ class Judge:
         unserved = [*truth.departures]
         kicks = (at for kicked, at in self._record.kicks if kicked == user)
         truth.departures.extend((at, self._news_by(at)) for at in kicks)
-        truth.departures.extend(self._given_up)
         hidden = [(one.begin, one.end + FRESH_MS) for one in hidings]
         reached = [(self._reached(one), one.end) for one in hidings]
         for device in self._record.devices:
@@ -483,14 +474,10 @@ class Judge:
                 truth.must_show.extend(_without([(begin + FRESH_MS, stay.end)], hidden))
                 troubles = self._troubles(stay.machine, (ALL, topic, user))
                 truth.served.extend(_without([(begin + FRESH_MS, stay.end)], unserved + troubles))
+                truth.departures.extend(self._given_up(stay, troubles))
                 last = stay.end + FRESH_MS + (0 if stay.has_left else self._vanish_ms)
                 # The session begins with the hello, before the device has its welcome.
                 shown = [(max(stay.begin - FRESH_MS, joined), last)]
-                shown += [
-                    (woke, woke + self._vanish_ms + FRESH_MS)
-                    for stalled, woke in self._record.stalls
-                    if not stay.has_left and stalled < last and stay.end <= woke
-                ]
                 chosen = [
                     (one.begin + FRESH_MS if begin < one.begin else -NEVER, one.end)
                     for one in hidings
@@ -503,6 +490,13 @@ class Judge:
                     truth.sessions.append((begin, stay.end))
                     truth.departures.append((stay.end, self._news_by(last)))
         return truth
+
+    def _given_up(self, stay: Stay, troubles: list[Span]) -> list[Span]:
+        """Return the times after a device's machine has been out of contact for `doubt_ms`."""
+        doubt_ms = self._record.doubt_ms
+        cuts = [(c.begin, c.end) for c in self._record.cuts if stay.machine in (*c.side, *c.other)]
+        during = ((b, e) for b, e in (*troubles, *cuts) if b <= stay.end and stay.begin < e)
+        return [(b + doubt_ms, self._news_by(e)) for b, e in during if e - b > doubt_ms]
 
     def _is_seamless(self, stay: Stay, following: Stay) -> bool:
         """Return whether a device came back in time, and without crossing a cut."""

@@ -203,9 +203,8 @@ class Machines(World):
 
     @property
     def lost(self) -> set[NodeName]:
-        """The machines that are off, or that Ray has given up or is giving up one by one."""
-        zones = {*map(zone_of, self._given_up)}
-        return {*self._off, *self._given_up, *(m for m in self._notices_at if zone_of(m) in zones)}
+        """The machines that are off, or that Ray has given up."""
+        return {*self._off, *self._given_up}
 
     # Ray and the supervisor.
 

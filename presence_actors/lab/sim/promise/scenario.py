@@ -178,15 +178,20 @@ class Promise(Scenario):
             for at_ms in range(0, span_ms, period_ms):
                 still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
                 world.after(at_ms, partial(world.stand_still, machine, still_ms))
-                if not fault.amount:
-                    self.record.stalls.append((now + at_ms, now + at_ms + still_ms))
         else:
             seat = node_seats(machine)[fault.at_ms % 2]
-            machine = world.place_of(world.processes[seat])
             for at_ms in range(0, span_ms, period_ms):
                 down_ms = period_ms // 2 if fault.amount else span_ms
-                world.after(at_ms, partial(world.crash, seat, down_ms))
+                world.after(at_ms, partial(self._crash, seat, down_ms, period_ms))
+            return
         self._troubles.note(Cut([machine], machines_of(self.plan), now, now + span_ms))
+
+    def _crash(self, seat: NodeName, down_ms: int, period_ms: int) -> None:
+        """Kill a process on whichever machine it runs by now."""
+        world, now = self._machines, self.world.elapsed_ms
+        machine = world.place_of(world.processes[seat])
+        self._troubles.note(Cut([machine], machines_of(self.plan), now, now + period_ms))
+        world.crash(seat, down_ms)
 
     def _note_change(self) -> None:
         self._troubles.note_failover()

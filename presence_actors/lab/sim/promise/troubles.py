@@ -51,18 +51,13 @@ class Troubles:
         spans.append((begin, now + _ROUND_MS))
 
     def _round(self) -> None:
-        world, record, knobs = self._world, self._record, self._plan.knobs
+        world, record = self._world, self._record
         if record.faults and record.faults[-1][1] + 2 * FRESH_MS > world.elapsed_ms:
             self._survey()
         for one in (one for one in world.running if is_gateway(one.name)):
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
-            is_new = age_ms < FRESH_MS + (knobs.relapse_ms if why == "unsteady" else 0)
-            if not is_new and why != "draining":
+            if age_ms >= FRESH_MS and why != "draining":
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
-            # After all replicas of a room have restarted, it is `starting` until clients are back.
-            may_wait = record.faults and age_ms <= knobs.returns_ms(knobs.reconnect_ms_max)
-            for room in ROOMS if may_wait and one.gateway.inspect().awaits_clients_until else ():
-                self._add(world.place_of(one), room)
         world.after(_ROUND_MS, self._round)
 
     def _survey(self) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from crdt import Key, LWWMap, Origin, Row, Rows, VersionVector
 from crdt.hlc import stamp_wall
-from presence_actors.core.ids import NodeId, NodeName, ShardId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId
 from presence_actors.core.limits import SAVE_INTERVAL_MS
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
@@ -24,7 +24,7 @@ from presence_actors.core.stored import ShardKey
 from presence_actors.core.values import INTENT_KEY, LeaveReason, decode_end
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.history import Gone
-from presence_actors.lab.sim.plan import Behaviour, is_gateway, node_seats
+from presence_actors.lab.sim.plan import Behaviour, is_gateway
 from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
 
 __all__ = ["SETTLED_MS", "DiskCheckState", "ReplicaCheckState", "canonical"]
@@ -211,18 +211,11 @@ def i11_no_stamp_beyond_the_bound(scene: Scene, state: ReplicaCheckState) -> Ite
         for origin, stamp in vector.pairs():
             if stamp > before[origin]:
                 ahead = stamp_wall(stamp) - wall
-                if ahead > drift + 1 and not _may_have_wrong_time(scene, name):
+                if ahead > drift + 1 and not scene.has_wrong_clock(name):
                     yield f"{name} accepted a stamp of {origin} that is {ahead} ms ahead"
         mine = Origin(replica.node)
         if vector[mine] < before[mine]:
             yield f"{name}: its own vector component decreased"
-
-
-def _may_have_wrong_time(scene: Scene, worker: NodeName) -> bool:
-    """Return whether a worker's clock is wrong, or enough others are to outvote it."""
-    zone = [name for name in scene.plan.hosts if zone_of(name) == zone_of(worker)]
-    wrong = {node_seats(name)[0] for name in zone if scene.has_wrong_clock(name)}
-    return scene.has_wrong_clock(worker) or len(wrong) > 1
 
 
 # Disks: records reach them in time, and come back after a restart.

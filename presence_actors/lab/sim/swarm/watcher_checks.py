@@ -351,9 +351,6 @@ def i18_no_events_for_invisible_users(scene: Scene, state: EventCheckState) -> I
     """Check that no event reveals an invisible user once the intent has had time to propagate."""
     for watcher, at_ms, event in state.events:
         match event:
-            case LeaveHappened(entry=entry):
-                scene.evaluated += invisible_since_ms(scene, entry.key) is not None
-                continue
             case JoinHappened(entry=entry) | UpdateHappened(entry=entry):
                 user = entry.key
             case StatusHappened(status=frame) if frame.status in PRESENT_STATUSES:

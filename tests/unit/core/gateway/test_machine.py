@@ -257,7 +257,7 @@ def test_after_a_stall_no_lease_expires_before_the_input_is_read() -> None:
     """Leases ran out during the stall, and the heartbeats that renew them are still unread."""
     stage = Stage()
     alice, silent = stage.enters(), stage.enters("bob")
-    stage.at += 2 * KNOBS.client_lease_ms
+    stage.at += KNOBS.client_lease_ms + KNOBS.stall_ms
     assert closed(stage.passes(KNOBS.gateway_beat_ms - 1)) == []
     stage.says(alice, Ping())
     assert closed(stage.passes(1)) == [

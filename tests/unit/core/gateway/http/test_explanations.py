@@ -103,7 +103,8 @@ def test_a_cause_of_a_newer_release_is_shown_by_its_name_and_garbage_counts_as_s
 
 def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     stage = AccessStage()
-    stage.machine._gateway.upstreams.by_shard[0].health.began = WALL
+    upstreams = stage.machine._gateway.upstreams
+    upstreams.by_shard[0].health.began = upstreams.restart_grace.zone_began = WALL
     stage.opens(token("bob"), session=f"{WALL - 600_000:012x}-00ff", resume=1)
     stage.passes(1_000)
     found = explained(stage)
