@@ -294,6 +294,8 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_standby: bool = False
     #: {gateway: how long its reported beat took to reach the sender}, unless that was quick.
     late_ms: dict[NodeId, _Number] = {}
+    #: {dead gateway with entries: for how many seconds its clients have been awaited}.
+    awaited_s: dict[NodeId, _Number] = {}
     #: Whether the receiver's messages reach the sender late.
     hears_late: bool = False
     timing: Timing | None = None

@@ -52,6 +52,13 @@ def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
     assert verdict.virtual_ms >= 300_000
 
 
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, reason="two equally wrong clocks outvote the third")
+@pytest.mark.parametrize("seed", [27, 83])
+def test_a_node_with_the_right_time_accepts_no_stamp_from_the_future(seed: int) -> None:
+    assert run_seed(seed, Options(nodes=True)).violation is None
+
+
 def test_replicas_agree_though_workers_come_late_and_change_machines() -> None:
     verdict = run_seed(8, Options(scenario="moves"))
     assert verdict.violation is None, f"presence sim --scenario moves --seed 8: {verdict.violation}"

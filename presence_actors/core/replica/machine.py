@@ -422,7 +422,13 @@ class ReplicaMachine:
         if gossip.is_idle_round(now):
             self._upkeep(now)
             reports, delays = self._liveness.reports(), self._liveness.delays()
-            messages = gossip.promises(reports, now, ready=context.is_ready, delays=delays)
+            messages = gossip.promises(
+                reports,
+                now,
+                ready=context.is_ready,
+                delays=delays,
+                awaited_s=self._liveness.awaited_s(now),
+            )
         else:
             messages = gossip.deltas(now, ready=context.is_ready)
         for name, message in messages:

@@ -130,6 +130,7 @@ class Reachability:
         self._liveness.note_reports(
             reports, context.now, is_level=is_level, link_ms=late_ms, delays=promise.late_ms
         )
+        self._liveness.note_awaited(promise.awaited_s, context.now)
         self._has_reports |= promise.ready and is_level
 
     def is_calm(self, gateway_lag_ms: int) -> bool:

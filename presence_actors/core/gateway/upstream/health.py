@@ -180,12 +180,18 @@ class RestartGrace:
         #: The start of the oldest session that is known to have existed.
         self._oldest = None if ended is None else WallMs(0)
         #: The start of the oldest worker that has answered.
-        self.zone_began = math.inf
+        self._zone_began = math.inf
 
     def note_start(self, started: WallMs | None) -> None:
         """Record the start of a session that a client resumes, or of a replica in its cursor."""
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
+
+    def note_worker(self, started: int) -> None:
+        """Record the start of a worker. Clients have been able to return since then."""
+        knobs = self._context.knobs
+        ends = self._context.instant_of(started + knobs.returns_ms(knobs.reconnect_ms_max))
+        self._zone_began, self._until = min(self._zone_began, started), min(self._until, ends)
 
     def ends_at(self) -> WallMs:
         """Return when all clients have had time to reconnect."""
@@ -204,4 +210,4 @@ class RestartGrace:
         if self._oldest is None or self._context.now.instant >= self._until:
             return False
         oldest = self._oldest + self._context.knobs.drift_ms_max
-        return min(began, self.zone_began) > max(self._since, oldest)
+        return min(began, self._zone_began) > max(self._since, oldest)

@@ -314,8 +314,7 @@ class Upstreams:
         now = self._context.now
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
-            grace = self.restart_grace
-            grace.zone_began = min(grace.zone_began, started_wall(message.worker))
+            self.restart_grace.note_worker(started_wall(message.worker))
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
         state.finds_us_unsteady = message.is_unsteady

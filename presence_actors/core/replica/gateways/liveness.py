@@ -206,6 +206,17 @@ class GatewayLiveness:
         """Return how long the reported beats took to arrive, except the quick ones."""
         return {gateway: one.late_ms for gateway, one in self._contacts.items() if one.late_ms}
 
+    def awaited_s(self, now: Now) -> dict[NodeId, int]:
+        """Return for how long the clients of each dead gateway have been awaited."""
+        dead = ((g, one) for g, one in self._contacts.items() if one.state is PeerState.DEAD)
+        return {g: (now.instant - one.since) // 1_000 for g, one in dead} if self.silent else {}
+
+    def note_awaited(self, awaited_s: Mapping[NodeId, int], now: Now) -> None:
+        """Take over a peer's wait. Otherwise a rolling restart would begin it again."""
+        for gateway, seconds in awaited_s.items():
+            if (one := self._contacts.get(gateway)) and one.state is PeerState.DEAD:
+                one.since = min(one.since, now.instant - 1_000 * seconds)
+
     def reports(self) -> list[GatewayReport]:
         """Return a report on each gateway, sorted, for the other replicas."""
         contacts = sorted(self._contacts.items())

@@ -270,12 +270,18 @@ class Gossip:
                     self.want_idle_round(now)
                 peer.heard_stamp, peer.heard_at = stamp, now.instant
 
-    def _heard_zones(self, now: Now) -> list[ZoneId]:
-        """Return the zones that need no relay. A third zone may reach a replica that we miss."""
+    def _heard_zones(self, reports: list[GatewayReport], now: Now) -> list[ZoneId]:
+        """Return the zones that need no relay. A third zone may reach a replica that we miss.
+
+        That includes a replaced one that still runs, which shows only in its silent gateway.
+        """
         oldest = now.instant - self._silence_ms
+        alive = {zone_of(one.gateway) for one in reports if one.silent_since is None}
+        split = alive & {zone_of(one.gateway) for one in reports if one.silent_since}
         return [
             zone
             for zone, peers in self._remote.items()
+            if zone not in split
             if all(peer.heard_at is not None and peer.heard_at > oldest for _, peer in peers)
         ]
 
@@ -426,6 +432,7 @@ class Gossip:
         *,
         ready: bool,
         delays: dict[NodeId, int] | None = None,
+        awaited_s: dict[NodeId, int] | None = None,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
@@ -433,7 +440,7 @@ class Gossip:
         ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
         seen = (self._store.trusted(PRESENCE, now), self._store.durable.vector)
         # An unsynced replica is synced by one peer's vector, which must then have all zones.
-        heard = self._heard_zones(now) if ready else []
+        heard = self._heard_zones(reports, now) if ready and self._remote else []
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
             presence, durable = peer.transfers
@@ -474,6 +481,7 @@ class Gossip:
                 wants=None if is_local else _wants(seen, (self._zone, zone_of(name), *hears)),
                 is_standby=is_standby,
                 late_ms=delays or {},
+                awaited_s=awaited_s if awaited_s and is_local else {},
                 hears_late=peer.is_late,
             )
             messages.append((name, promise))

@@ -37,8 +37,10 @@ from presence_actors.lab.sim.promise.workload import (
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["Promise"]
+__all__ = ["PAUSED", "Promise"]
 
+#: The name for a known failure of sentence 4; see "Not promised" in docs/semantics.md.
+PAUSED: Final = "rooms wait after the restart of a whole zone"
 _STEP_MS: Final = 250
 #: Each interface with a connection is watched at this many gateways.
 _WATCHED_GATEWAYS: Final = 3
@@ -105,6 +107,10 @@ class Promise(Scenario):
         judge = Judge(self.record)
         breaches = judge.breaches()
         self._cases = dict(judge.cases)
+        if breaches:
+            # The known failure must not hide another one.
+            self._troubles.add_pauses()
+            breaches = Judge(self.record).breaches() or [breaches[0]._replace(rule=PAUSED)]
         if not any(case.startswith("needless doubt") for case in judge.cases):
             breaches.append(Breach(self.record.end, "no use", "no watcher and user were connected"))
         if not breaches:

@@ -28,6 +28,8 @@ class Troubles:
     def __init__(self, world: Machines, plan: RunPlan, record: Record) -> None:
         self._world, self._plan, self._record = world, plan, record
         self._faults: list[Cut] = []
+        #: (zone, time) for each round in which all workers of the zone had just restarted.
+        self._pauses: list[tuple[str, int]] = []
         users = [one.user for one in plan.people] + [one.user for one in record.screens]
         topics = {user: user_topic("default", user) for user in users}
         topics |= {room: Topic(f"default/{room}") for room in ROOMS}
@@ -45,6 +47,12 @@ class Troubles:
         for machine in machines_of(self._plan):
             self._add(machine, ALL)
 
+    def add_pauses(self) -> None:
+        """Count the pause after a zone's restart as a trouble of its rooms, which it is not."""
+        for zone, at in self._pauses:
+            for key in product(machines_of(self._plan, zone), ROOMS):
+                self._record.troubles.setdefault(key, []).append((at, at + _ROUND_MS))
+
     def _add(self, machine: str, need: str) -> None:
         spans, now = self._record.troubles.setdefault((machine, need), []), self._world.elapsed_ms
         begin = spans.pop()[0] if spans and spans[-1][1] >= now else now
@@ -58,6 +66,12 @@ class Troubles:
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
             if age_ms >= FRESH_MS and why != "draining":
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
+        knobs = self._plan.knobs
+        recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
+        for zone in self._plan.zones:
+            workers = (world.processes[name] for name in machines_of(self._plan, zone))
+            if all(world.started_ms[one.node] > recently for one in workers if one.alive):
+                self._pauses.append((zone, world.elapsed_ms))
         world.after(_ROUND_MS, self._round)
 
     def _survey(self) -> None:

@@ -6,6 +6,7 @@ import msgspec
 
 from presence_actors.core.commands import Choose, Explain, Hide, Revoke
 from presence_actors.core.explanation import Cause, Explanation, Recorded, SeatReport, explain
+from presence_actors.core.gateway.upstream.health import RestartGrace
 from presence_actors.core.vocabulary import Intent, Set
 from presence_actors.wire.peer import answer_question, decode_report, encode_question
 from tests.unit.core.builders import G0, G1, W0, W1, WALL, at, entry, incarnation, name
@@ -104,7 +105,8 @@ def test_a_cause_of_a_newer_release_is_shown_by_its_name_and_garbage_counts_as_s
 def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     stage = AccessStage()
     upstreams = stage.machine._gateway.upstreams
-    upstreams.by_shard[0].health.began = upstreams.restart_grace.zone_began = WALL
+    upstreams.by_shard[0].health.began = WALL
+    upstreams.restart_grace = RestartGrace(stage.machine._gateway, ended=None)
     stage.opens(token("bob"), session=f"{WALL - 600_000:012x}-00ff", resume=1)
     stage.passes(1_000)
     found = explained(stage)
