@@ -1,79 +1,18 @@
-"""The Phoenix protocol invariants hold for any client input and any changes in a room."""
+"""The Phoenix protocol invariants hold for any changes in a room."""
 
 from __future__ import annotations
 
-import json
-from contextlib import suppress
 from typing import Any
 
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from presence_actors.core.vocabulary import Entry
-from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.stock.presence import Rooms
-from presence_actors.wire.validation import FrameRefused
-from tests.phoenix_wire import LOBBY, Line, diff, entry, frames_of, line, snap
+from tests.phoenix_wire import diff, entry, line, snap
 
 pytestmark = pytest.mark.slow
-
-_refs = st.none() | st.integers() | st.text(max_size=4) | st.just("3")
-_topics = st.sampled_from([LOBBY, "phoenix", "room:", "user:alice", "room:\u0301"]) | st.text(
-    max_size=9
-)
-_events = st.sampled_from(
-    ["phx_join", "phx_leave", "heartbeat", "track", "untrack", "phx_close", "access_token"]
-)
-_values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3),
-    lambda inner: (
-        st.lists(inner, max_size=3)
-        | st.dictionaries(st.sampled_from(["meta", "track", "phx_ref", "a"]), inner, max_size=3)
-    ),
-    max_leaves=6,
-)
-_frames = st.tuples(_refs, _refs, _topics, _events | st.text(max_size=9), _values)
-
-
-def _take(at: Line, data: str | bytes) -> None:
-    """Feed in a frame. `FrameRefused` is the only exception allowed."""
-    with suppress(FrameRefused):
-        turn = at.dialog.receive(data)
-        frames_of(turn)
-        for message in turn.messages:
-            at.grant(message)
-
-
-@given(st.sampled_from(Version), st.lists(st.text() | st.binary(), max_size=4))
-@example(Version.V2, ["[" * 2_000, "\ud800", b"\x00\xff\xff\xff\xff"])
-def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
-    version: Version, frames: list[str | bytes]
-) -> None:
-    """The connection stays usable after any input."""
-    at = line(version)
-    for frame in frames:
-        _take(at, frame)
-
-
-@given(st.sampled_from(Version), st.lists(_frames, max_size=12))
-def test_no_conversation_raises_anything_but_a_refusal(
-    version: Version, frames: list[tuple[object, ...]]
-) -> None:
-    """Well-formed frames arrive in an arbitrary order."""
-    at = line(version)
-    for join_ref, ref, topic, event, payload in frames:
-        said: object = [join_ref, ref, topic, event, payload]
-        if version is Version.V1:
-            said = {
-                "join_ref": join_ref,
-                "ref": ref,
-                "topic": topic,
-                "event": event,
-                "payload": payload,
-            }
-        _take(at, json.dumps(said))
-    at.dialog.closed()
 
 
 def _entries(draw: st.DrawFn) -> dict[str, Entry]:

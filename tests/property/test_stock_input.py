@@ -1,10 +1,9 @@
-"""Supabase: any client input is accepted or rejected, and no invalid JSON is broadcast."""
+"""Any input of a stock client is accepted or rejected, and no invalid JSON is broadcast."""
 
 from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import Any
 
 import pytest
 from hypothesis import example, given
@@ -13,16 +12,19 @@ from hypothesis import strategies as st
 from presence_actors.core.vocabulary import Broadcast
 from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.validation import FrameRefused
+from tests import phoenix_wire
 from tests.phoenix_wire import Line, frames_of
 from tests.supabase_wire import LOBBY, join_params, line, said
 
 pytestmark = pytest.mark.slow
 
-_refs = st.none() | st.integers() | st.text(max_size=4) | st.just("1")
-_topics = st.sampled_from([LOBBY, "phoenix", "realtime:", "realtime:user:a", "room:lobby"])
+_refs = st.none() | st.integers() | st.text(max_size=4) | st.sampled_from("13")
+_topics = st.text(max_size=9) | st.sampled_from(
+    [LOBBY, "phoenix", "realtime:", "realtime:user:a", "room:lobby", "room:", "user:a", "r:\u0301"]
+)
 _events = st.sampled_from(
     ["phx_join", "phx_leave", "heartbeat", "presence", "broadcast", "access_token", "dance"]
-)
+) | st.sampled_from(["track", "untrack", "phx_close"])
 _words = st.sampled_from(
     ["track", "UNTRACK", "true", "false", "shout", "expired", "default/alice", "shop/bob", "\ud800"]
 )
@@ -41,9 +43,9 @@ _names = st.sampled_from(
         "payload",
         "access_token",
     ]
-)
+) | st.sampled_from(["meta", "track", "phx_ref", "a"])
 _values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | _words,
+    st.none() | st.booleans() | st.integers() | st.floats() | _words | st.text(max_size=3),
     lambda inner: st.lists(inner, max_size=2) | st.dictionaries(_names, inner, max_size=4),
     max_leaves=10,
 )
@@ -74,34 +76,24 @@ def _joined(version: Version) -> Line:
     return at
 
 
+@pytest.mark.parametrize("opened", [_joined, phoenix_wire.line])
 @given(st.sampled_from(Version), st.lists(st.text() | st.binary(), max_size=4))
-@example(Version.V2, ["[" * 2_000, "\ud800", b"\x03\x00\x00\x00\x00\x00\x01{"])
-def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
-    version: Version, frames: list[str | bytes]
-) -> None:
+@example(Version.V2, ["[" * 2_000, "\ud800", b"\x03\x00\x00\x00\x00\x00\x01{", b"\0" + 4 * b"\xff"])
+def test_no_text_and_no_bytes_raise_anything_but_a_refusal(opened, version, frames) -> None:
     """The connection stays usable after any input."""
-    at = _joined(version)
+    at = opened(version)
     for frame in frames:
         _take(at, frame)
 
 
+@pytest.mark.parametrize("opened", [_joined, phoenix_wire.line])
 @given(st.sampled_from(Version), st.lists(_frames, max_size=12))
-def test_no_conversation_raises_anything_but_a_refusal(
-    version: Version, frames: list[tuple[Any, ...]]
-) -> None:
+def test_no_conversation_raises_anything_but_a_refusal(opened, version, frames) -> None:
     """Well-formed frames arrive in an arbitrary order."""
-    at = _joined(version)
-    for join_ref, ref, topic, event, payload in frames:
-        word: object = [join_ref, ref, topic, event, payload]
-        if version is Version.V1:
-            word = {
-                "join_ref": join_ref,
-                "ref": ref,
-                "topic": topic,
-                "event": event,
-                "payload": payload,
-            }
-        _take(at, json.dumps(word))
+    at = opened(version)
+    for frame in frames:
+        named = dict(zip(("join_ref", "ref", "topic", "event", "payload"), frame, strict=True))
+        _take(at, json.dumps(named if version is Version.V1 else frame))
     at.dialog.closed()
 
 
