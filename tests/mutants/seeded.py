@@ -239,7 +239,7 @@ MUTANTS: Final = (
     Mutant(
         "date an intent when a stalled gateway reads it",
         "presence_actors/core/shared/lease.py",
-        "self._stalled_at if self.is_active(now) else now",
+        "self.stalled_at if self.is_active(now) else now",
         "now",
         "tests/simulation/test_intent_order.py",
     ),
@@ -457,8 +457,8 @@ MUTANTS: Final = (
     Mutant(
         "treat clients as gone while they reconnect after a restart",
         "presence_actors/core/gateway/upstream/health.py",
-        "return began > max(",
-        "return False and began > max(",
+        "return min(began, ",
+        "return False and min(began, ",
         "tests/simulation/test_whole_restarts.py",
     ),
     Mutant(

@@ -8,10 +8,12 @@ from __future__ import annotations
 import pytest
 
 from crdt import epoch_resume
+from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Quality, Set, UserStatus
 from presence_actors.lab.sim.cluster.network import Faults
+from tests.long_runs import seeds
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -365,6 +367,31 @@ def test_a_gateway_that_wakes_up_reads_its_input_before_expiring_sessions() -> N
     world.run(3_000)
     assert in_room(watcher) == ["alice", "bob"]
     assert leaves(watcher) == []
+
+
+@pytest.mark.parametrize("seed", seeds(*range(5)))
+def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
+    """The worker's gateways attach elsewhere before its silence is reported.
+
+    ```
+    w0  serves g0 --X         (restarts)
+    w1  serves g1 ----------- serves both
+    ```
+    """
+    world = small_world(seed=seed)
+    place(world, {0: 0, 1: 1})
+    people = [arrive(world, f"p{index}", [index % 2, 1 - index % 2]) for index in range(6)]
+    watchers = [
+        watch(world, [index], users=[f"p{n}" for n in range(6)], name=f"watcher{index}")
+        for index in (0, 1)
+    ]
+    told = [len(watcher.told) for watcher in watchers]
+    world.kill(W[0], restart_after_ms=1_500)
+    world.run(10_000)
+    changes = (JoinHappened, LeaveHappened, UpdateHappened, StatusHappened)
+    for watcher, since in zip(watchers, told, strict=True):
+        assert not any(isinstance(event, changes) for _, event in watcher.told[since:])
+        assert in_room(watcher) == sorted(person.name for person in people)
 
 
 def test_a_worker_that_wakes_up_reads_its_input_before_marking_peers_silent() -> None:

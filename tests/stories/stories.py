@@ -176,7 +176,7 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
         changes = changes_since(person, before[person.name])
         assert [event for event in changes if isinstance(event, Join | Leave)] == []
         # On a host that stalls, gateways may move so slowly that users are correctly reported as
-        # unreachable. That does not happen under the virtual clock (see test_silent_deaths.py).
+        # unreachable. That does not happen under the virtual clock (see test_scenarios.py).
         statuses = {event.status for event in changes if isinstance(event, Status)}
         assert statuses <= {"unreachable", "online"}
         assert set(person.who("lobby")) == {one.name for one in people}
