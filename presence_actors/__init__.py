@@ -35,7 +35,7 @@ if TYPE_CHECKING:
         connect,
     )
     from presence_actors.config import Knobs
-    from presence_actors.core.vocabulary import Entry, Quality, UserStatus
+    from presence_actors.core.vocabulary import Entry, OwnIntent, Quality, UserStatus
     from presence_actors.errors import (
         ConfigError,
         GatewayBusy,
@@ -69,6 +69,7 @@ __all__ = [
     "LocalProtocolError",
     "LoggedOut",
     "Message",
+    "OwnIntent",
     "PresenceClient",
     "PresenceError",
     "ProtocolError",

@@ -35,7 +35,7 @@ from presence_actors.client.events import Count, Event, RoomEvent, Status
 from presence_actors.config import Knobs
 from presence_actors.core.entries import Meta
 from presence_actors.core.session.interface import SessionView
-from presence_actors.core.vocabulary import Entry, ViewFrame
+from presence_actors.core.vocabulary import Entry, OwnIntent, ViewFrame
 from presence_actors.errors import UsageError
 
 __all__ = ["EventStream", "PresenceClient", "Room", "Watch", "connect"]
@@ -394,6 +394,11 @@ class PresenceClient:
         """The session id. It stays the same across reconnects within the grace period."""
         return self._loop.call(lambda: self._client.session)
 
+    @property
+    def intent(self) -> OwnIntent | None:
+        """What this user has chosen for all devices. None means unknown: it may be `invisible`."""
+        return self._loop.call(lambda: self._client.intent)
+
     def inspect(self) -> SessionView:
         """Return the state of the session, for debugging and metrics."""
         return self._loop.call(self._client.inspect)
@@ -448,8 +453,16 @@ class PresenceClient:
         emoji: str = "",
         until: int | dt.datetime | None = None,
     ) -> None:
-        """Set the user's status for all devices; see `presence_actors.PresenceClient`."""
+        """Replace the intent, which can end `invisible`; see `presence_actors.PresenceClient`."""
         self._loop.run(self._client.set_intent(status, text=text, emoji=emoji, until=until))
+
+    def update_intent(self, *, text: str | None = None, emoji: str | None = None) -> None:
+        """Change the text or emoji of the user's intent, and keep its status and expiry."""
+        self._loop.run(self._client.update_intent(text=text, emoji=emoji))
+
+    def intents(self) -> EventStream[OwnIntent]:
+        """Return a new stream of this user's intent: as soon as it is known, and on each change."""
+        return EventStream(self._loop, self._loop.call(self._client.intents))
 
     def events(self) -> EventStream[Event]:
         """Return a new stream of all future events of this client."""

@@ -62,9 +62,11 @@ from presence_actors.core.session.interface import (
     SessionEvent,
     SessionView,
     Tell,
+    TellIntent,
 )
-from presence_actors.core.session.requests import in_parts
+from presence_actors.core.session.requests import NO_OWN_INTENT, in_parts
 from presence_actors.core.vocabulary import (
+    Amend,
     Bye,
     ClientMessage,
     Err,
@@ -73,6 +75,7 @@ from presence_actors.core.vocabulary import (
     Intent,
     KeyRange,
     Ok,
+    OwnIntent,
     Set,
     Speak,
     Sub,
@@ -99,6 +102,8 @@ __all__ = ["PresenceClient", "connect"]
 _OWN_ENTRY_S: Final = 0.5
 
 _UNAUTHORIZED: Final = 4401
+#: The calls whose errors are not named after their frames.
+_CALLS: Final[dict[type, str]] = {Speak: "send", Amend: "update_intent"}
 
 
 def connect(  # noqa: PLR0913  # keyword-only options with defaults
@@ -177,7 +182,13 @@ class PresenceClient:
         self.urls = urls
         #: The session's state machine. Treat it as read-only.
         self.machine = SessionMachine(
-            addresses, static_token, device=device, knobs=knobs, rng=rng, status=status
+            addresses,
+            static_token,
+            device=device,
+            knobs=knobs,
+            rng=rng,
+            status=status,
+            follows_intent=True,
         )
         self._timeout_s = timeout_s
         self._request_timeout_s = request_timeout_s
@@ -198,6 +209,7 @@ class PresenceClient:
         self._rooms: dict[str, Room] = {}
         self._watches: list[Watch] = []
         self._streams: weakref.WeakSet[EventStream[Event]] = weakref.WeakSet()
+        self._intent_streams: weakref.WeakSet[EventStream[OwnIntent]] = weakref.WeakSet()
         self._error: Exception | None = None
         self._is_closing = False
 
@@ -274,6 +286,11 @@ class PresenceClient:
     def session(self) -> str | None:
         """The session id. It stays the same across reconnects within the grace period."""
         return self.machine.inspect().session
+
+    @property
+    def intent(self) -> OwnIntent | None:
+        """What this user has chosen for all devices. None means unknown: it may be `invisible`."""
+        return self.machine.intent
 
     def inspect(self) -> SessionView:
         """Return the state of the session, for debugging and metrics."""
@@ -377,6 +394,9 @@ class PresenceClient:
     ) -> None:
         """Set the user's status for all devices. The intent persists while no device is connected.
 
+        This replaces the whole intent, so any other status **ends `invisible`**, and so does giving
+        only a text. `update_intent` keeps the status.
+
         Args:
             status: ``away``, ``dnd``, ``invisible``, or ``online`` to clear the intent.
             text: A short text to display with the status.
@@ -391,6 +411,33 @@ class PresenceClient:
                 )
             until = int(until.timestamp() * 1000)
         await self.ask(Intent(status=status, text=text, emoji=emoji, until=until))
+
+    async def update_intent(self, *, text: str | None = None, emoji: str | None = None) -> None:
+        """Change the text or emoji of the user's intent, and keep its status and expiry.
+
+        None keeps a field, and "" clears it. The call waits until the gateway knows the intent. If
+        another device sets an intent at the same time, that intent wins.
+
+        Raises:
+            RemoteProtocolError: The gateway is too old for this.
+        """
+        await self.ask(Amend(text=text, emoji=emoji))
+
+    def intents(self) -> EventStream[OwnIntent]:
+        """Return a new stream of this user's intent: as soon as it is known, and on each change.
+
+        Raises:
+            RemoteProtocolError: The gateway is too old for this.
+        """
+        if self.machine.lacks_intent:
+            raise self._refusal(NO_OWN_INTENT, "intents")
+        stream: EventStream[OwnIntent] = EventStream("own intent")
+        if self.intent is not None:
+            stream.put(self.intent)
+        if self._host.stopped or self._error is not None:
+            stream.close(self._error)
+        self._intent_streams.add(stream)
+        return stream
 
     def events(self) -> EventStream[Event]:
         """Return a new stream of all future events of this client."""
@@ -411,7 +458,7 @@ class PresenceClient:
             SessionLost: The session has ended.
         """
         message = checked(message)
-        what = "send" if isinstance(message, Speak) else type(message).__name__.lower()
+        what = _CALLS.get(type(message)) or type(message).__name__.lower()
         return await self._request(what, AppAsked(next(self._request_ids), message, throttle_ms))
 
     async def _offer(self, source: PermitSource | None, topics: list[str]) -> None:
@@ -580,6 +627,9 @@ class PresenceClient:
                 self._renewals.fetch(offer)
             case Tell(event=event):
                 self._deliver(translate(event))
+            case TellIntent(intent=intent):
+                for stream in list(self._intent_streams):
+                    stream.put(intent)
             case never:
                 assert_never(never)
 
@@ -661,6 +711,8 @@ class PresenceClient:
                 answer.set_exception(reason)
         for stream in list(self._streams):
             stream.close(self._error)
+        for intents in list(self._intent_streams):
+            intents.close(self._error)
         for room in self._rooms.values():
             room.stream.close(self._error)
         for watch in self._watches:

@@ -17,6 +17,7 @@ from collections import deque
 from typing import Final, Generic, Self, TypeVar, assert_never
 
 import msgspec
+from msgspec.structs import astuple
 
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session.interface import (
@@ -144,6 +145,18 @@ class Message(msgspec.Struct, frozen=True):
     payload: object
     #: The sender, as the gateway has verified it. None for HTTP and some Supabase senders.
     user: str | None
+    #: With `user`: the sending device, as the key of its entry in `Room.entries`. None if a server
+    #: on the way is too old. Equality ignores it, so that a test can spell out what it expects.
+    ref: str | None = None
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Message) and astuple(self)[:-1] == astuple(other)[:-1]
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(astuple(self)[:-1])
 
 
 class Typing(msgspec.Struct, frozen=True):
@@ -251,7 +264,7 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one 
         case CountHappened():
             return Count(event.topic, event.users, event.devices)
         case MessageCame(frame=frame):
-            return Message(frame.topic, frame.event, frame.payload, frame.user)
+            return Message(frame.topic, frame.event, frame.payload, frame.user, frame.ref)
         case TypingHappened():
             return Typing(event.topic, list(event.users))
         case LagHappened():

@@ -12,6 +12,9 @@ The epoch of an intent's row has two parts, which merges between replicas compar
   `invisible` wins over an intent that was made without knowing of it.
 * The server time at which the user made the intent. The gateway sets it on arrival, so a delay on
   the way to a replica does not make an intent look newer.
+
+An *amendment* changes only the text or the emoji, and copies the status from an intent that may be
+outdated. It takes that intent's epoch plus one, so it loses to whatever that intent loses to.
 """
 
 from __future__ import annotations
@@ -19,11 +22,13 @@ from __future__ import annotations
 from typing import Final
 
 from crdt import Row, epoch_move, epoch_resume, pack_epoch
+from crdt.hlc import stamp_wall
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import decode_intent
 
 __all__ = [
+    "AMENDMENT",
     "ATTACHMENTS_MAX",
     "attachment_of",
     "entry_epoch",
@@ -32,6 +37,7 @@ __all__ = [
     "made_at",
     "ordered_after",
     "refuting_epoch",
+    "shown_time",
     "turn_of",
 ]
 
@@ -78,6 +84,10 @@ _TIME_BITS: Final = 42
 _TIME_MAX: Final = (1 << _TIME_BITS) - 1
 #: From this turn on, time alone orders a user's intents.
 _TURN_MAX: Final = (1 << 64 - _TIME_BITS) - 1
+#: The holder of an amendment on its way to a replica, which does not store it.
+AMENDMENT: Final = "amendment"
+#: Earlier times only count the amendments of a user who has never set an intent.
+_TIME_MIN: Final = 1 << 19
 
 
 def intent_epoch(turn: int, made: int) -> int:
@@ -99,10 +109,17 @@ def made_at(intent: Row) -> WallMs:
     return WallMs(intent.epoch & _TIME_MAX)
 
 
+def shown_time(intent: Row) -> WallMs:
+    """Return `made_at` for an operator, or the time of the write if the intent has no date."""
+    return made_at(intent) if made_at(intent) >= _TIME_MIN else WallMs(stamp_wall(intent.stamp))
+
+
 def ordered_after(new: Row, current: Row | None, *, drift_ms_max: int) -> Row | None:
     """Return `new` with an epoch that supersedes `current`, or None if `current` holds."""
     if current is None:
         return new
+    if new.holder == AMENDMENT:
+        return new if new.epoch >= current.epoch and made_at(new) >= made_at(current) else None
     value = decode_intent(new.value)
     is_invisible = value.status == IntentStatus.INVISIBLE
     newer_by_ms, tolerance_ms = made_at(new) - made_at(current), 2 * drift_ms_max

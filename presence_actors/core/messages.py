@@ -535,6 +535,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     whole: bytes = b""
     #: Whether listeners may be told `sender`. A release that ignores invisibility never sets it.
     is_named: bool = False
+    #: The sending device, as in `MessageFrame`. Set only if `is_named`.
+    ref: str | None = None
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

@@ -10,7 +10,7 @@ Field names are those of the native protocol.
 from __future__ import annotations
 
 import enum
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -23,7 +23,10 @@ __all__ = [
     "DOUBT_CAP",
     "MESSAGES_CAP",
     "OTHER_USER",
+    "OWN_CAP",
     "STATUSES_CAP",
+    "TYPING",
+    "Amend",
     "Broadcast",
     "Bye",
     "ClientMessage",
@@ -44,6 +47,7 @@ __all__ = [
     "Listen",
     "MessageFrame",
     "Ok",
+    "OwnIntent",
     "Patch",
     "Ping",
     "Pong",
@@ -63,6 +67,7 @@ __all__ = [
     "UserStatus",
     "ViewFrame",
     "Welcome",
+    "typing_in",
 ]
 
 #: In `Hello.caps`: the client applies `Doubt` to its statuses.
@@ -71,6 +76,10 @@ DOUBT_CAP: Final = "doubt"
 STATUSES_CAP: Final = "statuses"
 #: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
 MESSAGES_CAP: Final = "messages"
+#: In both: the gateway sends `OwnIntent`, and takes `Amend`.
+OWN_CAP: Final = "own"
+#: The event of a typist's messages, and the one field of their payload.
+TYPING: Final = "typing"
 #: Why a session ends when its client's login has changed.
 OTHER_USER: Final = "the token is of another user than the session"
 
@@ -271,6 +280,25 @@ class Intent(msgspec.Struct, frozen=True, tag="intent", kw_only=True, omit_defau
     made: int | None = None
 
 
+class Amend(msgspec.Struct, frozen=True, tag="amend", kw_only=True, omit_defaults=True):
+    """Change the text or the emoji of the user's intent. None keeps a field, and "" clears it.
+
+    It names no status, because the client's copy may be from before the user turned invisible.
+    """
+
+    id: int | str | None = None
+    text: str | None = None
+    emoji: str | None = None
+    #: As in `Set`.
+    age_ms: int = 0
+
+    @property
+    def changes(self) -> dict[str, str]:
+        """The fields to replace."""
+        fields = {"text": self.text, "emoji": self.emoji}
+        return {name: value for name, value in fields.items() if value is not None}
+
+
 class Ping(msgspec.Struct, frozen=True, tag="ping", kw_only=True, omit_defaults=True):
     """A heartbeat. The pong echoes `t`; a quiet ping gets no pong."""
 
@@ -341,6 +369,7 @@ ClientMessage = (
     | Patch
     | Unset
     | Intent
+    | Amend
     | ShowPermit
     | Listen
     | Unlisten
@@ -510,6 +539,17 @@ class Doubt(msgspec.Struct, frozen=True, tag="doubt", kw_only=True, omit_default
     as_of: WallMs | None = None
 
 
+class OwnIntent(msgspec.Struct, frozen=True, tag="own", kw_only=True, omit_defaults=True):
+    """What the client's own user has chosen for all devices. Without an intent, all is empty."""
+
+    #: ``away``, ``dnd``, ``invisible``, or empty.
+    status: str = ""
+    text: str = ""
+    emoji: str = ""
+    #: When the intent expires.
+    until: WallMs | None = None
+
+
 class ViewFrame(msgspec.Struct, frozen=True, tag="view", kw_only=True, omit_defaults=True):
     """The completeness of this gateway's view of a room, and the unreachable entries."""
 
@@ -528,6 +568,8 @@ class MessageFrame(msgspec.Struct, frozen=True, tag="message", kw_only=True, omi
     payload: object = None
     #: The sender, if its gateway knew that the user is visible.
     user: UserId | None = None
+    #: With `user`: the `Entry.ref` that the sending device has in the room once it has joined.
+    ref: str | None = None
 
 
 class Pong(msgspec.Struct, frozen=True, tag="pong", kw_only=True, omit_defaults=True):
@@ -562,8 +604,17 @@ ServerMessage = (
     | StatusFrame
     | Statuses
     | Doubt
+    | OwnIntent
     | ViewFrame
     | MessageFrame
     | Pong
     | Goaway
 )
+
+
+def typing_in(message: Speak | MessageFrame) -> bool | None:
+    """Return whether a message says that its sender is typing, or None for any other message."""
+    if message.event != TYPING or not isinstance(message.payload, dict):
+        return None
+    value = cast("dict[str, object]", message.payload).get(TYPING)
+    return value if isinstance(value, bool) else None

@@ -23,9 +23,11 @@ def message_frame(said: Said) -> MessageFrame | None:
         check_values({"type": "say", "payload": payload}, exact=False)
     except (msgspec.DecodeError, UnicodeError, RecursionError, FrameRefused):
         return None
+    user = UserId(said.sender) if said.is_named and said.sender else None
     return MessageFrame(
         topic=said.topic.partition("/")[2],
         event=said.event,
         payload=payload,
-        user=UserId(said.sender) if said.is_named and said.sender else None,
+        user=user,
+        ref=None if user is None else said.ref,
     )

@@ -27,6 +27,7 @@ from presence_actors.core.limits import (
     TEXT_CHARACTERS_MAX,
 )
 from presence_actors.core.vocabulary import (
+    Amend,
     Bye,
     ClientMessage,
     ErrorCode,
@@ -96,6 +97,7 @@ _INTENT_STATUSES: Final = ("", "online", *(status.value for status in IntentStat
 _SERVER_TYPES: Final = frozenset(kind.__struct_config__.tag for kind in get_args(ServerMessage))
 
 _Frame = TypeVar("_Frame", bound=str | bytes)
+_Worded = TypeVar("_Worded", Intent, Amend)
 
 _CLOSING: Final = {
     ErrorCode.BAD_VERSION: 4400,
@@ -250,8 +252,8 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
     return _checked(message)
 
 
-def _checked(message: ClientMessage) -> ClientMessage:  # noqa: PLR0911  # one for each frame
-    if isinstance(message, Set | Patch | Unset | Intent):
+def _checked(message: ClientMessage) -> ClientMessage:  # noqa: C901, PLR0911  # one per frame
+    if isinstance(message, Set | Patch | Unset | Intent | Amend):
         message = msgspec.structs.replace(message, age_ms=_span(message.age_ms, "age_ms"))
     elif isinstance(message, Bye):
         message = Bye(linger_ms=_span(message.linger_ms, "linger_ms"))
@@ -280,6 +282,8 @@ def _checked(message: ClientMessage) -> ClientMessage:  # noqa: PLR0911  # one f
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Intent():
             return _checked_intent(message)
+        case Amend():
+            return _checked_texts(message)
         case Ping() | Bye() | ShowPermit():
             return message
 
@@ -347,11 +351,16 @@ def _checked_set(message: Set) -> Set:
 def _checked_intent(intent: Intent) -> Intent:
     _check_one_of(intent.status, _INTENT_STATUSES, "status")
     _check_until(intent.until)
+    status = "" if intent.status == "online" else intent.status
+    return _checked_texts(msgspec.structs.replace(intent, status=status))
+
+
+def _checked_texts(message: _Worded) -> _Worded:
+    text, emoji = message.text, message.emoji
     return msgspec.structs.replace(
-        intent,
-        status="" if intent.status == "online" else intent.status,
-        text=plain_text(intent.text, what="text", characters_max=TEXT_CHARACTERS_MAX),
-        emoji=plain_text(intent.emoji, what="emoji", characters_max=EMOJI_CHARACTERS_MAX),
+        message,
+        text=text and plain_text(text, what="text", characters_max=TEXT_CHARACTERS_MAX),
+        emoji=emoji and plain_text(emoji, what="emoji", characters_max=EMOJI_CHARACTERS_MAX),
     )
 
 

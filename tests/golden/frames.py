@@ -11,6 +11,7 @@ from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import (
+    Amend,
     Bye,
     ClientMessage,
     Count,
@@ -28,6 +29,7 @@ from presence_actors.core.vocabulary import (
     Listen,
     MessageFrame,
     Ok,
+    OwnIntent,
     Patch,
     Ping,
     Pong,
@@ -97,6 +99,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "unset": Unset(id=8, topic="room:lobby"),
     "intent": Intent(id=9, status="dnd", text="in a meeting", emoji="📅", until=1_764_003_600_000),
     "intent-none": Intent(id=10),
+    "amend": Amend(id=18, text="lunch", emoji=""),
     "listen": Listen(id=16, topic="room:lobby"),
     "unlisten": Unlisten(topic="room:lobby"),
     "say": Speak(topic="room:lobby", event="cursor", payload={"x": 3, "y": 4}),
@@ -197,6 +200,11 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     "message": MessageFrame(
         topic="room:lobby", event="cursor", payload={"x": 3, "y": 4}, user=UserId("alice")
     ),
+    "message-device": MessageFrame(
+        topic="room:lobby", event="wave", user=UserId("alice"), ref="c2Vzc2lvbi0x"
+    ),
+    "own": OwnIntent(status="invisible", text="lunch", until=WallMs(1_764_003_600_000)),
+    "own-none": OwnIntent(),
     "message-unnamed": MessageFrame(topic="room:lobby", event="deployed", payload="v2"),
     "pong": Pong(t=1_764_000_060_000, server_ms=WallMs(1_764_000_060_007)),
     "goaway": Goaway(

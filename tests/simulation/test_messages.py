@@ -154,3 +154,15 @@ def test_s_invis_a_hidden_user_is_neither_heard_nor_counted_but_still_hears() ->
     ]
     assert (heard(ann), ann.machine.typists(ROOM)) == ([("bob", "from bob")], ["bob"])
     assert (len(heard(eve)), sorted(eve.machine.typists(ROOM))) == (2, ["ann", "bob"])
+
+
+def test_a_message_names_the_entry_of_the_device_that_sent_it() -> None:
+    world = start()
+    tabs, bob = [enter(world, "ann", one) for one in ("a/g0", "b/g0")], enter(world, "bob", "b/g1")
+    for name, tab in zip(("first", "second"), tabs, strict=True):
+        tab.ask(Set(topic=ROOM, meta={"tab": name}))
+        say(tab, name)
+    world.run(1_000)
+    entries, frames = bob.machine.entries(ROOM), [one.frame for one in told(bob, MessageCame)]
+    senders = {frame.payload: entries[frame.ref].meta["tab"] for frame in frames}
+    assert senders == {"first": "first", "second": "second"}

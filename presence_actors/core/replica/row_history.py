@@ -14,7 +14,7 @@ from typing import Final
 
 from crdt import Row
 from crdt.hlc import stamp_wall
-from presence_actors.core.epochs import is_same_resume, made_at
+from presence_actors.core.epochs import is_same_resume, made_at, shown_time
 from presence_actors.core.explanation import Cause, Recorded, SeatReport
 from presence_actors.core.ids import NodeId, Topic, started_wall
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -88,7 +88,7 @@ class RowHistory:
             intent = decode_intent(row.value)
             cause = Cause.INTENT_SET if intent.status else Cause.INTENT_CLEARED
             self._add(
-                row, Recorded(made_at(row), cause, detail=intent.status, until=intent.until), now
+                row, Recorded(shown_time(row), cause, detail=intent.status, until=intent.until), now
             )
 
     def _note_entry(self, row: Row, previous: Row | None, now: Now) -> None:

@@ -12,6 +12,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
+    OWN_CAP,
     STATUSES_CAP,
     CloseCode,
     Err,
@@ -196,9 +197,10 @@ def _with_path(url: str) -> str:
 class Handshake:
     """Builds each `hello`, and keeps what the last `welcome` assigned to the session."""
 
-    def __init__(self, token: str | None, device: str) -> None:
+    def __init__(self, token: str | None, device: str, *, follows_intent: bool) -> None:
         self.token = token
         self._device = device
+        self._caps = [DOUBT_CAP, STATUSES_CAP, *([OWN_CAP] if follows_intent else [])]
         self.session: SessionId | None = None
         self.user: UserId | None = None
         #: Grows with each attempt to resume.
@@ -229,7 +231,7 @@ class Handshake:
             status=status,
             idle_ms=now - used_at,
             intent=intent,
-            caps=[DOUBT_CAP, STATUSES_CAP],
+            caps=self._caps,
         )
 
     def token_hello(self) -> Hello:

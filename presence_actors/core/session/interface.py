@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import (
     ErrorCode,
     MessageFrame,
     Ok,
+    OwnIntent,
     Quality,
     ServerMessage,
     StatusFrame,
@@ -55,6 +56,7 @@ __all__ = [
     "SnapshotCame",
     "StatusHappened",
     "Tell",
+    "TellIntent",
     "TypingHappened",
     "UpdateHappened",
     "ViewHappened",
@@ -326,7 +328,13 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
     event: Presence
 
 
-SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell | FetchPermit
+class TellIntent(msgspec.Struct, frozen=True, tag=True):
+    """Pass the own user's intent to the application, because it became known or changed."""
+
+    intent: OwnIntent
+
+
+SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell | TellIntent | FetchPermit
 
 
 # --- view -----------------------------------------------------------------------------------------

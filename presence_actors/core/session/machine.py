@@ -60,6 +60,8 @@ from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
 from presence_actors.core.vocabulary import (
     OTHER_USER,
+    OWN_CAP,
+    Amend,
     Bye,
     CloseCode,
     Count,
@@ -75,6 +77,7 @@ from presence_actors.core.vocabulary import (
     Listen,
     MessageFrame,
     Ok,
+    OwnIntent,
     Patch,
     Ping,
     Pong,
@@ -89,6 +92,7 @@ from presence_actors.core.vocabulary import (
     Unset,
     ViewFrame,
     Welcome,
+    typing_in,
 )
 from presence_actors.errors import InvariantBroken
 
@@ -127,6 +131,7 @@ class SessionMachine:
         knobs: Leases and delays. Values in the gateway's `welcome` override them.
         rng: The source of jitter for heartbeats and delays.
         status: The initial status of the device.
+        follows_intent: Whether to ask gateways for the user's own intent. `Amend` needs it.
     """
 
     def __init__(
@@ -138,9 +143,10 @@ class SessionMachine:
         knobs: Knobs,
         rng: Rng,
         status: str = "online",
+        follows_intent: bool = False,
     ) -> None:
         self._gateways = ReconnectPolicy(urls, knobs, rng)
-        self._handshake = Handshake(token, device)
+        self._handshake = Handshake(token, device, follows_intent=follows_intent)
         self._clock = ServerClock()
         self._rng = rng
         self._presence = PresenceState()
@@ -258,6 +264,16 @@ class SessionMachine:
     def rooms(self) -> list[str]:
         """The rooms that the session has joined or is joining."""
         return self._requests.rooms
+
+    @property
+    def intent(self) -> OwnIntent | None:
+        """The own user's intent as a gateway last told it, or None if it is unknown."""
+        return self._requests.own
+
+    @property
+    def lacks_intent(self) -> bool:
+        """Whether the session is at a gateway that is too old to tell the intent."""
+        return self._requests.lacks_own
 
     def who(self, topic: str) -> dict[UserId, list[Entry]]:
         """Return the users in a watched room, each with their devices."""
@@ -513,7 +529,7 @@ class SessionMachine:
 
     # --- frames ---------------------------------------------------------------------------------
 
-    def _on_message(self, message: ServerMessage, now: Now) -> list[SessionEffect]:
+    def _on_message(self, message: ServerMessage, now: Now) -> list[SessionEffect]:  # noqa: PLR0911  # one for each frame
         if self._phase not in (Phase.GREETING, Phase.STANDING):
             return []
         self._heartbeat.note_received(now.instant)
@@ -535,6 +551,8 @@ class SessionMachine:
                 return []
             case MessageFrame():
                 return self._messages.take(message, now.instant)
+            case OwnIntent():
+                return self._track_sent(self._requests.take_own(message), now)
             case frame:
                 return self._on_presence(frame, now)
 
@@ -583,6 +601,8 @@ class SessionMachine:
         self._heartbeat.note_sent(now.instant)
         restated = self._permits.restate(now.instant)
         self._requests.awaits_permits = self._permits.is_holding
+        if OWN_CAP not in welcome.caps:
+            restated += self._requests.note_older_gateway()
         restated += self._requests.restate(
             resumed=resumed,
             reported_status=self._handshake.reported_status(self._used_at),
@@ -625,7 +645,8 @@ class SessionMachine:
         return self._give_up(now, error.message, refused=reaction is Reaction.ASK_AGAIN)
 
     def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:
-        if isinstance(asked.message, Set | Patch | Unset | Intent):
+        is_keystroke = isinstance(asked.message, Speak) and typing_in(asked.message)
+        if is_keystroke or isinstance(asked.message, Set | Patch | Unset | Intent | Amend):
             self._used_at = now.instant
         match asked.message:
             case Bye():

@@ -28,7 +28,7 @@ from presence_actors.core.session.interface import (
     Tell,
 )
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX
-from presence_actors.core.session.typists import Keystrokes, Typists, typing_in
+from presence_actors.core.session.typists import Keystrokes, Typists
 from presence_actors.core.vocabulary import (
     MESSAGES_CAP,
     Err,
@@ -39,6 +39,7 @@ from presence_actors.core.vocabulary import (
     Speak,
     Unlisten,
     Welcome,
+    typing_in,
 )
 
 __all__ = ["ID_PREFIX", "Messages"]

@@ -25,14 +25,17 @@ from presence_actors.core.session.interface import (
     Say,
     SessionEffect,
     Tell,
+    TellIntent,
 )
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
+    Amend,
     Err,
     ErrorCode,
     Intent,
     KeyRange,
     Ok,
+    OwnIntent,
     Patch,
     Set,
     Sub,
@@ -40,9 +43,9 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = ["REQUESTS_PENDING_MAX", "Request", "Requests", "in_parts"]
+__all__ = ["NO_OWN_INTENT", "REQUESTS_PENDING_MAX", "Request", "Requests", "in_parts"]
 
-Request = Set | Patch | Unset | Sub | Unsub | Intent
+Request = Set | Patch | Unset | Sub | Unsub | Intent | Amend
 
 #: The maximum number of unanswered requests. Further ones fail at once with `too_many`.
 REQUESTS_PENDING_MAX: Final = 1_000
@@ -53,6 +56,10 @@ _NAMES_PER_SUB_MAX: Final = 50
 #: Temporary refusals, after which a standing request is retried.
 _TEMPORARY: Final = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED})
 
+NO_OWN_INTENT: Final = Err(
+    code=ErrorCode.UNKNOWN_TYPE,
+    message="this gateway's release cannot read or update a user's own intent; upgrade it",
+)
 
 _START: Final = Instant(0)
 
@@ -110,6 +117,12 @@ class Requests:
         self.awaits_permits = False
         #: The last accepted intent and its time. After a full cluster restart only clients have it.
         self._intent: tuple[Intent, Instant] | None = None
+        #: The user's intent as a gateway last told it. It may be outdated, so it is never sent.
+        self.own: OwnIntent | None = None
+        #: Whether the current connection has told it. Until then, an `Amend` waits.
+        self._is_own_told = False
+        #: Whether the current connection is to a gateway that never will.
+        self.lacks_own = False
 
     @property
     def rooms(self) -> list[str]:
@@ -172,6 +185,8 @@ class Requests:
                 flight.message = msgspec.structs.replace(message, since=now)
             case Intent():
                 flight.message = msgspec.structs.replace(message, made=now)
+                # One that waits would follow this intent, and overwrite its newer text.
+                flight.requests[:0] = self._take_unsent_amends()
             case Unset(topic=topic):
                 flight.left = self._rooms.pop(topic)
             case Sub(topics=topics, users=users):
@@ -185,7 +200,7 @@ class Requests:
             case _:
                 pass
         identifier = self._enqueue(flight)
-        is_held = self._awaits_retry or self.awaits_permits
+        is_held = self._awaits_retry or self.awaits_permits or self._awaits_own(flight)
         return [self._send(identifier, flight)] if connected and not is_held else []
 
     def answer(self, answer: Ok | Err) -> tuple[list[SessionEffect], int | None]:
@@ -220,6 +235,25 @@ class Requests:
         events = self._settle(flight, answer)
         tells: list[SessionEffect] = [Tell(event=event) for event in events]
         return [*self._resolve(flight, answer), *tells], None
+
+    def take_own(self, own: OwnIntent) -> list[SessionEffect]:
+        """Record the user's intent, and send the requests that have waited for it."""
+        told: list[SessionEffect] = [] if own == self.own else [TellIntent(own)]
+        self.own, self._is_own_told = own, True
+        return told if self._awaits_retry else [*told, *self.send_unsent()]
+
+    def note_older_gateway(self) -> list[SessionEffect]:
+        """Record that the new connection tells no intent, and fail what waits for it."""
+        self.own, self.lacks_own = None, True
+        return [Resolve(request, NO_OWN_INTENT) for request in self._take_unsent_amends()]
+
+    def _awaits_own(self, flight: _InFlight) -> bool:
+        return isinstance(flight.message, Amend) and not self._is_own_told
+
+    def _take_unsent_amends(self) -> list[RequestId]:
+        flights = self._flights.items()
+        keys = [key for key, one in flights if isinstance(one.message, Amend) and not one.sent]
+        return [request for key in keys for request in self._flights.pop(key).requests]
 
     def lose_permission(self, error: Err, topic: str) -> list[SessionEffect]:
         """Drop the entry or the subscription that the gateway has ended."""
@@ -277,7 +311,11 @@ class Requests:
         if self.awaits_permits:
             return []
         self._awaits_retry = False
-        return [self._send(key, flight) for key, flight in self._flights.items() if not flight.sent]
+        return [
+            self._send(key, flight)
+            for key, flight in self._flights.items()
+            if not (flight.sent or self._awaits_own(flight))
+        ]
 
     def resubscribe(self, topic: str) -> list[SessionEffect]:
         """Subscribe to a room again without a cursor, to get a snapshot."""
@@ -286,6 +324,7 @@ class Requests:
 
     def note_disconnected(self) -> None:
         """Record that the connection was lost, along with all answers in flight."""
+        self._is_own_told = self.lacks_own = False
         for flight in self._flights.values():
             flight.repeated = flight.repeated or flight.sent
             flight.sent = False
@@ -362,6 +401,9 @@ class Requests:
             self._status = message.status or self._status
         if isinstance(message, Intent) and isinstance(answer, Ok):
             self._intent = (message, flight.at)
+        if isinstance(message, Amend) and isinstance(answer, Ok) and self._intent is not None:
+            intent, at = self._intent
+            self._intent = (msgspec.structs.replace(intent, **message.changes), at)
         match message:
             case Set(topic=str(topic)) | Patch(topic=topic) if topic in self._rooms:
                 return self._settle_room(topic, flight, answer)
@@ -443,14 +485,21 @@ class Requests:
             self._enqueue(_InFlight(message, requests))
 
     def _restate_intent(self, before: dict[int, _InFlight], now: WallMs, at: Instant) -> None:
-        intents = [flight for flight in before.values() if isinstance(flight.message, Intent)]
-        if intents and isinstance(message := intents[-1].message, Intent):
-            requests = [request for flight in intents for request in flight.requests]
-            age_ms = at - intents[-1].at
-            # An intent from before the first welcome has no server time yet.
-            made = message.made or now - age_ms
-            message = msgspec.structs.replace(message, age_ms=age_ms, made=made)
-            self._enqueue(_InFlight(message, requests, at=intents[-1].at))
+        """Resend the last intent in place of all before it, and the amendments after it."""
+        kept: list[_InFlight] = []
+        for flight in before.values():
+            message, age_ms = flight.message, at - flight.at
+            if isinstance(message, Intent):
+                # An intent from before the first welcome has no server time yet.
+                made = message.made or now - age_ms
+                message = msgspec.structs.replace(message, age_ms=age_ms, made=made)
+                requests = [request for one in (*kept, flight) for request in one.requests]
+                kept = [_InFlight(message, requests, at=flight.at)]
+            elif isinstance(message, Amend):
+                flight.message = msgspec.structs.replace(message, age_ms=age_ms)
+                kept.append(flight)
+        for flight in kept:
+            self._enqueue(flight)
 
     def _restate_room(self, topic: str, room: _Room, before: dict[int, _InFlight]) -> None:
         requests = [
@@ -528,6 +577,8 @@ class Requests:
                 return Err(
                     code=ErrorCode.NOT_JOINED, message=f"{topic} is not joined: join it first"
                 )
+            case Amend() if self.lacks_own:
+                return NO_OWN_INTENT
             case Sub(topics=topics, users=users) if not self._presence.has_space(topics, users):
                 return Err(
                     code=ErrorCode.TOO_MANY,

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.session.interface import Presence, TypingHappened
-from presence_actors.core.vocabulary import MessageFrame, Speak
+from presence_actors.core.vocabulary import TYPING, Speak
 
-__all__ = ["TYPISTS_MAX", "Keystrokes", "Typists", "typing_in", "typing_message"]
+__all__ = ["TYPISTS_MAX", "Keystrokes", "Typists", "typing_message"]
 
-_TYPING: Final = "typing"
 #: A typist is announced this often, and shown for this long. The difference allows for delays.
 _REPEAT_MS: Final = 3_000
 _SHOWN_MS: Final = 5_000
@@ -21,15 +20,7 @@ TYPISTS_MAX: Final = 100
 
 def typing_message(topic: str, *, is_typing: bool) -> Speak:
     """Return the message for a keystroke, or for the end of typing."""
-    return Speak(topic=topic, event=_TYPING, payload={_TYPING: is_typing})
-
-
-def typing_in(message: Speak | MessageFrame) -> bool | None:
-    """Return whether a message says that its sender is typing, or None for any other message."""
-    if message.event != _TYPING or not isinstance(message.payload, dict):
-        return None
-    value = cast("dict[str, object]", message.payload).get(_TYPING)
-    return value if isinstance(value, bool) else None
+    return Speak(topic=topic, event=TYPING, payload={TYPING: is_typing})
 
 
 class Keystrokes:

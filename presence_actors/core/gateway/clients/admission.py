@@ -43,6 +43,7 @@ from presence_actors.core.vocabulary import (
     DOUBT_CAP,
     MESSAGES_CAP,
     OTHER_USER,
+    OWN_CAP,
     STATUSES_CAP,
     CloseCode,
     ErrorCode,
@@ -129,9 +130,11 @@ class Admission:
         connection.session, connection.hello_at = session.key, gateway.now
         self._welcome(connection.id, session)
         connection.takes_lists = STATUSES_CAP in hello.caps
+        connection.takes_own = OWN_CAP in hello.caps
         if DOUBT_CAP in hello.caps:
             self._connections.doubts.note_capable(connection.id)
         self._connections.close_kicked(session.topic)
+        self._permissions.release_intent(connection)
 
     def _start_or_resume(
         self, identity: Identity, hello: Hello, status: EntryStatus
@@ -190,7 +193,7 @@ class Admission:
             server_ms=gateway.now.wall,
             gateway=name_of(gateway.node),
             gateways=list(gateway.urls.values()),
-            caps=[MESSAGES_CAP],
+            caps=[MESSAGES_CAP, OWN_CAP],
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
         )
         gateway.send(connection_id, welcome)

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from presence_actors.core.effects import PassOn
-from presence_actors.core.entries import IntentStatus
+from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
@@ -116,7 +116,8 @@ class Broadcaster:
         is_sure = session.announcement is Announcement.SURE
         # A stock client's token may turn to another user, whose intent the session does not have.
         is_named = is_sure and user == session.user and not self._is_invisible(session)
-        broadcast = _to_broadcast(topic, message, user, is_named=is_named)
+        ref = entry_ref((topic, user, session.session)) if is_named else None
+        broadcast = _to_broadcast(topic, message, user, ref=ref)
         err = self._rate_refusal(connection, size_of([broadcast]))
         if err is None and isinstance(message, Speak) and not is_sure:
             err = _NOT_LOADED
@@ -132,7 +133,7 @@ class Broadcaster:
         """Deliver broadcasts that were posted over HTTP."""
         for message in event.broadcasts:
             topic = Topic(f"{event.namespace}/{message.topic}")
-            broadcast = _to_broadcast(topic, message, event.sender, is_named=False)
+            broadcast = _to_broadcast(topic, message, event.sender, ref=None)
             self.counts["said"] += 1
             self._fan_out(broadcast, exclude=None)
 
@@ -237,10 +238,11 @@ class Broadcaster:
 
 
 def _to_broadcast(
-    topic: Topic, message: Speak | Broadcast, sender: str | None, *, is_named: bool
+    topic: Topic, message: Speak | Broadcast, sender: str | None, *, ref: str | None
 ) -> Said:
+    """Return a broadcast, which is named if it has the `ref` of its device."""
     if isinstance(message, Speak):
         payload, binary, whole = msgspec.json.encode(message.payload), False, b""
     else:
         payload, binary, whole = message.payload, message.binary, message.whole
-    return Said(topic, message.event, payload, binary, sender, whole, is_named)
+    return Said(topic, message.event, payload, binary, sender, whole, ref is not None, ref)

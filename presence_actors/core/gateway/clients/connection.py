@@ -72,6 +72,7 @@ class Connection:
         "supports_counts",
         "takes_doubt",
         "takes_lists",
+        "takes_own",
     )
 
     def __init__(
@@ -95,8 +96,8 @@ class Connection:
         self.session: SessionKey | None = None
         #: When the `hello` arrived.
         self.hello_at: Now | None = None
-        #: Whether the client has announced `DOUBT_CAP`, and `STATUSES_CAP`.
-        self.takes_doubt = self.takes_lists = False
+        #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP` and `OWN_CAP`.
+        self.takes_doubt = self.takes_lists = self.takes_own = False
         #: The subscribed rooms and users.
         self.rooms: dict[Topic, Subscription] = {}
         self.friends = FriendList()

@@ -187,6 +187,14 @@ class Permissions:
             # The revocations that released the connection may be waiting for a scan.
             self._check_connection(connection)
             self._subscription_requests.release(connection.id)
+            self.release_intent(connection)
+
+    def release_intent(self, connection: Connection) -> None:
+        """Let a client follow its user's intent, unless its token may turn out to be revoked."""
+        if connection.takes_own and not self._connections.watchers.is_held(connection.id):
+            session = self._connections.session_of(connection)
+            if session is not None:
+                self._gateway.registry.follow_intent(session)
 
     def _scan(self) -> None:
         """Make the users due that a revocation without a user may concern."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
-from typing import assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -33,6 +33,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import (
+    Amend,
     Broadcast,
     Bye,
     ClientMessage,
@@ -51,13 +52,16 @@ from presence_actors.core.vocabulary import (
     Unlisten,
     Unset,
     Unsub,
+    typing_in,
 )
 
 __all__ = ["ClientRequests"]
 
+_EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set the device's status"
+
 
 class ClientRequests:
-    """Handles `set`, `patch`, `unset`, `intent` and `bye`, and passes the other frames on."""
+    """Handles `set`, `patch`, `unset`, `intent`, `amend` and `bye`, and passes the others on."""
 
     def __init__(
         self,
@@ -103,11 +107,13 @@ class ClientRequests:
         is_restatement = connection.is_restatement(
             message, gateway.now, drift_ms_max=gateway.knobs.drift_ms_max
         )
-        if isinstance(message, Set | Patch | Unset | Intent) and not is_restatement:
+        if isinstance(message, Set | Patch | Unset | Intent | Amend) and not is_restatement:
             gateway.registry.note_use(session, age_ms=message.age_ms)
+        elif isinstance(message, Speak) and typing_in(message):
+            gateway.registry.note_use(session, age_ms=0)
         self._dispatch(connection, session, message)
 
-    def _dispatch(
+    def _dispatch(  # noqa: C901  # one arm per frame
         self, connection: Connection, session: Session, message: ClientMessage | Talk
     ) -> None:
         match message:
@@ -123,6 +129,8 @@ class ClientRequests:
                 self._subscription_requests.on_unsub(connection, message)
             case Intent():
                 self._on_intent(connection, session, message)
+            case Amend():
+                self._on_amend(connection.id, session, message)
             case Listen():
                 self._connections.broadcaster.on_listen(connection, message)
             case Unlisten():
@@ -156,7 +164,7 @@ class ClientRequests:
                 action, topics = Action.WATCH, [message.topic]
             case Speak() | Broadcast():
                 action, topics = Action.SAY, [message.topic]
-            case Set() | Patch() | Unset() | Unsub() | Unlisten() | Intent() | Bye():
+            case Set() | Patch() | Unset() | Unsub() | Unlisten() | Intent() | Amend() | Bye():
                 return True  # These touch only the own user, or what the client has opened.
             case Hello() | Ping() | ShowPermit():
                 return True
@@ -248,13 +256,23 @@ class ClientRequests:
             gateway.refuse(connection.id, message.id, ErrorCode.BAD_FRAME, error)
             return
         if session.ephemeral:
-            error = "an ephemeral user has no intent, since it is stored; set the device's status"
-            gateway.refuse(connection.id, message.id, ErrorCode.FORBIDDEN, error)
+            gateway.refuse(connection.id, message.id, ErrorCode.FORBIDDEN, _EPHEMERAL)
             return
         now = gateway.now
         made = connection.date_intent(message, now, gateway.stall_guard.unread_since(now.instant))
         request = gateway.pending_acks.add_request(connection.id, message.id)
         gateway.registry.set_intent(session.topic, session.user, message, made, request)
+
+    def _on_amend(self, connection_id: ConnectionId, session: Session, message: Amend) -> None:
+        gateway = self._gateway
+        if session.ephemeral:
+            gateway.refuse(connection_id, message.id, ErrorCode.FORBIDDEN, _EPHEMERAL)
+        elif not gateway.registry.knows_intent(session.topic):
+            error = "the gateway has not loaded the user's intent; try again"
+            gateway.refuse(connection_id, message.id, ErrorCode.UNAVAILABLE, error)
+        else:
+            request = gateway.pending_acks.add_request(connection_id, message.id)
+            gateway.registry.amend_intent(session.topic, session.user, message, request)
 
     def _on_bye(self, connection_id: ConnectionId, session: Session, message: Bye) -> None:
         session.linger_ms = min(message.linger_ms, self._gateway.knobs.grace_connection_ms)

@@ -7,7 +7,7 @@ from typing import Final
 
 from crdt import Row
 from presence_actors.core.commands import Explain
-from presence_actors.core.epochs import made_at
+from presence_actors.core.epochs import shown_time
 from presence_actors.core.explanation import (
     EntryState,
     ExplainedIntent,
@@ -136,7 +136,7 @@ def _intent(record: Row | None, wall: WallMs) -> ExplainedIntent | None:
         status=value.status,
         text=value.text,
         emoji=value.emoji,
-        made=made_at(record),
+        made=shown_time(record),
         until=value.until,
         is_expired=intent_of([record], wall) != value,
     )

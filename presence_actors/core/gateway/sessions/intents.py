@@ -5,9 +5,11 @@ The client gets `ok` once a replica has stored the record, so the intent survive
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from crdt import Key, Origin, Row, Stamp
 from presence_actors.core.entries import IntentStatus
-from presence_actors.core.epochs import intent_epoch, made_at, ordered_after
+from presence_actors.core.epochs import AMENDMENT, intent_epoch, made_at, ordered_after
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
@@ -16,12 +18,13 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.rules import generation_of
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import INTENT_KEY, IntentValue, encode_value
-from presence_actors.core.vocabulary import Intent
+from presence_actors.core.values import INTENT_KEY, IntentValue, decode_intent, encode_value
+from presence_actors.core.vocabulary import Amend, Intent, OwnIntent
 
 __all__ = ["Intents", "intent_error"]
 
 _NO_INTENT_ALIAS = "online"
+_NO_INTENT = OwnIntent()
 
 
 def intent_error(message: Intent) -> str | None:
@@ -58,9 +61,39 @@ class Intents:
 
     def status(self, topic: Topic, user: UserId) -> IntentStatus:
         """Return the status that the user has chosen, as far as this gateway knows."""
+        return IntentStatus(self.own(topic, user).status)
+
+    def own(self, topic: Topic, user: UserId) -> OwnIntent:
+        """Return the intent as its user sees it, as far as this gateway knows."""
         current = self._current(topic, user)
-        now = self._context.now
-        return IntentStatus(intent_of(() if current is None else (current,), now.wall).status)
+        value = intent_of(() if current is None else (current,), self._context.now.wall)
+        if not (value.status or value.text or value.emoji):
+            return _NO_INTENT
+        return OwnIntent(status=value.status, text=value.text, emoji=value.emoji, until=value.until)
+
+    def amend(self, topic: Topic, user: UserId, amend: Amend) -> None:
+        """Send a replica the current intent with another text or emoji."""
+        current, before = self._current(topic, user), self.own(topic, user)
+        if current is not None and self._subscriptions.markers.erases(current):
+            current, before = None, _NO_INTENT
+        own = replace(before, **amend.changes)
+        if own == before:
+            return
+        # An emptied intent ends now. By its epoch, it might be old enough to be dropped at once.
+        until = own.until if own.status or own.text or own.emoji else self._context.now.wall
+        value, holder = IntentValue(own.status, own.text, own.emoji, until), AMENDMENT
+        if current is None:
+            forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
+            epoch = intent_epoch(generation_of(forgotten_at), forgotten_at or 0)
+        else:
+            epoch = current.epoch
+            if not current.stamp:
+                # The new row may replace this one in the queue, so it must have the same force.
+                value = replace(value, restated=decode_intent(current.value).restated)
+                holder = current.holder
+        key = (topic, user, INTENT_KEY)
+        row = Row(key, Stamp(0), Origin(""), epoch + 1, 1, holder, encode_value(value))
+        self._upstreams.of(topic).queue.write_durable(row)
 
     def write(
         self, topic: Topic, user: UserId, intent: Intent, made: Instant, *, restated: bool = False

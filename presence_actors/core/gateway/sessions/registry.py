@@ -58,7 +58,7 @@ from presence_actors.core.shared.end_requests import (
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import CloseCode, Hello, Identity, Intent
+from presence_actors.core.vocabulary import Amend, CloseCode, Hello, Identity, Intent
 
 __all__ = ["SessionRegistry", "cause_of_close"]
 
@@ -127,7 +127,7 @@ class SessionRegistry:
         self._table = table
         self._upstreams = upstreams
         self._subscriptions = subscriptions
-        self._intents = Intents(context, upstreams, subscriptions)
+        self.intents = Intents(context, upstreams, subscriptions)
         #: Per shard, the entries of all sessions.
         self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
         self.history = SessionHistory(context, subscriptions.markers)
@@ -236,6 +236,7 @@ class SessionRegistry:
     def connect(self, session: Session, connection: ConnectionId) -> None:
         """Bind a session to a connection, even if it was an HTTP session."""
         session.connection, session.posted = connection, None
+        session.takes_own, session.told = False, None
         self._table.enter(session, State.CONNECTED)
 
     def note_token(self, session: Session, token: Identity) -> None:
@@ -372,10 +373,9 @@ class SessionRegistry:
 
     def _release_entries(self, session: Session) -> None:
         self._table.cancel(session, Deadline.ANNOUNCE)
-        view = self._subscriptions.get(session.topic)
-        is_sure = view is not None and self._subscriptions.is_authoritative(view)
+        is_sure = self.knows_intent(session.topic)
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
-        session.intent = self._intents.status(session.topic, session.user)
+        session.intent = self.intents.status(session.topic, session.user)
         if session.restated is not None and session.restated[0].status == IntentStatus.INVISIBLE:
             session.intent = IntentStatus.INVISIBLE  # Until the user's records say otherwise.
         if session.family is not None:
@@ -413,10 +413,39 @@ class SessionRegistry:
     ) -> None:
         """Write an intent and apply it here at once. `request` waits for a replica's answer."""
         if not any(map(self.is_forgotten, self._table.of_user(topic))):
-            self._intents.write(topic, user, intent, made)
+            self.intents.write(topic, user, intent, made)
+        self._confirm_intent(topic, request)
+
+    def amend_intent(
+        self, topic: Topic, user: UserId, amend: Amend, request: RequestId | None
+    ) -> None:
+        """Like `set_intent`, for a user of whom the gateway `knows_intent`."""
+        if not any(map(self.is_forgotten, self._table.of_user(topic))):
+            self.intents.amend(topic, user, amend)
+        self._confirm_intent(topic, request)
+
+    def _confirm_intent(self, topic: Topic, request: RequestId | None) -> None:
         if request is not None:
             self._upstreams.of(topic).queue.confirm(request)
         self.apply_intent(topic)
+
+    def knows_intent(self, topic: Topic) -> bool:
+        """Return whether a user's records have loaded from a synced replica."""
+        view = self._subscriptions.get(topic)
+        return view is not None and self._subscriptions.is_authoritative(view)
+
+    def follow_intent(self, session: Session) -> None:
+        """Send a session's connection the intent of its user, once it is known and on change."""
+        session.takes_own = True
+        self._tell_intent(session)
+
+    def _tell_intent(self, session: Session) -> None:
+        if not session.takes_own or session.connection is None or self.is_forgotten(session):
+            return
+        own = self.intents.own(session.topic, session.user)
+        if own != session.told and self.knows_intent(session.topic):
+            session.told = own
+            self._context.send(session.connection, own)
 
     def note_intent(self, view: TopicView) -> None:
         """Apply a user's intent after the durable records have loaded or changed."""
@@ -424,7 +453,7 @@ class SessionRegistry:
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
                 if restated is not None and not self.is_forgotten(session):
-                    self._intents.write(view.topic, session.user, *restated, restated=True)
+                    self.intents.write(view.topic, session.user, *restated, restated=True)
             self.apply_intent(view.topic)
 
     def apply_intent(self, own: Topic) -> None:
@@ -432,8 +461,9 @@ class SessionRegistry:
         sessions = [one for one in self._table.of_user(own) if not one.is_parked]
         if not sessions:
             return
-        intent = self._intents.status(own, sessions[0].user)
+        intent = self.intents.status(own, sessions[0].user)
         for session in sessions:
+            self._tell_intent(session)
             if not session.is_announced:
                 self._release_entries(session)
             if session.intent == intent and session.announcement is Announcement.SURE:

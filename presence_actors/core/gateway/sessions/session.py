@@ -36,7 +36,7 @@ from presence_actors.core.values import (
     pack_status,
 )
 from presence_actors.core.views import HttpSessionsView
-from presence_actors.core.vocabulary import Identity, Intent
+from presence_actors.core.vocabulary import Identity, Intent, OwnIntent
 from presence_actors.errors import InvariantBroken
 
 __all__ = [
@@ -221,6 +221,8 @@ class Session:
         "since",
         "state",
         "status",
+        "takes_own",
+        "told",
         "topic",
         "unconfirmed",
         "user",
@@ -270,6 +272,9 @@ class Session:
         self.intent = IntentStatus.NONE
         #: The intent in the client's hello and when it was made, until the user's topic has loaded.
         self.restated: tuple[Intent, Instant] | None = None
+        #: Whether the connection gets the user's intent, and what it was last sent.
+        self.takes_own = False
+        self.told: OwnIntent | None = None
         self.announcement = Announcement.PENDING
         #: Entries that ended before the announcement. A previous gateway may still hold them.
         self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NO_TOPICS

@@ -154,6 +154,6 @@ def _has_turn(record: Row) -> bool:
 def _end_of_intent(record: Row) -> WallMs | None:
     """Return from when an intent has no effect, or None if it has one for ever."""
     intent = decode_intent(record.value)
-    if not (intent.status or intent.text or intent.emoji):
-        return made_at(record)
-    return None if intent.until is None else max(intent.until, made_at(record))
+    if intent.until is not None:
+        return max(intent.until, made_at(record))
+    return None if intent.status or intent.text or intent.emoji else made_at(record)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn, Send
+from presence_actors.core.entries import entry_ref
 from presence_actors.core.events import (
     BroadcastPosted,
     ClientLagging,
@@ -22,7 +24,8 @@ from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Broadcasts, Said
-from presence_actors.core.values import FOR_ALL, INTENT_KEY
+from presence_actors.core.session.typists import typing_message
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, EntryStatus, entry_status
 from presence_actors.core.vocabulary import (
     Broadcast,
     Err,
@@ -35,12 +38,13 @@ from presence_actors.core.vocabulary import (
     Unlisten,
 )
 from tests.unit.core.builders import LOBBY, SHARD, WALL, at
-from tests.unit.core.gateway.gateway_stage import NOT_READY, Stage, only, told
+from tests.unit.core.gateway.gateway_stage import NOT_READY, Stage, last_row, only, told
 
-HELLO = Said(LOBBY, "hello", b'{"n":1}', sender="alice", is_named=True)
+REF = entry_ref((LOBBY, "alice", "of alice"))
+HELLO = Said(LOBBY, "hello", b'{"n":1}', sender="alice", is_named=True, ref=REF)
 WORD = Broadcast(topic="room:lobby", event="hello", payload=b'{"n":1}')
 SPOKEN = Speak(topic="room:lobby", event="hello", payload={"n": 1}, id=7)
-UNNAMED = replace(HELLO, is_named=False)
+UNNAMED = replace(HELLO, is_named=False, ref=None)
 
 
 def listening(stage: Stage, user: str) -> ConnectionId:
@@ -149,7 +153,9 @@ def test_broadcasts_over_the_rate_limit_are_dropped() -> None:
     assert (answer.id, answer.code) == (9, ErrorCode.RATE_LIMITED)
     assert stage.says(alice, WORD) == []
     # The limit is per client, and refills within a second.
-    assert stage.says(bob, WORD) == [PassOn([alice], replace(HELLO, sender="bob"))]
+    assert stage.says(bob, WORD) == [
+        PassOn([alice], replace(HELLO, sender="bob", ref=entry_ref((LOBBY, "bob", "of bob"))))
+    ]
     stage.passes(1_000)
     assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]
 
@@ -275,3 +281,13 @@ def test_s_rate_a_native_listen_counts_as_a_request() -> None:
     for _ in range(REQUESTS_PER_SECOND_MAX):
         stage.says(alice, Listen(topic="room:den"))
     assert stage.refuses(alice, Listen(id=1, topic="room:den")).code is ErrorCode.RATE_LIMITED
+
+
+def test_typing_keeps_a_device_active_and_other_messages_do_not() -> None:
+    stage = Stage(knobs=Knobs(auto_away_ms=60_000))
+    alice, keystroke = stage.seats("alice"), typing_message("room:lobby", is_typing=True)
+    for message, status in ((keystroke, EntryStatus.ONLINE), (SPOKEN, EntryStatus.AWAY)):
+        for _ in range(2):
+            stage.says(alice, message)
+            stage.passes(40_000)
+        assert entry_status(last_row(stage).status) is status
