@@ -110,7 +110,7 @@ async def test_talking_needs_the_permission_say_which_a_permit_can_give() -> Non
         await room.keystroke()
         assert (await first(room, Refused)).action == "say"
         await raw.send_json({"type": "hello", "token": token})
-        assert (await raw.receive_json())["caps"] == ["messages"]
+        assert (await raw.receive_json())["caps"] == ["messages", "own"]
         await raw.send_json({"type": "say", "topic": "lobby", "event": "a", "permit": permit})
         assert (await first(room, Message)).event == "a"
 

@@ -170,7 +170,9 @@ def test_too_many_bytes_a_second_are_refused_too() -> None:
         heard += 1
     assert 0 < heard <= BROADCAST_BYTES_PER_SECOND_MAX // CLIENT_FRAME_BYTES_MAX
     assert stage.machine.inspect().broadcasts == {"refused": 1, "said": heard}
-    assert stage.says(bob, WORD) == [PassOn([alice], replace(HELLO, sender="bob"))]
+    assert stage.says(bob, WORD) == [
+        PassOn([alice], replace(HELLO, sender="bob", ref=entry_ref((LOBBY, "bob", "of bob"))))
+    ]
 
 
 def test_a_paused_client_receives_no_broadcast() -> None:
@@ -285,9 +287,9 @@ def test_s_rate_a_native_listen_counts_as_a_request() -> None:
 
 def test_typing_keeps_a_device_active_and_other_messages_do_not() -> None:
     stage = Stage(knobs=Knobs(auto_away_ms=60_000))
-    alice, keystroke = stage.seats("alice"), typing_message("room:lobby", is_typing=True)
+    alice, keystroke = stage.enters("alice"), typing_message("room:lobby", is_typing=True)
     for message, status in ((keystroke, EntryStatus.ONLINE), (SPOKEN, EntryStatus.AWAY)):
         for _ in range(2):
             stage.says(alice, message)
             stage.passes(40_000)
-        assert entry_status(last_row(stage).status) is status
+        assert entry_status(last_row(stage, "default/user:alice").status) is status
