@@ -1,7 +1,7 @@
 """One user, three devices, one status.
 
 You will see dana's status as her laptop, phone and watch come online, two of them change their
-status, her intent overrides them, and all three disconnect.
+status, her intent overrides them, her laptop changes its text, and all three disconnect.
 
     presence up
     python examples/many_devices.py [ws://127.0.0.1:4000]
@@ -40,6 +40,15 @@ async def main(url: str) -> None:
             await shown(watch, UserStatus.DND, devices=3)
             # An intent applies to all devices and overrides their own statuses.
             await phone.set_intent("away", text="out for lunch")
+            await shown(watch, UserStatus.AWAY, devices=3)
+            async for intent in laptop.intents():
+                if intent.status == "away":
+                    print(f"her laptop's menu shows {intent.status}: {intent.text}")
+                    break
+            # This keeps the status. `set_intent(text=...)` would clear it, even `invisible`.
+            await laptop.update_intent(text="back soon")
+            while watch.statuses["dana"].text != "back soon":
+                await anext(watch.stream)
             await shown(watch, UserStatus.AWAY, devices=3)
             await phone.set_intent("")
             await shown(watch, UserStatus.DND, devices=3)

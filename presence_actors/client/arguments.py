@@ -6,7 +6,6 @@ Requests are normalised as a gateway would do it, so an invalid one is rejected 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
@@ -17,7 +16,7 @@ from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import BROADCAST_DEPTH_MAX, META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
 from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit, Speak
-from presence_actors.errors import Unavailable, UsageError
+from presence_actors.errors import LoggedOut, Unavailable, UsageError
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import check_values
 from presence_actors.wire.permit_claims import expiry_of
@@ -59,7 +58,7 @@ def checked(message: ClientMessage) -> ClientMessage:
 def topic_of(room: str) -> str:
     """Return the full topic name of a room. Raise `UsageError` if the name is invalid."""
     try:
-        return room_topic(room)
+        return room_topic(_string(room, "room"))
     except FrameRefused as error:
         raise UsageError(error.message) from error
 
@@ -67,9 +66,17 @@ def topic_of(room: str) -> str:
 def user_of(user: str) -> str:
     """Return the canonical form of a user name. Raise `UsageError` if the name is invalid."""
     try:
-        return identifier(user, what="user")
+        return identifier(_string(user, "user"), what="user")
     except FrameRefused as error:
         raise UsageError(error.message) from error
+
+
+def _string(name: object, what: str) -> str:
+    if not isinstance(name, str):
+        raise UsageError(
+            f"the {what} {name!r:.40} is not a string", remedy="convert ids with str()"
+        )
+    return name
 
 
 async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:
@@ -131,9 +138,9 @@ class PermitRenewals:
             task.cancel()
 
     async def _fetch(self, offer: RequestId, source: PermitSource) -> None:
-        fetched = PermitFetched(offer)
-        # After a failure, the session fetches again while the last permit is valid.
-        with contextlib.suppress(Exception):
+        try:
             text = await text_of(source)
-            fetched = PermitFetched(offer, text, expiry_of(text))
-        self._post(fetched)
+        except Exception as error:  # noqa: BLE001  # application code may raise anything
+            self._post(PermitFetched(offer, is_refused=isinstance(error, LoggedOut)))
+        else:
+            self._post(PermitFetched(offer, text, expiry_of(text)))

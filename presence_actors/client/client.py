@@ -12,6 +12,7 @@ import itertools
 import random
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Final, Self, assert_never
 
@@ -23,6 +24,7 @@ from presence_actors.client.arguments import (
     topic_of,
     user_of,
 )
+from presence_actors.client.batches import Batches
 from presence_actors.client.connector import Connector, gateway_url
 from presence_actors.client.events import (
     Connected,
@@ -48,7 +50,9 @@ from presence_actors.config import Knobs
 from presence_actors.core.contract import DeadlineReached, Rng
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
+from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.credentials import NO_OWNER
 from presence_actors.core.session.interface import (
     LISTEN,
     AppAsked,
@@ -56,6 +60,7 @@ from presence_actors.core.session.interface import (
     FetchPermit,
     OpenConnection,
     PermitOffered,
+    PermitsReleased,
     Resolve,
     Say,
     SessionEffect,
@@ -64,7 +69,7 @@ from presence_actors.core.session.interface import (
     Tell,
     TellIntent,
 )
-from presence_actors.core.session.requests import NO_OWN_INTENT, in_parts
+from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, NO_OWN_INTENT, in_parts
 from presence_actors.core.vocabulary import (
     Amend,
     Bye,
@@ -77,6 +82,7 @@ from presence_actors.core.vocabulary import (
     Ok,
     OwnIntent,
     Set,
+    ShowPermit,
     Speak,
     Sub,
     Unlisten,
@@ -208,6 +214,11 @@ class PresenceClient:
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._rooms: dict[str, Room] = {}
         self._watches: list[Watch] = []
+        #: The open watches that have each user.
+        self._watches_of: dict[str, list[Watch]] = {}
+        #: Of (topic, owner) and of users.
+        self._offers: Batches[tuple[str, int]] = Batches(SUBSCRIPTIONS_PER_CONNECTION_MAX)
+        self._subs: Batches[str] = Batches(NAMES_PER_SUB_MAX)
         self._streams: weakref.WeakSet[EventStream[Event]] = weakref.WeakSet()
         self._intent_streams: weakref.WeakSet[EventStream[OwnIntent]] = weakref.WeakSet()
         self._error: Exception | None = None
@@ -309,7 +320,8 @@ class PresenceClient:
         """Join and watch a room, and wait for its member list.
 
         `permit` opens the room if the token does not. A function, plain or async, is called again
-        before its permit expires, and if a gateway refuses that permit after a reconnect.
+        before its permit expires, and if a gateway refuses that permit after a reconnect. If such
+        a later call fails, it is repeated until it returns a permit or raises `LoggedOut`.
 
         Raises:
             UsageError: The name or the meta is invalid, or the gateway refused the request.
@@ -458,18 +470,29 @@ class PresenceClient:
             SessionLost: The session has ended.
         """
         message = checked(message)
+        if isinstance(message, Speak):
+            self._connector.check_size(message)
         what = _CALLS.get(type(message)) or type(message).__name__.lower()
         return await self._request(what, AppAsked(next(self._request_ids), message, throttle_ms))
 
-    async def _offer(self, source: PermitSource | None, topics: list[str]) -> None:
+    async def _offer(
+        self, source: PermitSource | None, topics: list[str], owner: int = NO_OWNER
+    ) -> None:
         """Show a permit for these topics, and keep it valid while any of them is in use."""
-        if source is None:
-            return
+        if source is not None:
+            uses = [(topic, owner) for topic in topics]
+            await self._offers.run(partial(self._show_permit, source), uses, key=source)
+
+    async def _show_permit(self, source: PermitSource, uses: list[tuple[str, int]]) -> None:
         # Number the offer before the fetch: the one that begins last covers the earlier topics.
         request = next(self._request_ids)
         text = await text_of(source)
+        self._connector.check_size(ShowPermit(permit=text))
+        topics, owners = [topic for topic, _ in uses], [owner for _, owner in uses]
         number = self._renewals.add(request, source, keep=self.machine.permit_offers)
-        offer = PermitOffered(request, topics, text, expiry_of(text), callable(source), number)
+        offer = PermitOffered(
+            request, topics, text, expiry_of(text), callable(source), number, owners
+        )
         await self._request("permit", offer)
 
     async def _request(self, what: str, event: AppAsked | PermitOffered) -> Ok:
@@ -499,30 +522,39 @@ class PresenceClient:
     ) -> None:
         """Add users to `watch`, and wait for the status of each."""
         names = _names_of(users)
-        await self._offer(permit, [USER + name for name in names])
+        await self._offer(permit, [USER + name for name in names], id(watch))
         fresh = [name for name in dict.fromkeys(names) if not watch.has(name)]
         # Add them before subscribing. Otherwise another watch that closes in the meantime would
         # unsubscribe from them.
         watch.include(fresh)
+        for name in fresh:
+            self._watches_of.setdefault(name, []).append(watch)
         try:
             for part in in_parts(names):
-                await self.ask(Sub(users=part))
+                try:
+                    await self._subs.run(self._subscribe, part)
+                except UsageError:
+                    await self._subscribe(part)  # The refused user may be another call's.
             await self._until(
-                lambda: self.machine.statuses.keys() >= set(filter(watch.has, names)),
+                lambda: all(map(self.machine.status, filter(watch.has, names))),
                 self._request_timeout_s,
                 "the status of every watched user",
             )
         except BaseException:
             watch.exclude(fresh)
-            self._post(*self._unwatched(fresh))
+            self._post(*self._release(watch, fresh))
             raise
+
+    async def _subscribe(self, users: list[str]) -> None:
+        if wanted := [user for user in users if user in self._watches_of]:
+            await self.ask(Sub(users=wanted))
 
     async def watch_fewer(self, watch: Watch, users: Iterable[str]) -> None:
         """Remove users from `watch`, and drop unshared subscriptions."""
         names = [name for name in _names_of(users) if watch.has(name)]
         watch.exclude(names)
         self._wake_waiters()
-        await self._ask_together(self._unwatched(names))
+        await self._ask_together(self._release(watch, names))
 
     async def forget(self, held: Room | Watch) -> None:
         """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
@@ -536,7 +568,7 @@ class PresenceClient:
                 messages.append(Unset(topic=held.topic))
         elif held in self._watches:
             self._watches.remove(held)
-            messages.extend(self._unwatched(held.users))
+            messages.extend(self._release(held, held.users))
         await self._ask_together(messages)
 
     async def _ask_together(self, messages: Sequence[ClientMessage]) -> None:
@@ -546,9 +578,13 @@ class PresenceClient:
         if messages:
             await self.ask(messages[-1])
 
-    def _unwatched(self, users: list[str]) -> list[Unsub]:
-        """Return `Unsub` messages for those of `users` that are in no watch."""
-        unwatched = [user for user in users if not any(watch.has(user) for watch in self._watches)]
+    def _release(self, watch: Watch, users: list[str]) -> list[Unsub]:
+        """Record that a watch is done with users. Return an `Unsub` for those in no other watch."""
+        self._host.post(PermitsReleased(id(watch), [USER + user for user in users]))
+        for user in users:
+            if others := [one for one in self._watches_of.pop(user, ()) if one is not watch]:
+                self._watches_of[user] = others
+        unwatched = [user for user in users if user not in self._watches_of]
         return [Unsub(users=part) for part in in_parts(unwatched)]
 
     def _post(self, *messages: ClientMessage) -> None:
@@ -656,9 +692,8 @@ class PresenceClient:
             case Lagging():
                 pass  # It concerns the whole connection, so only `events()` reports it.
             case Status():
-                for watch in self._watches:
-                    if watch.has(event.user):
-                        watch.stream.put(event)
+                for watch in self._watches_of.get(event.user, ()):
+                    watch.stream.put(event)
             case Ended(code=code, reason=reason):
                 self._on_ended(code, reason)
             case Connected() | Interrupted():
@@ -671,14 +706,15 @@ class PresenceClient:
         if room is not None:
             room.stream.put(refused)
             # A client that may no longer join a room, or talk in it, may still watch it.
-            if refused.action not in (Action.JOIN, Action.SAY, LISTEN):
+            if not refused.retrying and refused.action not in (Action.JOIN, Action.SAY, LISTEN):
                 del self._rooms[refused.topic]
                 room.stream.close()
                 self._post(Unlisten(topic=refused.topic))
         user = refused.topic.removeprefix(USER)
-        for watch in self._watches:
-            if refused.topic.startswith(USER) and watch.has(user):
+        if refused.topic.startswith(USER) and not refused.retrying:
+            for watch in list(self._watches_of.get(user, ())):
                 watch.exclude([user])
+                self._release(watch, [user])
                 watch.stream.put(Status(user=user, status=UserStatus.UNKNOWN, reason=refused.code))
 
     def _on_ended(self, code: int, reason: str) -> None:

@@ -18,6 +18,7 @@ import msgspec
 import yarl
 
 from presence_actors.client.arguments import token_of
+from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.session.interface import (
     ConnectFailed,
     ConnectionLost,
@@ -26,7 +27,7 @@ from presence_actors.core.session.interface import (
     ServerSent,
     SessionEvent,
 )
-from presence_actors.core.vocabulary import ClientMessage, Hello, ServerMessage
+from presence_actors.core.vocabulary import ClientMessage, Hello, ServerMessage, ShowPermit, Speak
 from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
@@ -43,6 +44,16 @@ _PROTOCOL: Final = 1002
 _CLOSE_S: Final = 1.0
 #: How long the token of a failed attempt serves the next attempts.
 _SPARE_TOKEN_S: Final = 1.0
+#: At least as long as any id that a session gives to a frame.
+_LONG_ID: Final = "-" * 20
+
+_NO_UPGRADE: Final = "check the path, and that any proxy passes WebSockets"
+#: What a failed handshake most likely means.
+_CAUSES: Final = {
+    403: "a proxy forbids it, or the gateway has no key and accepts only loopback host names",
+    **dict.fromkeys((200, 400, 404, 426), _NO_UPGRADE),
+    **dict.fromkeys((502, 504), "a proxy cannot reach the gateway"),
+}
 
 _SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
 
@@ -166,7 +177,8 @@ class _Connection:
                 timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
             )
         except aiohttp.WSServerHandshakeError as error:
-            return f"{address} refused the connection with HTTP {error.status}"
+            cause = f" ({_CAUSES[error.status]})" if error.status in _CAUSES else ""
+            return f"{address} refused the connection with HTTP {error.status}{cause}"
         except aiohttp.ClientConnectorError as error:
             return f"{address}: {error.os_error.strerror or error}"
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
@@ -293,6 +305,15 @@ class Connector:
             self.logout = logout
             self._post(LogoutReported(str(logout)))
             raise
+
+    def check_size(self, message: Speak | ShowPermit) -> None:
+        """Raise `UsageError` if a gateway would close the connection for the size of this frame."""
+        frame = self._encode(msgspec.structs.replace(message, id=_LONG_ID))
+        size = len(frame.encode() if isinstance(frame, str) else frame)
+        if size > CLIENT_FRAME_BYTES_MAX:
+            raise UsageError(
+                f"the frame has {size} bytes; at most {CLIENT_FRAME_BYTES_MAX} are allowed"
+            )
 
     def send(self, message: ClientMessage) -> None:
         """Send a frame on the newest open connection; never blocks."""

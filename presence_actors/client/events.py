@@ -235,6 +235,8 @@ class Refused(msgspec.Struct, frozen=True):
     code: str
     message: str
     action: str = ""
+    #: Whether the permit function is failing. The room or user then returns by itself.
+    retrying: bool = False
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -276,7 +278,8 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one 
         case InterruptionHappened():
             return Interrupted(event.reason, event.retry_ms)
         case RefusalHappened():
-            return Refused(event.topic, event.code.value, event.message, str(event.action or ""))
+            action = str(event.action or "")
+            return Refused(event.topic, event.code.value, event.message, action, event.retrying)
         case SessionEnded():
             return Ended(event.code, event.reason)
         case never:

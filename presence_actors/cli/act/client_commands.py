@@ -96,7 +96,7 @@ def set_intent(  # noqa: PLR0913  # each is an option
     zone: LocalZone = None,
     namespace: Namespace = "default",
 ) -> None:
-    """Set a user's status on all devices. Connects briefly as that user."""
+    """Replace a user's status on all devices, even invisible. Connects briefly as that user."""
     statuses = ("online", "away", "dnd", "invisible")
     if status not in statuses:
         raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(statuses)}")

@@ -10,6 +10,7 @@ from presence_actors.core.contract import Rng
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.session.credentials import AGAIN_MS, again_jitter_ms
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
     OWN_CAP,
@@ -35,10 +36,6 @@ _GREETING_MS_MAX: Final = 5_000
 _GREETING_MS_LIMIT: Final = 20_000
 #: The maximum number of learnt gateways. Further ones are ignored.
 _GATEWAYS_MAX: Final = 64
-#: The minimum wait after a refused token. A revocation also covers the rest of its second.
-_REFUSED_MS: Final = 1_000
-#: The jitter on top of it, which doubles with each refusal.
-_REFUSED_JITTER_MS: Final = 250
 #: So many refused tokens in a row, over about three minutes, end the session.
 _REFUSALS_MAX: Final = 12
 _FINAL_CODES: Final = range(4400, 4500)
@@ -127,12 +124,11 @@ class ReconnectPolicy:
     def note_refused(self, reason: str) -> int:
         """Move on after a refused token, and return the wait in ms before asking for another."""
         has_expired = self.error is not None and self.error.code is ErrorCode.TOKEN_EXPIRED
-        min_ms = 0 if has_expired and not self.refusals else _REFUSED_MS
+        min_ms = 0 if has_expired and not self.refusals else AGAIN_MS
         self.refusals.append(reason)
         self.goaway = self.error = None
         self.advance()
-        jitter_ms = min(_REFUSED_JITTER_MS << len(self.refusals), self._knobs.reconnect_ms_max)
-        return min_ms + int(self._rng.random() * jitter_ms)
+        return min_ms + again_jitter_ms(len(self.refusals), self._knobs, self._rng)
 
     def begin(self, now: Instant) -> None:
         """Count an attempt, and set its `greeting_ms`."""

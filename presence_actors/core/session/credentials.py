@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import repeat
 from typing import Final
 
+from presence_actors.config import Knobs
 from presence_actors.core.contract import Rng
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant, WallMs
@@ -13,13 +15,14 @@ from presence_actors.core.session.interface import (
     FetchPermit,
     PermitFetched,
     PermitOffered,
+    PermitsReleased,
     Resolve,
     Say,
     SessionEffect,
 )
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, Pong, ShowPermit
 
-__all__ = ["Permits", "ServerClock", "TokenRefresh"]
+__all__ = ["AGAIN_MS", "NO_OWNER", "Permits", "ServerClock", "TokenRefresh", "again_jitter_ms"]
 
 #: With less validity left, no refresh is tried. The next connection sends a new token.
 _REMAINING_MS_MIN: Final = 500
@@ -27,6 +30,16 @@ _REMAINING_MS_MIN: Final = 500
 _HOLD_MS_MAX: Final = 5_000
 _RETRY_MS_MIN: Final = 1_000
 _TEMPORARY: Final = (ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED)
+#: The minimum wait before a function is asked again. A revocation covers the rest of its second.
+AGAIN_MS: Final = 1_000
+_AGAIN_JITTER_MS: Final = 250
+#: The owner of a permit that any later permit for its topic replaces.
+NO_OWNER: Final = 0
+
+
+def again_jitter_ms(attempts: int, knobs: Knobs, rng: Rng) -> int:
+    """Return the wait on top of `AGAIN_MS`. Its range doubles with each attempt in vain."""
+    return int(rng.random() * min(_AGAIN_JITTER_MS << min(attempts, 30), knobs.reconnect_ms_max))
 
 
 class ServerClock:
@@ -106,6 +119,9 @@ class _Permit:
     is_fetching: bool = False
     #: Set by a reconnect, cleared by `FetchPermit`.
     is_from_earlier_connection: bool = False
+    #: The fetches that have failed in a row, and when the next one follows.
+    failures: int = 0
+    fetch_at: Instant | None = None
 
 
 class Permits:
@@ -113,22 +129,27 @@ class Permits:
 
     After a reconnect the restated requests wait until the gateway has answered the permits. The
     last permit is shown first, so that a reconnect works while the app server is down. A new one is
-    fetched only if that one is of no use.
+    fetched only if that one is of no use. A fetch that fails is repeated with backoff, for as long
+    as the permit is needed.
 
     Args:
         clock: Gives the server's time, by which permits expire.
+        knobs: Has the longest wait between two fetches.
         rng: The source of jitter for renewals.
         is_in_use: Returns whether the session has joined or watches a topic.
     """
 
-    def __init__(self, clock: ServerClock, rng: Rng, is_in_use: Callable[[str], bool]) -> None:
+    def __init__(
+        self, clock: ServerClock, knobs: Knobs, rng: Rng, is_in_use: Callable[[str], bool]
+    ) -> None:
+        self._knobs = knobs
         self._clock = clock
         self._rng = rng
         self._is_in_use = is_in_use
         #: Keyed by the request that offered the permit.
         self._permits: dict[RequestId, _Permit] = {}
-        #: The permit that was accepted last for each topic.
-        self._by_topic: dict[str, RequestId] = {}
+        #: The permit that was accepted last for each topic, by owner.
+        self._by_topic: dict[str, dict[int, RequestId]] = {}
         self._last_frame = 0
         #: Set by a reconnect. Cleared when all permits are settled, or at that time.
         self._hold_until: Instant | None = None
@@ -143,20 +164,38 @@ class Permits:
         """Whether the restated requests must wait."""
         return self._hold_until is not None
 
+    def is_awaited(self, topic: str) -> bool:
+        """Return whether a newer permit is on its way, so that a refusal is not yet final."""
+        permits = map(self._permits.__getitem__, self._by_topic.get(topic, {}).values())
+        return any(one.failures or one.is_fetching or one.pending for one in permits)
+
     def deadline(self) -> Instant | None:
         """Return when to call `advance`, while the session is connected."""
-        due = [at for one in self._permits.values() for at in (one.refresh.due_at, one.retry_at)]
+        due = [
+            at
+            for one in self._permits.values()
+            for at in (one.refresh.due_at, one.retry_at, one.fetch_at)
+        ]
         return min(filter(None, [self._hold_until, *due]), default=None)
 
-    def take(self, event: PermitOffered | PermitFetched) -> None:
-        """Queue a permit from the application for `advance`."""
+    def take(self, event: PermitOffered | PermitsReleased | PermitFetched, now: Instant) -> None:
+        """Record what the application has given or released. `advance` acts on it."""
         if isinstance(event, PermitOffered):
             refresh = TokenRefresh(self._rng, is_possible=event.is_renewable)
             self._permits[event.request] = _Permit(event, refresh, (event.permit, event.expires))
+        elif isinstance(event, PermitsReleased):
+            for owners in filter(None, map(self._by_topic.get, event.topics)):
+                key = owners.pop(event.owner, None)
+                if key is not None and not owners:
+                    owners[NO_OWNER] = key  # A watch without a permit may rely on this one.
         elif (permit := self._permits.get(event.offer)) is not None:
             permit.is_fetching = False
             if event.permit is not None:
                 permit.pending, permit.frame = (event.permit, event.expires), None
+            permit.failures = 0 if event.permit or event.is_refused else permit.failures + 1
+            if permit.failures:
+                jitter_ms = again_jitter_ms(permit.failures, self._knobs, self._rng)
+                permit.fetch_at = Instant(now + AGAIN_MS + jitter_ms)
 
     def restate(self, now: Instant) -> list[SessionEffect]:
         """Show all needed permits on a new connection."""
@@ -170,7 +209,12 @@ class Permits:
     def advance(self, now: Instant) -> list[SessionEffect]:
         """Send the queued permits, start the due renewals, and end the hold if it is over."""
         effects: list[SessionEffect] = []
-        due = [key for key, permit in self._permits.items() if permit.refresh.take_due(now)]
+        due = [
+            key
+            for key, permit in self._permits.items()
+            if permit.refresh.take_due(now)
+            or (permit.fetch_at is not None and now >= permit.fetch_at)
+        ]
         self._drop_unused(due)
         for key, permit in self._permits.items():
             if key in due:
@@ -202,7 +246,7 @@ class Permits:
             permit.refresh.note(None if expires is None or wall is None else expires - wall, now)
         if is_first:
             if isinstance(answer, Ok):
-                self._by_topic.update(dict.fromkeys(permit.offer.topics, key))
+                self._assign(permit.offer)
                 self._merge(permit.offer.source)
                 self._drop_outdated(now)
             else:
@@ -222,21 +266,28 @@ class Permits:
         if permit.is_fetching or not permit.offer.is_renewable:
             return []
         permit.is_fetching, permit.is_from_earlier_connection = True, False
+        permit.fetch_at = None
         return [FetchPermit(offer=permit.offer.request)]
+
+    def _assign(self, offer: PermitOffered) -> None:
+        for topic, owner in zip(offer.topics, offer.owners or repeat(NO_OWNER), strict=False):
+            owners = self._by_topic.setdefault(topic, {})
+            owners.pop(NO_OWNER, None)
+            owners[owner] = offer.request
+
+    def _uses(self) -> list[tuple[str, int, RequestId]]:
+        return [(topic, *use) for topic, owners in self._by_topic.items() for use in owners.items()]
 
     def _merge(self, source: int | None) -> None:
         """Give all topics of a source to its newest permit, so that only one is renewed."""
         if source is None:
             return
-        topics = [
-            topic
-            for topic, key in self._by_topic.items()
-            if self._permits[key].offer.source == source
-        ]
         newest = max(
             key for key, one in self._permits.items() if one.accepted and one.offer.source == source
         )
-        self._by_topic.update(dict.fromkeys(topics, newest))
+        for topic, owner, key in self._uses():
+            if self._permits[key].offer.source == source:
+                self._by_topic[topic][owner] = newest
 
     def _drop_outdated(self, now: Instant) -> None:
         """Drop replaced permits, and unused ones that have expired.
@@ -244,7 +295,7 @@ class Permits:
         A valid one may only seem unused: the request that needs it follows the permit's answer.
         """
         wall = self._clock.at(now) or 0
-        current = set(self._by_topic.values())
+        current = {key for _, _, key in self._uses()}
         self._drop_unused(
             [
                 key
@@ -254,10 +305,14 @@ class Permits:
         )
 
     def _drop_unused(self, offers: list[RequestId]) -> None:
+        if not offers:
+            return
+        uses = self._uses()
+        needed = {key for topic, _, key in uses if self._is_in_use(topic)}
         for key in offers:
-            permit = self._permits[key]
-            topics = [topic for topic, offer in self._by_topic.items() if offer == key]
-            if permit.accepted is not None and not any(map(self._is_in_use, topics)):
+            if key not in needed and self._permits[key].accepted is not None:
                 del self._permits[key]
-                for topic in topics:
-                    del self._by_topic[topic]
+        self._by_topic = {}
+        for topic, owner, key in uses:
+            if key in self._permits:
+                self._by_topic.setdefault(topic, {})[owner] = key

@@ -43,6 +43,7 @@ __all__ = [
     "OpenConnection",
     "PermitFetched",
     "PermitOffered",
+    "PermitsReleased",
     "Phase",
     "Presence",
     "RefusalHappened",
@@ -130,6 +131,15 @@ class PermitOffered(msgspec.Struct, frozen=True, tag=True):
     is_renewable: bool = False
     #: Offers of one source share one permit: that of the greatest `request`.
     source: int | None = None
+    #: For each of `topics`, the watch that needs it. A user in two watches keeps both permits.
+    owners: list[int] = []
+
+
+class PermitsReleased(msgspec.Struct, frozen=True, tag=True):
+    """One of the `owners` of a `PermitOffered` no longer needs these topics."""
+
+    owner: int
+    topics: list[str]
 
 
 class PermitFetched(msgspec.Struct, frozen=True, tag=True):
@@ -138,6 +148,8 @@ class PermitFetched(msgspec.Struct, frozen=True, tag=True):
     offer: RequestId
     permit: str | None = None
     expires: WallMs | None = None
+    #: Whether the application has answered that there is no permit, which is no failure.
+    is_refused: bool = False
 
 
 SessionEvent = (
@@ -148,6 +160,7 @@ SessionEvent = (
     | ServerSent
     | AppAsked
     | PermitOffered
+    | PermitsReleased
     | PermitFetched
     | DeadlineReached
 )
@@ -289,12 +302,14 @@ LISTEN: Final = "listen"
 class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
     """The gateway has ended or refused what had been accepted, or a message without an id."""
 
-    #: The room or user. The client has dropped what was refused.
+    #: The room or user. The client has dropped what was refused, unless it is `retrying`.
     topic: str
     code: ErrorCode
     message: str
     #: The missing permission, if that is the cause. Without `join`, a room may still be watched.
     action: Action | Literal["listen"] | None = None
+    #: Whether the client asks again once the permit function has answered.
+    retrying: bool = False
 
 
 class SessionEnded(msgspec.Struct, frozen=True, tag=True):

@@ -17,6 +17,7 @@ Rules:
 * After a drain (`goaway`, close 1012) the client reconnects at the given time, or at a random one.
 * If the driver can get new tokens, the client refreshes its token before expiry.
 * A session belongs to one user. It ends when the tokens turn to another user, or to none.
+* What is forbidden while its permit function fails is kept, and requested with the next permit.
 * Unanswered requests are sent again, after the permits. All of them are idempotent.
   Messages are not, and so are sent at most once.
 """
@@ -44,6 +45,7 @@ from presence_actors.core.session.interface import (
     OpenConnection,
     PermitFetched,
     PermitOffered,
+    PermitsReleased,
     Phase,
     Resolve,
     Say,
@@ -150,8 +152,9 @@ class SessionMachine:
         self._clock = ServerClock()
         self._rng = rng
         self._presence = PresenceState()
-        self._requests = Requests(status, self._presence)
-        self._messages = Messages()
+        self._permits = Permits(self._clock, knobs, rng, self._is_in_use)
+        self._requests = Requests(status, self._presence, self._permits.is_awaited)
+        self._messages = Messages(self._permits.is_awaited)
 
         self._phase = Phase.WAITING
         #: Whether a connection to an unresponsive gateway is still open.
@@ -161,7 +164,6 @@ class SessionMachine:
         #: When to resend temporarily refused requests.
         self._retry_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
-        self._permits = Permits(self._clock, rng, self._is_in_use)
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
@@ -190,8 +192,8 @@ class SessionMachine:
                 return [*before, *self._on_message(message, now)]
             case AppAsked():
                 return self._on_asked(event, now)
-            case PermitOffered() | PermitFetched():
-                self._permits.take(event)
+            case PermitOffered() | PermitsReleased() | PermitFetched():
+                self._permits.take(event, now.instant)
                 return self._advance_permits(now)
             case DeadlineReached():
                 return [*self._advance_messages(now), *self._on_deadline(now)]
@@ -509,6 +511,7 @@ class SessionMachine:
         if self._requests.awaits_permits and not self._permits.is_holding:
             self._requests.awaits_permits = False
             effects += self._requests.send_unsent()
+        effects += self._requests.reopen()
         return [*self._track_sent(effects, now), *self._advance_messages(now)]
 
     def _advance_messages(self, now: Now) -> list[SessionEffect]:
@@ -629,8 +632,10 @@ class SessionMachine:
         if error.id is not None:
             return self._on_answer(error, now)
         if error.topic is not None:
+            # After a sleep, this frame can overtake the timer that renews the permit.
+            renewals = self._advance_permits(now) if self._permits.offers else []
             unheard = self._messages.lose_permission(error, error.topic)
-            return [*unheard, *self._requests.lose_permission(error, error.topic)]
+            return [*renewals, *unheard, *self._requests.lose_permission(error, error.topic)]
         is_established = self._phase is Phase.STANDING
         if error.code is ErrorCode.FORBIDDEN and is_established:
             # Of the frames without an id, only the renewal of a token can be forbidden.

@@ -7,7 +7,7 @@ answered at once, and dropped silently without a connection, since a later one r
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
@@ -90,9 +90,11 @@ class Messages:
     """Tracks the rooms in which a session listens, its unanswered messages, and typing.
 
     `is_ready` says whether frames can go out: the session is established and its permits are shown.
+    `is_awaited` returns whether a permit for a room is on its way.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_awaited: Callable[[str], bool]) -> None:
+        self._is_awaited = is_awaited
         self.typists = Typists()
         self._keystrokes = Keystrokes()
         self._user: UserId | None = None
@@ -103,6 +105,8 @@ class Messages:
         self._sent: dict[str, str | None] = {}
         #: The rooms in which `_wanted` and `_sent` may differ.
         self._changed: dict[str, None] = {}
+        #: The forbidden rooms in which to listen again with the next permit.
+        self._suspended: dict[str, None] = {}
         #: When to repeat a `listen` after a temporary refusal.
         self._retry_at: Instant | None = None
         self._unanswered: dict[str, RequestId] = {}
@@ -177,6 +181,8 @@ class Messages:
             self._sent[topic] = None
             return self._settle(topic, answer)
         del self._sent[topic]
+        if answer.code is ErrorCode.FORBIDDEN and self._suspend(topic):
+            return self._settle(topic, answer)
         if answer.code not in _TEMPORARY:
             return [*self._report(topic, answer), *self._drop(topic, answer)]
         self._changed[topic] = None
@@ -191,7 +197,14 @@ class Messages:
         if error.action is not Action.WATCH or self._sent.get(topic, "") is not None:
             return []
         del self._sent[topic]
-        return self._drop(topic, error)
+        return [] if self._suspend(topic) else self._drop(topic, error)
+
+    def _suspend(self, topic: str) -> bool:
+        """Keep a forbidden room if the next permit may open it again, and say so."""
+        is_standing = topic in self._wanted and self._wanted[topic].is_standing
+        if is_kept := is_standing and self._is_awaited(topic):
+            self._suspended[topic] = None
+        return is_kept
 
     # --- connections and time ---------------------------------------------------------------------
 
@@ -230,6 +243,8 @@ class Messages:
                 del self._throttles[key]
         if self._retry_at is not None and now >= self._retry_at:
             self._retry_at = None
+        for topic in [one for one in self._suspended if not self._is_awaited(one)]:
+            self._changed[topic] = self._suspended.pop(topic)
         if is_ready and self._retry_at is None:
             for topic in list(self._changed):
                 effects += self._update(topic)

@@ -132,6 +132,21 @@ class PresenceState:
         """Stop watching a room or a user, given as a topic."""
         self.drop([topic], [topic.removeprefix(_USER)] if topic.startswith(_USER) else [])
 
+    def suspend(self, topic: str, reason: str) -> list[Presence]:
+        """Show nothing of a room or a user that stays watched, until a gateway sends it again."""
+        if topic.startswith(_USER):
+            user = UserId(topic.removeprefix(_USER))
+            return self.take_status(
+                StatusFrame(user=user, status=UserStatus.UNKNOWN, reason=reason)
+            )
+        room = self._rooms[topic]
+        self._rooms[topic] = _RoomState(counts=room.counts, keys=room.keys)
+        self._views[topic] = view = ViewFrame(scope=topic, quality=Quality.STARTING)
+        self._views_received.discard(topic)
+        self._stale_views.pop(topic, None)
+        leaves = [LeaveHappened(topic, entry, REASON_UNKNOWN) for entry in room.entries.values()]
+        return [*self._publish_view(topic, view), *leaves]
+
     def cursor(self, topic: str) -> str | None:
         """Return the cursor from which a gateway can resume this room."""
         return self._rooms[topic].cursor

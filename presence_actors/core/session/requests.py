@@ -8,6 +8,7 @@ answer.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -43,7 +44,14 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = ["NO_OWN_INTENT", "REQUESTS_PENDING_MAX", "Request", "Requests", "in_parts"]
+__all__ = [
+    "NAMES_PER_SUB_MAX",
+    "NO_OWN_INTENT",
+    "REQUESTS_PENDING_MAX",
+    "Request",
+    "Requests",
+    "in_parts",
+]
 
 Request = Set | Patch | Unset | Sub | Unsub | Intent | Amend
 
@@ -51,7 +59,7 @@ Request = Set | Patch | Unset | Sub | Unsub | Intent | Amend
 REQUESTS_PENDING_MAX: Final = 1_000
 
 #: Names in one repeated `sub`: with the longest names and cursor it stays below the frame limit.
-_NAMES_PER_SUB_MAX: Final = 50
+NAMES_PER_SUB_MAX: Final = 50
 
 #: Temporary refusals, after which a standing request is retried.
 _TEMPORARY: Final = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED})
@@ -101,9 +109,16 @@ class Requests:
     Args:
         status: The initial status of the device.
         presence: Has the subscriptions, with the cursors from which a gateway can resume them.
+        is_awaited: Returns whether a permit for a topic is on its way.
     """
 
-    def __init__(self, status: str, presence: PresenceState) -> None:
+    def __init__(
+        self,
+        status: str,
+        presence: PresenceState,
+        is_awaited: Callable[[str], bool] = lambda _topic: False,
+    ) -> None:
+        self._is_awaited = is_awaited
         self._presence = presence
         self._rooms: dict[str, _Room] = {}
         self._status = status
@@ -115,6 +130,8 @@ class Requests:
         self._awaits_retry = False
         #: Set while the permits of a new connection are unanswered. No request is sent meanwhile.
         self.awaits_permits = False
+        #: What the current connection has forbidden, and is requested again with the next permit.
+        self._suspended: dict[tuple[str, Action], None] = {}
         #: The last accepted intent and its time. After a full cluster restart only clients have it.
         self._intent: tuple[Intent, Instant] | None = None
         #: The user's intent as a gateway last told it. It may be outdated, so it is never sent.
@@ -189,6 +206,7 @@ class Requests:
                 flight.requests[:0] = self._take_unsent_amends()
             case Unset(topic=topic):
                 flight.left = self._rooms.pop(topic)
+                flight.repeated = (topic, Action.JOIN) in self._suspended  # The entry is gone.
             case Sub(topics=topics, users=users):
                 flight.new_topics, flight.new_users = self._presence.add(topics, users)
                 asked = self._next_id if connected else None
@@ -256,21 +274,48 @@ class Requests:
         return [request for key in keys for request in self._flights.pop(key).requests]
 
     def lose_permission(self, error: Err, topic: str) -> list[SessionEffect]:
-        """Drop the entry or the subscription that the gateway has ended."""
+        """Drop the entry or the subscription that the gateway has ended, or suspend it."""
+        is_kept = self._is_awaited(topic)
+        events: list[Presence] = []
         if error.action is Action.JOIN and topic in self._rooms:
             # An unanswered `set` may still succeed, and its answer decides.
             sets = self._pending_sets(topic)
             if any(one.standing for one in sets):
                 return []
-            if sets:
+            if is_kept:
+                self._suspended[topic, Action.JOIN] = None
+            elif sets:
                 self._rooms[topic].meta = None
             else:
                 del self._rooms[topic]
         elif error.action is Action.WATCH and self._presence.watches(topic):
-            self._presence.drop_topic(topic)
+            if is_kept:
+                self._suspended[topic, Action.WATCH] = None
+                events = self._presence.suspend(topic, error.code.value)
+            else:
+                self._presence.drop_topic(topic)
         else:
             return []
-        return [Tell(event=RefusalHappened(topic, error.code, error.message, error.action))]
+        refusal = RefusalHappened(topic, error.code, error.message, error.action, is_kept)
+        return [Tell(event=event) for event in (refusal, *events)]
+
+    def reopen(self) -> list[SessionEffect]:
+        """Request again what was suspended, where its permit function has answered."""
+        due = [key for key in self._suspended if not self._is_awaited(key[0])]
+        if not due:
+            return []
+        watched: set[str] = set()
+        for topic, action in due:
+            del self._suspended[topic, action]
+            if action is Action.WATCH:
+                watched.add(topic)
+            elif topic in self._rooms:
+                message = Set(topic=topic, meta=self.meta(topic), since=self._rooms[topic].since)
+                self._enqueue(_InFlight(message, [], standing=True))
+        self._enqueue_subs(
+            watched, {one for one in self._presence.users if f"user:{one}" in watched}
+        )
+        return [] if self._awaits_retry else self.send_unsent()
 
     def _restatement_forbidden(
         self, flight: _InFlight, error: Err, topic: str
@@ -278,7 +323,7 @@ class Requests:
         """Drop the forbidden topic. It has failed a whole `sub`, so ask again for the others."""
         effects = [*self._resolve(flight, error), *self.lose_permission(error, topic)]
         message = flight.message
-        rest = self._still_watched(message) if isinstance(message, Sub) else None
+        rest = self._still_watched(message, but=topic) if isinstance(message, Sub) else None
         if isinstance(message, Sub) and rest is not None:
             again = _InFlight(
                 msgspec.structs.replace(rest, cursor=message.cursor), [], standing=True
@@ -325,6 +370,7 @@ class Requests:
     def note_disconnected(self) -> None:
         """Record that the connection was lost, along with all answers in flight."""
         self._is_own_told = self.lacks_own = False
+        self._suspended.clear()
         for flight in self._flights.values():
             flight.repeated = flight.repeated or flight.sent
             flight.sent = False
@@ -540,6 +586,9 @@ class Requests:
                 users.difference_update(flight.new_users)
                 flight.message = wanted
                 self._enqueue(flight)
+        self._enqueue_subs(topics, users)
+
+    def _enqueue_subs(self, topics: set[str], users: set[str]) -> None:
         by_options: dict[tuple[str | None, bool, KeyRange | None], list[str]] = {}
         for topic in self._presence.topics:
             if topic in topics:
@@ -587,9 +636,12 @@ class Requests:
             case _:
                 return None
 
-    def _still_watched(self, message: Sub) -> Sub | None:
-        topics = [topic for topic in message.topics if topic in self._presence.topics]
-        users = [user for user in message.users if user in self._presence.users]
+    def _still_watched(self, message: Sub, *, but: str = "") -> Sub | None:
+        def is_kept(topic: str) -> bool:
+            return topic != but and self._presence.watches(topic)
+
+        topics = [*filter(is_kept, message.topics)]
+        users = [user for user in message.users if is_kept(f"user:{user}")]
         if not (topics or users):
             return None
         return Sub(topics=topics, users=users, counts=message.counts, keys=message.keys)
@@ -617,6 +669,6 @@ class Requests:
 def in_parts(names: list[str]) -> list[list[str]]:
     """Split names into lists that each fit into one `sub`."""
     return [
-        names[start : start + _NAMES_PER_SUB_MAX]
-        for start in range(0, len(names), _NAMES_PER_SUB_MAX)
+        names[start : start + NAMES_PER_SUB_MAX]
+        for start in range(0, len(names), NAMES_PER_SUB_MAX)
     ]

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import aiohttp
 import pytest
+from aiohttp import test_utils, web
 
 from presence_actors import (
     Connected,
@@ -385,3 +386,9 @@ async def test_a_reader_that_falls_far_behind_gets_an_error() -> None:
         await anext(stream)
     stream.put(7)
     assert await anext(stream) == 7
+
+
+async def test_a_refused_handshake_is_reported_with_its_likely_cause() -> None:
+    async with test_utils.TestServer(web.Application()) as other:
+        with pytest.raises(Unavailable, match=r"HTTP 404 .*any proxy passes WebSockets"):
+            await connect(str(other.make_url("/")), "dev:alice", timeout_s=0.5).open()

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
+import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from presence_actors.embedded import Server
+
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
-Cluster = Callable[[int], AbstractAsyncContextManager[list[Any]]]
 ROOT = Path(__file__).parents[3]
 
 
@@ -45,21 +43,18 @@ ROOT = Path(__file__).parents[3]
         ),
     ],
 )
-async def test_an_example_shows_what_its_docstring_says_and_ends(
-    cluster: Cluster, name: str, lines: list[str]
-) -> None:
+def test_an_example_shows_what_its_docstring_says_and_ends(name: str, lines: list[str]) -> None:
     """The example prints every expected line, and exits without an error."""
-    async with cluster(1) as gateways, asyncio.timeout(60):
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            str(ROOT / "examples" / name),
-            gateways[0].url,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
+    with Server(token_key=None) as server:
+        done = subprocess.run(
+            [sys.executable, ROOT / "examples" / name, server.url],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
             # Lets the examples run from a checkout that is not installed.
             env={**os.environ, "PYTHONPATH": str(ROOT)},
         )
-        out, err = await process.communicate()
-    printed = [line.rstrip() for line in out.decode().splitlines()]
-    assert (process.returncode, err.decode()) == (0, "")
+    printed = [line.rstrip() for line in done.stdout.splitlines()]
+    assert (done.returncode, done.stderr) == (0, "")
     assert [line for line in lines if line not in printed] == []

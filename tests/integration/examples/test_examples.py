@@ -32,7 +32,10 @@ ALONE = {
 CLIENTS = {
     "app_server.py": ["alice is dnd: in class", "- alice (kicked)", "alice hears: go home"],
     "hello_presence.py": ["+ bob on mobile, curious", "~ bob is busy", "- bob (left)"],
-    "many_devices.py": ["dana is away     on desktop, mobile, watch out for lunch"],
+    "many_devices.py": [
+        "dana is away     on desktop, mobile, watch out for lunch",
+        "dana is away     on desktop, mobile, watch back soon",
+    ],
     "see_a_friend.py": ["bob is offline", "bob is online on mobile"],
     "show_typing.py": ["typing: ['bob']", "bob: hello", "typing: []"],
     "watch_team.py": ["ann   offline", "ann   dnd reviewing"],

@@ -1,0 +1,57 @@
+"""Lets calls that begin in the same turn of the event loop, as with `gather`, share one request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+__all__ = ["Batches"]
+
+Item = TypeVar("Item")
+
+
+@dataclass(eq=False)
+class _Batch(Generic[Item]):
+    key: object
+    items: list[Item]
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+    error: BaseException | None = None
+
+
+class Batches(Generic[Item]):
+    """The first caller of a batch waits one turn for others, and then does the work of all."""
+
+    def __init__(self, items_max: int) -> None:
+        self._items_max = items_max
+        self._open: list[_Batch[Item]] = []
+
+    async def run(
+        self, work: Callable[[list[Item]], Awaitable[None]], items: list[Item], key: object = None
+    ) -> None:
+        """Do `work` for these items and those of calls with an equal key. All get its error."""
+        while batch := self._with_space(key, len(items)):
+            batch.items += items
+            await batch.done.wait()
+            if batch.error is None:
+                return
+            if not isinstance(batch.error, asyncio.CancelledError):
+                raise batch.error
+        batch = _Batch(key, list(items))
+        self._open.append(batch)
+        try:
+            try:
+                await asyncio.sleep(0)
+            finally:
+                self._open.remove(batch)
+            await work(batch.items)
+        except BaseException as error:
+            batch.error = error
+            raise
+        finally:
+            batch.done.set()
+
+    def _with_space(self, key: object, count: int) -> _Batch[Item] | None:
+        fitting = (one for one in self._open if len(one.items) + count <= self._items_max)
+        return next((one for one in fitting if one.key == key), None)
