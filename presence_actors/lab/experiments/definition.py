@@ -30,6 +30,7 @@ DRAWN: Final = ("actions", "moves", "crashes")
 
 _ACTIONS_MAX: Final = 30
 _REPEAT_MAX: Final = 1_000
+_TRACE_SPEED_MAX: Final = 100_000_000
 _SPAN_MS_MAX: Final = 86_400_000
 _SPAN_MS_MIN: Final = 1_000
 
@@ -109,6 +110,8 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
     trace: str = ""
     #: The time of the trace at which a run starts; empty for its busiest part.
     trace_from: str = ""
+    #: How many times faster than recorded the trace plays.
+    trace_speed: int = 1
     #: How to read a trace that leaves doubt: formats of its times, and `ROLE=TITLE` of its columns.
     trace_format: tuple[str, ...] = ()
     trace_columns: tuple[str, ...] = ()
@@ -153,6 +156,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
         drift_ms = self.knobs.check().drift_ms_max
         _within("users", self.users, 1, USERS_MAX)
         _within("repeat", self.repeat, 1, _REPEAT_MAX)
+        _within("trace_speed", self.trace_speed, 1, _TRACE_SPEED_MAX)
         _within("actions", self.actions, 0, _ACTIONS_MAX)
         for name in ("loss", "moves", "crashes"):
             _within(name, getattr(self, name), 0, 1)

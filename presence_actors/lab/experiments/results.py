@@ -253,6 +253,16 @@ class TraceFacts(msgspec.Struct, frozen=True, kw_only=True):
     #: The users with a session during a run, and those of them that it plays.
     users_in_run: int
     users_played: int
+    #: The first and the last time in the file. Earlier reports lack these and all that follow.
+    first: str = ""
+    last: str = ""
+    #: `--trace-speed`, and the speed at which a run would play the whole file.
+    speed: int = 1
+    whole_speed: int = 1
+    #: The sessions of a run that last less than `fresh_ms`, so that a strategy may miss them.
+    brief: int = 0
+    #: The starts and ends during a run, if it is nearly empty although the file is not.
+    few_changes: int | None = None
 
 
 class Provenance(msgspec.Struct, frozen=True, kw_only=True):

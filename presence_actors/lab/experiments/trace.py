@@ -11,6 +11,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -19,24 +20,29 @@ from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experimen
 from presence_actors.lab.experiments.results import TraceFacts
 from presence_actors.lab.experiments.schedule import site_name
 from presence_actors.lab.experiments.topologies import SITES_MAX
-from presence_actors.lab.experiments.trace_table import Row, Table, read_table
+from presence_actors.lab.experiments.trace_table import BYTES_MAX, Row, Table, read_table
 from presence_actors.lab.experiments.trace_times import Time, Times, is_time_of_day
 
 __all__ = ["Excerpt", "Visit", "merged", "read_trace"]
 
 #: The end of a session that has none.
 _NEVER_MS: Final = 10**15
+#: A run is nearly empty with fewer starts and ends than this, and under a tenth of the file's.
+_FEW_CHANGES: Final = 50
 _NO_VALUE: Final = re.compile(
     r"|[-–\u2014]+|\\n|[(<\[]?(null|none|nil|n/?a|nan|nat)[)>\]]?|#n/a|0000-00-00.*", re.IGNORECASE
 )
 _NO_END: Final = re.compile(r"inf(inity)?|open|active|ongoing|still .*|9999-.*", re.IGNORECASE)
-#: The endings, in lower case and without spaces or hyphens.
+#: The endings, in lower case and without spaces or hyphens. They include RADIUS's causes.
 _SIGN_OFFS: Final = re.compile(
     r"(sign|signed|log|logged)(off|out)|(good)?bye|clean|normal|graceful|quit|left|leave|closed?"
-    r"|userrequest"
+    r"|(user|host)request"
 )
 _CRASHES: Final = re.compile(
-    r"crash(ed)?|(idle|session)?timed?out|expired|lost(carrier)?|drop(ped)?|error|abnormal|killed"
+    r"crash(ed)?|(idle|session)?timed?out|expired|drop(ped)?|abnormal|killed"
+    r"|lost(carrier|service|power)?|(port|nas|user)?error|admin(reset|reboot)|nas(request|reboot)"
+    r"|port(unneeded|preempted|suspended|reinit(ialized)?|(administratively)?disabled)"
+    r"|serviceunavailable|callback|supplicantrestart|reauthenticationfailure"
 )
 
 
@@ -68,7 +74,8 @@ def read_trace(experiment: Experiment) -> Excerpt:
     """
     name = experiment.trace
     try:
-        content = Path(name).expanduser().read_bytes()
+        with Path(name).expanduser().open("rb") as file:
+            content = file.read(BYTES_MAX + 1)
     except OSError as error:
         raise UsageError(f"the trace {name} cannot be read ({error.strerror})") from error
     chosen = dict(pair.split("=", 1) for pair in experiment.trace_columns)
@@ -81,12 +88,13 @@ def read_trace(experiment: Experiment) -> Excerpt:
     every = [visit for visits in users for visit in visits]
     if not every:
         raise UsageError(f"{name} has no session that lasts", remedy="add a row for each session")
-    run_ms = experiment.end_ms
+    times = sorted(ms for one in every for ms in (one.start_ms, one.end_ms) if ms != _NEVER_MS)
+    first, last = (str(Time(ms, reader.clock)) for ms in (times[0], times[-1]))
+    run_ms, speed = experiment.end_ms, experiment.trace_speed
     start = experiment.trace_from
-    from_ms = reader.start_ms(start) if start else _busiest_ms(every, run_ms)
-    inside = [found for visits in users if (found := _within(visits, from_ms, run_ms))]
+    from_ms = reader.start_ms(start) if start else _busiest_ms(every, times, run_ms * speed)
+    inside = [found for visits in users if (found := _within(visits, from_ms, run_ms, speed))]
     if not inside:
-        first = Time(min(visit.start_ms for visit in every), reader.clock)
         raise UsageError(
             f"{name} has no session in the run that starts at {start}",
             remedy=f"change --trace-from; the first session starts at {first}",
@@ -94,6 +102,7 @@ def read_trace(experiment: Experiment) -> Excerpt:
     acting = [visits for visits in inside if not _stays(visits[0], run_ms)]
     staying = [visits for visits in inside if _stays(visits[0], run_ms)]
     lasting = sum(one.start_ms < one.end_ms for visits in by_user.values() for one in visits)
+    changes = bisect_left(times, from_ms + run_ms * speed) - bisect_left(times, from_ms)
     facts = TraceFacts(
         columns=table.titles,
         sessions=len(table.rows),
@@ -105,6 +114,14 @@ def read_trace(experiment: Experiment) -> Excerpt:
         start=str(Time(from_ms, reader.clock)),
         users_in_run=len(inside),
         users_played=min(experiment.users, min(len(acting), LIVE_USERS_MAX) + len(staying)),
+        first=first,
+        last=last,
+        speed=speed,
+        whole_speed=(times[-1] - times[0]) // run_ms + 1,
+        brief=sum(
+            one.end_ms - one.start_ms < experiment.fresh_ms for visits in acting for one in visits
+        ),
+        few_changes=changes if changes < min(_FEW_CHANGES, len(times) / 10) else None,
     )
     return Excerpt(acting, staying, facts, hashlib.sha256(content).hexdigest())
 
@@ -131,21 +148,26 @@ def _numbered(sites: set[str]) -> dict[str, int]:
     return {site: number for number, site in enumerate(sorted(sites))}
 
 
-def _busiest_ms(visits: list[Visit], run_ms: int) -> int:
+def _busiest_ms(visits: list[Visit], times: list[int], span_ms: int) -> int:
     """Return the start of the first span of this length with the most starts and ends."""
-    times = sorted(ms for one in visits for ms in (one.start_ms, one.end_ms) if ms != _NEVER_MS)
-    first = max(range(len(times)), key=lambda at: bisect_left(times, times[at] + run_ms) - at)
+    first = max(range(len(times)), key=lambda at: bisect_left(times, times[at] + span_ms) - at)
     # An end at the very start of a run would not be played.
     is_start = any(visit.start_ms == times[first] for visit in visits)
     return times[first] if is_start else times[first] - 1
 
 
-def _within(visits: list[Visit], from_ms: int, run_ms: int) -> list[Visit]:
-    return [
-        visit._replace(start_ms=max(0, visit.start_ms - from_ms), end_ms=visit.end_ms - from_ms)
+def _within(visits: list[Visit], from_ms: int, run_ms: int, speed: int) -> list[Visit]:
+    """Return the sessions that reach into a run, in its time. Rounding never empties one."""
+    return merged(
+        visit._replace(
+            start_ms=max(0, visit.start_ms - from_ms) // speed,
+            end_ms=_NEVER_MS
+            if visit.end_ms == _NEVER_MS
+            else ceil((visit.end_ms - from_ms) / speed),
+        )
         for visit in visits
-        if visit.start_ms < from_ms + run_ms and visit.end_ms > from_ms
-    ]
+        if visit.start_ms < from_ms + run_ms * speed and visit.end_ms > from_ms
+    )
 
 
 def _stays(visit: Visit, run_ms: int) -> bool:

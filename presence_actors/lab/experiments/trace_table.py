@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from presence_actors.errors import UsageError
 from presence_actors.runtime.operator_files import decode_text
 
-__all__ = ["ROLES", "Row", "Table", "read_table"]
+__all__ = ["BYTES_MAX", "ROLES", "Row", "Table", "read_table"]
 
 #: {role: the names of its column without `_FILLERS`, the most telling first}.
 _NAMES: Final = {
@@ -40,6 +40,9 @@ _UNITS: Final = {
     "days": "days",
 }
 _DELIMITERS: Final = ",;\t| "
+#: The largest trace. All of it is held in memory, to find its busiest part.
+BYTES_MAX: Final = 32_000_000
+_LINES_MAX: Final = 250_000
 _TITLE_ROWS_MAX: Final = 50
 #: Empty rows, and the rules and row counts that the shells of databases print.
 _DECORATION: Final = re.compile(r"[-+=:`\s\x1a]*|\(?\d+ rows?\b[^\t]*")
@@ -76,18 +79,25 @@ def read_table(name: str, content: bytes, chosen: Mapping[str, str]) -> Table:
     """Return the table of a file. `chosen` is {role: title or number of its column, or ""}.
 
     Raises:
-        UsageError: The file is no text, a column is missing or unclear, or a row is too long.
+        UsageError: The file is no text or too large, a column is missing or unclear, or a row is
+            too long.
     """
-    text = _decode(name, content)
+    if len(content) > BYTES_MAX or (text := _decode(name, content)).count("\n") > _LINES_MAX:
+        raise UsageError(
+            f"{name} is too large: "
+            f"a trace may have {_LINES_MAX:,} lines and {BYTES_MAX // 10**6} MB",
+            remedy="export a shorter period, a sample of the users, or fewer columns",
+        )
     delimiter, header_line, titles = _find_header(name, text, chosen)
     columns = _columns(titles, chosen)
-    places = {}
-    for role, found in columns.items():
-        if len(found) > 1 and role in ROLES and role != "user":
-            both = " or ".join(repr(titles[index]) for index in found)
-            remedy = f"choose with --trace-columns {role}=TITLE"
-            raise UsageError(f"{name}, line {header_line}: the {role} may be {both}", remedy=remedy)
-        places[role] = found[0]
+    if unclear := [role for role in ROLES if role != "user" and len(columns.get(role, ())) > 1]:
+        doubts = ", and ".join(
+            f"the {role} may be {' or '.join(repr(titles[at]) for at in columns[role])}"
+            for role in unclear
+        )
+        remedy = f"choose with --trace-columns {','.join(f'{role}=TITLE' for role in unclear)}"
+        raise UsageError(f"{name}, line {header_line}: {doubts}", remedy=remedy)
+    places = {role: found[0] for role, found in columns.items()}
     rows = []
     for line, cells in _rows(name, text, delimiter):
         if line <= header_line or cells == titles or cells[0].startswith("# "):
@@ -178,26 +188,38 @@ def _columns(titles: Sequence[str], chosen: Mapping[str, str]) -> dict[str, list
     words = [_words(title) for title in titles]
     keys = [_key(some) for some in words]
     columns: dict[str, list[int]] = {}
+    given = {role: _titled(titles, title) for role, title in chosen.items()}
+    free = [at for at in range(len(titles)) if not any(at in some for some in given.values())]
     for role, names in _NAMES.items():
-        if role in chosen:
-            wanted = (_words(chosen[role]), ["column", chosen[role]])
-            found = [at for at, some in enumerate(words) if chosen[role] and some in wanted]
-        else:
-            best = next((name for name in names.split() if name in keys), None)
-            found = [at for at, key in enumerate(keys) if key == best]
+        fitting = [at for name in names.split() for at in free if keys[at] == name]
+        found = given.get(role, [at for at in fitting if keys[at] == keys[fitting[0]]])
+        alike = [at for at, key in enumerate(keys) if found and key == keys[found[0]]]
         if role in ("start", "end"):
             # The date may have a column of its own, for this time or for both.
-            dates = [at for at in found if "date" in words[at] and "time" not in words[at]]
-            if len(dates) == len(found):
-                dates = [at for at, some in enumerate(words) if some in (["date"], ["day"])]
+            dates = [at for at in alike if "date" in words[at] and "time" not in words[at]]
+            if all(at in dates for at in found):
+                dates = [at for at in free if words[at] in (["date"], ["day"])]
             found = [at for at in found if at not in dates]
             columns[f"{role} date"] = dates
+        if role in ("start", "end", "duration") and role not in chosen:
+            # The better title is no proof: `startTime` may be the hour of `created`.
+            found += [at for at in fitting if at not in alike]
         columns[role] = found
     if columns["end"] and "duration" not in chosen:
         del columns["duration"]
     elif columns["duration"]:
         del columns["end"]
     return {role: found for role, found in columns.items() if found}
+
+
+def _titled(titles: Sequence[str], title: str) -> list[int]:
+    """Return the columns with this title: as written, or else in any case and punctuation."""
+    title = unicodedata.normalize("NFKC", title)
+    exact = [at for at, one in enumerate(titles) if title and one in (title, f"column {title}")]
+    letters = "".join(_words(title))
+    return exact or [
+        at for at, one in enumerate(titles) if letters and "".join(_words(one)) == letters
+    ]
 
 
 def _words(title: str) -> list[str]:

@@ -75,6 +75,11 @@ _TIME: Final = re.compile(
     \ ? (?: \[? (?P<place>[a-z]+/[a-z_/-]+) \]? | \( [a-z ]+ \) | (?-i:[A-Z]{3,5})$ )?""",
     re.VERBOSE | re.IGNORECASE,
 )
+#: A span with days: `2:03:04:05`, `2.03:04:05`, `2-03:04:05`, `2 days, 3:04:05` or `2 days`.
+_DAYS: Final = re.compile(
+    r"(\d{1,4})(?:(?:[-:. ]| ?d(?:ays?)?,? ?)"
+    r"((?:[01]?\d|2[0-3])(?::[0-5]\d){2}(?:[.,]\d+)?)| days?)"
+)
 _FILLER: Final = re.compile(r"(mon|tue|wed|thu|fri|sat|sun)[a-z]*|st|nd|rd|th|t|at|of")
 
 
@@ -127,6 +132,9 @@ class Times:
         if dates := _dates(date):
             day = _only(dates, self._orders)
             return Time((day - _EPOCH) // _MS, _LOCAL) if found is None else _of_date(day, found)
+        if _DAYS.fullmatch(text) and "d" not in text:
+            # It may as well be a time of day with hundredths, or a date without its month.
+            raise UsageError("is not a time", remedy="write elapsed days as 2 days 03:04:05")
         return Time(self.span_ms(text), ELAPSED)
 
     def span_ms(self, text: str, unit: str = "") -> int:
@@ -134,6 +142,8 @@ class Times:
         text = _plain(text)
         if numbers := _numbers(text):
             return round(_only(numbers, self._signs) * UNITS_MS[unit or self._unit or "s"])
+        if found := _DAYS.fullmatch(text):
+            return int(found[1]) * UNITS_MS["days"] + self.span_ms(found[2] or "0")
         if found := _TIME.fullmatch(text):
             if not (found["second"] or found["half"]):
                 raise UsageError("may be hours or minutes", remedy="write it as 0:01:30")

@@ -86,9 +86,9 @@ def _format(name: str, text: str) -> str:
 
 def _column(name: str, text: str) -> str:
     role, equals, title = (part.strip() for part in text.partition("="))
-    if not equals or role not in ROLES:
+    if not equals or role.lower() not in ROLES:
         raise ConfigError(name, text, f"must be ROLE=TITLE, with one of {', '.join(ROLES)}")
-    return f"{role}={title}"
+    return f"{role.lower()}={title}"
 
 
 def _choice(among: type[StrEnum]) -> Kind:
@@ -99,9 +99,9 @@ def _text(metavar: str) -> Kind:
     return Kind(str, lambda _name, text: text, metavar)
 
 
-def _several(kind: Kind, metavar: str) -> Kind:
+def _several(kind: Kind, metavar: str, separator: str = ",") -> Kind:
     def read(name: str, text: str) -> tuple[Any, ...]:
-        parts = [part.strip() for part in text.split(",")]
+        parts = [part.strip() for part in re.split(separator, text)]
         return tuple(dict.fromkeys(kind.read(name, part) for part in parts if part))
 
     return Kind(list[str], read, metavar, lambda values: ",".join(map(kind.write, values)))
@@ -196,6 +196,7 @@ PARAMETERS: Final = (
         "Time of the trace at which the run starts. Default: its busiest part.",
         has_case=True,
     ),
+    Parameter("trace_speed", _COUNT, _TRACE, "Play the trace so many times faster."),
     Parameter(
         "trace_format",
         _several(Kind(str, _format), "NAME,..."),
@@ -204,9 +205,11 @@ PARAMETERS: Final = (
     ),
     Parameter(
         "trace_columns",
-        _several(Kind(str, _column), "ROLE=TITLE,..."),
+        # A title may have a comma.
+        _several(Kind(str, _column), "ROLE=TITLE,...", r",(?=\s*(?:\w+\s*=|,|$))"),
         _TRACE,
         f"Titles or numbers of the columns for {', '.join(ROLES)}.",
+        has_case=True,
     ),
     Parameter(
         "strategies",
@@ -245,7 +248,7 @@ def experiment_of(fields: Fields) -> Experiment:
         UsageError: A field would have no effect with a trace, or without one.
     """
     has_trace = bool(fields.get("trace"))
-    idle = DRAWN if has_trace else ("trace_from", "trace_format", "trace_columns")
+    idle = DRAWN if has_trace else ("trace_from", "trace_speed", "trace_format", "trace_columns")
     if given := [_BY_NAME[name].flags[0] for name in idle if name in fields]:
         reason = f"{given[0]} has no effect {'with' if has_trace else 'without'} --trace"
         raise UsageError(reason, remedy="leave it out")

@@ -239,12 +239,25 @@ def trace_text(trace: TraceFacts, sites: int) -> str:
         places[_SITES_NAMED_MAX:] = [f"{len(places) - _SITES_NAMED_MAX:,} more"]
     users = counted(trace.users_in_run, "user")
     played = "its" if trace.users_played == trace.users_in_run else f"{trace.users_played:,} of its"
-    return (
+    text = (
         f"{counted(trace.sessions, 'session')} of {counted(trace.users, 'user')}{oddities}. "
         f"Columns: {listed(columns)}. "
+        + (f"Its times reach from {trace.first} to {trace.last}. " if trace.first else "")
         + (f"Sites: {listed(places)}. " if places else "")
         + f"The run starts at {trace.start}, and plays {played} {users}."
     )
+    if trace.speed > 1:
+        text += (
+            f" Time is compressed {trace.speed:,} times, but the fault and the timeouts are not."
+        )
+        if trace.brief:
+            text += f" That leaves {counted(trace.brief, 'session')} too short for the judge."
+    if trace.few_changes is not None:
+        text += (
+            f" This part is nearly empty, with {counted(trace.few_changes, 'change')}, so the "
+            f"verdicts say little. --trace-speed {trace.whole_speed} plays the whole trace."
+        )
+    return text
 
 
 def fault_name(fault: SiteFault) -> str:
@@ -332,6 +345,7 @@ def parameters_of(report: Report) -> dict[str, str]:
         applies |= dict.fromkeys(DRAWN, False)
         fields["trace_from"] = report.trace.start
     applies |= {name: bool(value) for name, value in fields.items() if name.startswith("trace")}
+    applies["trace_speed"] = experiment.trace_speed > 1
     return {
         _title(name): _text(name, value)
         for name, value in fields.items()

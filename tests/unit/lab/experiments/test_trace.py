@@ -6,7 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
+from presence_actors.lab.experiments.command.parameters import read_flags
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, USERS_MAX, Experiment
+from presence_actors.lab.experiments.report.wording import trace_text
 from presence_actors.lab.experiments.schedule import Verb
 from presence_actors.lab.experiments.trace import read_trace
 from presence_actors.lab.experiments.workload import draw_schedule
@@ -68,7 +70,7 @@ def spelled(spell, first=FIRST):
         f"```csv\n{PLAIN}```",
         PLAIN + HEADER + "# the end\n",
         *(PLAIN.replace("5,", f"5,{none}") for none in ("NULL", r"\N", "NaT", "-", "infinity")),
-        "id,Logout Time,User ID,loginAt,created_at\n1,62,zoë,20,9\n2,30,ann,0,9\n3,,bob,5,9\n",
+        "id,Logout Time,User ID,loginAt,updated_at\n1,62,zoë,20,9\n2,30,ann,0,9\n3,,bob,5,9\n",
         "username,acctstarttime,acctstoptime\nann,0,30\nbob,5\nzoë,20,62",
         "user,start_ms,end (ms)\nann,0,30000\nbob,5000,\nzoë,20000,62000\n",
         "user,start,duration\nann,0,30\nbob,5,\nzoë,20,0:00:42\n",
@@ -266,3 +268,64 @@ def test_users_beyond_the_live_ones_are_loaded_in_bulk_or_counted_as_left_out(re
     few, other = (read(content, users=10, seed=seed)[0] for seed in (0, 1))
     assert (len(few.actions), few.bulk_users) == (10, 0)
     assert few.actions != other.actions
+
+
+def test_two_candidates_for_a_time_are_refused_until_one_is_chosen(read):
+    content = "userId,created,ended,startTime,endTime\na,2014-11-18 15:40,2014-11-18 17:11,15,17"
+    with pytest.raises(UsageError, match=r"'startTime' or 'created'.*start=TITLE,end=TITLE"):
+        read(content)
+    text = trace_text(read(content, trace_columns=("start=created", "end=ended"))[1], 2)
+    assert "start from “created”" in text
+    assert "from 2014-11-18 15:40:00 to 2014-11-18 17:11:00" in text
+
+
+def test_a_chosen_time_keeps_the_column_with_its_date(read):
+    content = "user,created,start date,start time,duration\nann,1,2026-03-16,09:00:00,5"
+    assert read(content, trace_columns=("start=start time",))[1].start == "2026-03-16 09:00:00"
+
+
+@pytest.mark.parametrize(
+    ("title", "given"),
+    [
+        ("hashedEmail", "hashedEmail"),
+        ("hashedEmail", "hashedemail"),
+        ("Who, hashed", "Who, hashed"),
+    ],
+)
+def test_the_flag_takes_a_title_as_it_is_written(read, title, given):
+    fields = read_flags({"trace_columns": f"User={given},ending="}, [])
+    assert played(read(PLAIN.replace("user", f'"{title}"'), **fields)) == PLAYED
+
+
+@pytest.mark.parametrize(
+    "span", ["01:00:36:28", "1.00:36:28", "1-00:36:28", "1 day, 0:36:28", "1 days 00:36:28.000"]
+)
+def test_a_duration_may_have_days(read, span):
+    assert read(f'user,start,duration\nann,0,"{span}"')[1].last == "88588 s"
+
+
+@pytest.mark.parametrize(
+    ("cause", "verb"),
+    [("Lost-Service", Verb.CRASH), ("NAS-Reboot", Verb.CRASH), ("Host-Request", Verb.SIGN_OFF)],
+)
+def test_an_ending_may_be_a_cause_of_radius(read, cause, verb):
+    assert played(read(f"user,start,end,ending\nann,0,9,{cause}"))[1] == [(9_000, 0, verb, 0)]
+
+
+def test_a_nearly_empty_run_is_named_with_the_speed_that_plays_all(read):
+    content = HEADER + "".join(f"u{hour},{hour}:00:00,{hour}:30:00\n" for hour in range(100))
+    text = trace_text(read(content)[1], 2)
+    assert "nearly empty" in text
+    assert "--trace-speed 3583 " in text
+    assert len(read(content, trace_speed=3_583)[0].actions) == 199
+    schedule, facts = read(content, trace_speed=3_600)
+    assert [one.at_ms for one in schedule.actions] == [*range(500, 100_000, 500)]
+    assert "compressed 3,600 times" in trace_text(facts, 2)
+    assert "100 sessions too short" in trace_text(facts, 2)
+    assert "nearly empty" not in trace_text(facts, 2) + trace_text(read(PLAIN)[1], 2)
+
+
+@pytest.mark.parametrize(("row", "count"), [("a,?,\n", 250_000), ("?", 32_000_000)])
+def test_a_trace_beyond_the_limit_is_refused_before_its_rows_are_read(read, row, count):
+    with pytest.raises(UsageError, match="may have 250,000 lines and 32 MB"):
+        read(HEADER + row * count)
