@@ -100,10 +100,11 @@ def test_an_update_that_is_unaware_of_invisible_does_not_end_it(unaware, before)
         (laptop if unaware == "device" else phone).unplug()
     if unaware == "cluster":
         phone.tear()
-    asks(world, phone, HIDE, within_ms=100)
+    # Beyond twice the drift, `invisible` no longer wins as a concurrent intent.
+    asks(world, phone, HIDE, within_ms=100 + 2 * KNOBS.drift_ms_max * (unaware == "cluster"))
     assert laptop.machine.intent.status != "invisible"
     request = laptop.ask(LUNCH)
-    world.run(2 * KNOBS.drift_ms_max + 500 if unaware == "cluster" else 100)
+    world.run(100)
     world.network.repair(line)
     for resume in (*line.held, phone.plug_in, laptop.plug_in):
         resume()
