@@ -14,9 +14,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from presence_actors import Leave, Update
+from presence_actors import Leave, Message, RemoteProtocolError, Update
 from presence_actors.backend import Backend
 from presence_actors.client.blocking import PresenceClient, connect
+from presence_actors.embedded import Server
 from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -36,6 +37,7 @@ class Installation:
     """A project's wheel in an environment of its own, with the dependencies of the tests."""
 
     def __init__(self, project: Path, folder: Path) -> None:
+        self.project = project
         venv.create(folder, symlinks=True)
         self._python, self._importers = folder / "bin/python", folder / "importers"
         packages = next(folder.glob("lib/*/site-packages"))
@@ -169,3 +171,28 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
         for stream in events:
             while not isinstance(event := stream.get(timeout_s=5), Update):
                 assert not isinstance(event, Leave)
+
+
+def test_the_old_examples_run_with_either_python_client_against_this_gateway(old):
+    examples = [old.project / "examples" / name for name in ("many_devices.py", "show_typing.py")]
+    with Server(token_key=None) as server:
+        for source in (old.project, ROOT):
+            environment = {**os.environ, "PYTHONPATH": str(source)}
+            for example in examples[: 1 + examples[1].exists()]:  # 0.1.0 has no messages.
+                command = [sys.executable, example, server.url]
+                subprocess.run(command, env=environment, timeout=COMMAND_S, check=True)
+
+
+@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+def test_at_an_old_gateway_only_the_new_calls_of_the_python_client_fail(old, home):
+    with client(up(old, home, nodes=1), "alice") as alice:
+        for call in (alice.intents, lambda: alice.update_intent(text="lunch")):
+            with pytest.raises(RemoteProtocolError, match="own intent; upgrade it"):
+                call()
+        alice.set_intent("dnd")
+        room = alice.join("lobby")
+        room.listen()
+        room.send("wave", echo=True)
+        while not isinstance(event := room.stream.get(COMMAND_S), Message):
+            pass
+        assert (event.user, event.ref, alice.intent) == ("alice", None, None)

@@ -4,7 +4,9 @@ from msgspec.structs import replace
 
 from presence_actors.core.events import ClientConnected
 from presence_actors.core.gateway.access.credentials import Revocations
+from presence_actors.core.replica.records.retention import _end_of_intent
 from presence_actors.core.vocabulary import Amend, ErrorCode, Hello, Intent, OwnIntent
+from tests.unit.core.builders import WALL
 from tests.unit.core.gateway.access_stage import AccessStage, token
 from tests.unit.core.gateway.gateway_stage import told
 
@@ -31,3 +33,12 @@ def test_an_ephemeral_user_cannot_store_a_text() -> None:
     stage = AccessStage()
     alice = stage.opens(replace(token("alice"), ephemeral=True))
     assert stage.refuses(alice, Amend(id=1, text="x")).code is ErrorCode.FORBIDDEN
+
+
+def test_an_emptied_intent_is_retained_from_then_on_despite_its_old_epoch() -> None:
+    stage = AccessStage()
+    alice, now = stage.opens(token("alice")), WALL + stage.at
+    for text in ("lunch", ""):
+        stage.says(alice, Amend(text=text))
+    stage.ticks()
+    assert _end_of_intent(stage.replica.chosen[-1]) == now
