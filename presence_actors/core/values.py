@@ -127,6 +127,9 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since: WallMs | None = None
     #: As in `EntryValue`. Read it with `is_ephemeral`, since an end request has its `ref` here.
     ephemeral: bool | str | None = False
+    #: After a timeout, the holder's last contact with the device. Encoded only if set. An end
+    #: request has its `text` here.
+    heard_at: Annotated[int, msgspec.Meta(ge=0)] | str | None = None
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -191,6 +194,11 @@ def encode_value(
     value: EntryValue | EndValue | IntentValue | LastSeenValue | NotifiedValue,
 ) -> bytes:
     """Encode a value. Equal values give equal bytes."""
+    if isinstance(value, EndValue):
+        fields = msgspec.structs.astuple(value)
+        return _ENCODER.encode(
+            fields if value.heard_at else fields[: -1 if value.ephemeral else -2]
+        )
     if isinstance(value, (IntentValue, LastSeenValue, OverdueValue)) or value.ephemeral:
         return _ENCODER.encode(value)
     unset = 2 if isinstance(value, NotifiedValue) and not value.zones else 1

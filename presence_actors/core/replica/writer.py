@@ -191,7 +191,7 @@ class Writer:
                 written = _ended_again(written, stored)
             accepted.append(written)
             if not written.status and self._erasure.leaves_last_seen(written, stored):
-                departures.append((written, _lost_at(written, stored) or self._context.now.wall))
+                departures.append((written, _seen_at(row, stored, self._context.now.wall)))
         self.write(PRESENCE, accepted)
         if departures:
             self.write(DURABLE, self._records.for_departures(departures))
@@ -319,11 +319,13 @@ class Writer:
         return encode_value(EndValue(reason, since=since, ephemeral=entry.ephemeral))
 
 
-def _lost_at(tombstone: Row, stored: Row | None) -> WallMs | None:
-    """Return when the connection was lost, if the tombstone ends a session past its grace."""
-    if stored is None or not is_same_resume(tombstone.epoch, stored.epoch):
-        return None
-    return overdue_since(stored.value) if stored.live else None
+def _seen_at(tombstone: Row, stored: Row | None, wall: WallMs) -> WallMs:
+    """Return the last contact with the device whose entry a holder ends."""
+    if isinstance(heard_at := decode_end(tombstone.value).heard_at, int):
+        return WallMs(min(heard_at, wall))
+    if stored is not None and stored.live and is_same_resume(tombstone.epoch, stored.epoch):
+        return overdue_since(stored.value) or wall
+    return wall
 
 
 def _ended_again(row: Row, stored: Row) -> Row:

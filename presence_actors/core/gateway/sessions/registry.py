@@ -358,7 +358,9 @@ class SessionRegistry:
         """End the session's entry in a topic."""
         if session.is_written(topic):
             self.ends += 1
-            row = session.end_row(topic, self._context.node, reason)
+            has_timed_out = reason is LeaveReason.TIMEOUT and topic == session.topic
+            heard_at = session.heard_at(self._context.now) if has_timed_out else None
+            row = session.end_row(topic, self._context.node, reason, heard_at)
             self._upstreams.of(topic).queue.write(row)
         elif session.resume and not session.is_announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}

@@ -381,7 +381,9 @@ class Session:
             value=encode_value(value),
         )
 
-    def end_row(self, topic: Topic, holder: NodeId, reason: LeaveReason) -> Row:
+    def end_row(
+        self, topic: Topic, holder: NodeId, reason: LeaveReason, heard_at: WallMs | None = None
+    ) -> Row:
         """Return the entry's tombstone as an unstamped row."""
         entry, unsure = self.entries[topic], self.announcement is not Announcement.SURE
         return Row(
@@ -391,8 +393,13 @@ class Session:
             epoch=entry.epoch,
             status=0,
             holder=holder,
-            value=encode_value(EndValue(reason, unsure, entry.since, self.ephemeral)),
+            value=encode_value(EndValue(reason, unsure, entry.since, self.ephemeral, heard_at)),
         )
+
+    def heard_at(self, now: Now) -> WallMs:
+        """Return the time of the last frame or request, for a session without a connection."""
+        at = self.posted or now.wall - (now.instant - self.last_frame_at)
+        return WallMs(max(at, self.forgotten_at + 1))
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
         """Return a tombstone for an entry that is kept until its user is visible again."""
