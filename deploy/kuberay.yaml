@@ -195,6 +195,8 @@ data:
     http {
         # Query strings may contain tokens.
         access_log off;
+        # A gateway takes long URLs, and many permits in headers.
+        large_client_header_buffers 36 64k;
         map $http_upgrade $connection_of_upgrade {
             default upgrade;
             ""      "";

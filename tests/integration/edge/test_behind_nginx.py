@@ -6,12 +6,13 @@ import asyncio
 import re
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import aiohttp
 import pytest
 
+from presence_actors.backend import AsyncBackend
 from presence_actors.cli.commands import app
 from presence_actors.client import connect
 from presence_actors.core.effects import Deliver
@@ -19,7 +20,7 @@ from presence_actors.core.events import ClientConnected
 from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import Hello, StatusFrame, UserStatus
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.signing.tokens import mint
+from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client, Gateway
 from tests.integration.nginx import below_prefix, run_nginx, self_signed
@@ -186,3 +187,19 @@ async def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_pa
             assert await poll("POST", begun["token"], beat) == {"status": 200}
             assert "phx_reply" in (await poll("GET", begun["token"]))["messages"][0]
             driver.end_drain()
+
+
+@pytest.mark.slow
+async def test_the_longest_urls_and_headers_that_a_gateway_takes_pass_the_proxy(tmp_path):
+    users = [f"{n:036}" for n in range(1_000)]
+    headers = [("Authorization", f"Bearer {mint('ann', key=KEY)}")]
+    headers += 100 * [("Presence-Permit", mint_permit("ann", key=KEY, users=users[:300]))]
+    async with (
+        QuickZone(workers=1, token_key=KEY) as cluster,
+        run_nginx(tmp_path, cluster.urls) as url,
+        aclosing(AsyncBackend(url, key=KEY).changes(users=users[:500])) as events,
+        aiohttp.ClientSession(raise_for_status=True) as http,
+    ):
+        assert (await anext(events)).gateway == url
+        answer = await http.get(f"{url}/v1/users?ids={','.join(users)}", headers=headers)
+        assert len((await answer.json())["users"]) == len(users)
