@@ -11,10 +11,11 @@ from presence_actors.core.entries import Device, Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import Intent
+from presence_actors.core.vocabulary import Amend, Intent
 
 __all__ = [
     "AccessCommand",
+    "AmendIntent",
     "CheckAccess",
     "Choose",
     "Command",
@@ -22,9 +23,11 @@ __all__ = [
     "FindSources",
     "Forget",
     "Hide",
+    "IntentCommand",
     "Kick",
     "Privacy",
     "Publish",
+    "ReadIntent",
     "ReadPrivacy",
     "Revoke",
     "RevokeToken",
@@ -60,6 +63,8 @@ class Kick(msgspec.Struct, frozen=True, tag=True):
     text: str = ""
     #: Whether to revoke the user's tokens too, like `Revoke`. That ends all sessions.
     revoke: bool = False
+    #: With `revoke`: as `Revoke.before`.
+    issued_before: WallMs | None = None
 
 
 class Choose(msgspec.Struct, frozen=True, tag=True):
@@ -67,6 +72,19 @@ class Choose(msgspec.Struct, frozen=True, tag=True):
 
     user: UserId
     intent: Intent
+
+
+class AmendIntent(msgspec.Struct, frozen=True, tag=True):
+    """Change the text or the emoji of a user's intent, and keep the rest."""
+
+    user: UserId
+    change: Amend
+
+
+class ReadIntent(msgspec.Struct, frozen=True, tag=True):
+    """Ask for a user's intent."""
+
+    user: UserId
 
 
 class Publish(msgspec.Struct, frozen=True, tag=True):
@@ -158,6 +176,8 @@ class Forget(msgspec.Struct, frozen=True, tag=True):
     user: UserId
     #: Whether to report on the user's last erasure, if there was one, and to begin none.
     only_reports: bool = False
+    #: For the tokens: as `Revoke.before`.
+    issued_before: WallMs | None = None
 
 
 class Explain(msgspec.Struct, frozen=True, tag=True):
@@ -174,4 +194,5 @@ class FindSources(msgspec.Struct, frozen=True, tag=True):
 
 
 AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
-Command = Kick | Choose | Publish | Withdraw | Forget | Explain | FindSources | AccessCommand
+IntentCommand = Choose | AmendIntent | ReadIntent
+Command = Kick | IntentCommand | Publish | Withdraw | Forget | Explain | FindSources | AccessCommand

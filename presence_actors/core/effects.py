@@ -41,6 +41,7 @@ from presence_actors.core.vocabulary import (
     Entry,
     Err,
     Leave,
+    OwnIntent,
     Quality,
     ServerMessage,
     StatusFrame,
@@ -251,6 +252,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     standing: Standing | None = None
     #: The answer to `FindSources`.
     sources: Sources | None = None
+    #: The answer to `ReadIntent` and `AmendIntent`.
+    intent: OwnIntent | None = None
 
 
 ReplicaEffect = Send | Report | Notify

@@ -314,6 +314,8 @@ class ActRequested(msgspec.Struct, frozen=True, tag=True):
     #: The caller's token and permits. The machine checks revocations and the rooms of `Publish`.
     identity: Identity | None = None
     permits: tuple[Permit, ...] = ()
+    #: When the caller stops waiting. After that the command is refused.
+    deadline: Instant | None = None
 
 
 class DrainRequested(msgspec.Struct, frozen=True, tag=True):

@@ -19,9 +19,9 @@ from aiohttp.typedefs import Handler
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Scope
-from presence_actors.core.limits import QUERY_ENTRIES_MAX
+from presence_actors.core.limits import QUERY_TOPICS_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.online import OnlineCount, OnlinePage
-from presence_actors.edge.http import commands, monitoring, online, queries
+from presence_actors.edge.http import commands, monitoring, online, queries, schemas
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.openapi import (
@@ -75,7 +75,7 @@ class ApiRoute(_Route, frozen=True, kw_only=True):
         """Return the handler behind its checks."""
         scope = None if self.scope == ANY_USER else Scope(self.scope)
         parameters = tuple(one.name for one in self.query) if self.strict else None
-        return partial(on.api.serve, self.handler, scope, parameters)
+        return partial(on.api.serve, self.handler, scope, parameters, or_own=self.or_own)
 
 
 class RawRoute(_Route, frozen=True, kw_only=True):
@@ -133,14 +133,20 @@ _POLLED: Final[Answers] = {
 
 _NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
 _POLL: Final = (
-    Parameter("cursor", "The cursor of an earlier response, to get only later changes."),
-    Parameter("wait", "If nothing changed, how long to wait for a change, such as 30s."),
     Parameter(
-        "max_staleness", "Return 503 if any part of the data is older than this; 4s or more."
+        "cursor", schemas.CURSOR, "The cursor of an earlier response, to get only later changes."
+    ),
+    Parameter("wait", schemas.DURATION, "With `cursor`: how long to wait for a change; up to 55s."),
+    Parameter(
+        "max_staleness",
+        schemas.DURATION,
+        "Return 503 if any part of the data is older than this; 4s or more.",
     ),
 )
-_REASON: Final = Parameter("reason", "The reason to show to the user.")
-_VSN: Final = Parameter("vsn", "1.0.0 or 2.0.0.")
+_REASON: Final = Parameter("reason", schemas.TEXT, "The reason to show to the user.")
+_VSN: Final = Parameter(
+    "vsn", schemas.STRING | {"enum": ["1.0.0", "2.0.0"]}, "The format of frames."
+)
 
 _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     # Reads.
@@ -150,8 +156,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The room.", TopicAnswer)} | _QUERIED,
         scope=Scope.READ,
         query=(
-            Parameter("limit", f"Entries per page, 1 to {QUERY_ENTRIES_MAX}."),
-            Parameter("page", "The value of `next` in the previous page."),
+            Parameter("limit", schemas.LIMIT, "Entries per page."),
+            Parameter("page", schemas.REF, "The `next` of the previous page; not with `cursor`."),
             *_POLL,
         ),
         permits=True,
@@ -164,7 +170,15 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "Get the statuses of users.",
         {200: ("The users.", queries.Users)} | _QUERIED,
         scope=Scope.READ,
-        query=(Parameter("ids", _NAMES.format("Users"), required=True), *_POLL),
+        query=(
+            Parameter(
+                "ids",
+                schemas.array(schemas.ID, QUERY_TOPICS_MAX),
+                _NAMES.format("Users"),
+                required=True,
+            ),
+            *_POLL,
+        ),
         permits=True,
         strict=False,
         preflight=True,
@@ -172,15 +186,29 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     ),
     ApiRoute(
         f"GET {EVENTS}",
-        "Stream server-sent events about rooms and users.",
+        "Stream server-sent events about rooms and users. Name at least one.",
         {200: ("The stream.", "text/event-stream")} | _USUAL,
         scope=Scope.READ,
         query=(
-            Parameter("topics", _NAMES.format("Rooms")),
-            Parameter("users", _NAMES.format("Users")),
-            Parameter("cursor", "The id of the last event; or the header Last-Event-ID."),
-            Parameter("token", "For EventSource, which sets no headers. Must expire within 1 h."),
-            Parameter("permit", "A permit, for EventSource. May be repeated."),
+            Parameter(
+                "topics",
+                schemas.array(schemas.TOPIC, SUBSCRIPTIONS_PER_CONNECTION_MAX),
+                _NAMES.format("Rooms"),
+            ),
+            Parameter(
+                "users",
+                schemas.array(schemas.ID, SUBSCRIPTIONS_PER_CONNECTION_MAX),
+                _NAMES.format("Users"),
+            ),
+            Parameter(
+                "cursor", schemas.CURSOR, "The id of the last event; or the header Last-Event-ID."
+            ),
+            Parameter(
+                "token",
+                schemas.STRING,
+                "For EventSource, which sets no headers. Must expire within 1 h.",
+            ),
+            Parameter("permit", schemas.STRING, "A permit, for EventSource. May be repeated."),
         ),
         permits=True,
         strict=False,
@@ -193,8 +221,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The page.", OnlinePage)} | _USUAL,
         scope=Scope.LIST,
         query=(
-            Parameter("limit", f"Users per page, 1 to {QUERY_ENTRIES_MAX}."),
-            Parameter("page", "The value of `next` in the previous page."),
+            Parameter("limit", schemas.LIMIT, "Users per page."),
+            Parameter("page", schemas.ID, "The value of `next` in the previous page."),
         ),
         handler=online.page,
     ),
@@ -220,9 +248,14 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "End all current sessions of a user.",
         {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
         scope=Scope.KICK,
+        revokes=True,
         query=(
             _REASON,
-            Parameter("revoke", f"true also revokes the user's tokens; needs {Scope.REVOKE}."),
+            Parameter(
+                "revoke",
+                schemas.FLAG,
+                f"true also revokes the user's tokens; needs {Scope.REVOKE}.",
+            ),
         ),
         strict=False,
         handler=commands.kick,
@@ -237,18 +270,37 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         handler=commands.kick,
     ),
     ApiRoute(
-        "PUT /v1/users/{user}/intent",
-        "Set a user's intent: the status shown on all devices.",
-        {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(413),
+        "GET /v1/users/{user}/intent",
+        "Get a user's intent, also if it is `invisible`.",
+        {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(429),
         scope=Scope.INTENT,
+        or_own=True,
+        handler=commands.get_intent,
+    ),
+    ApiRoute(
+        "PATCH /v1/users/{user}/intent",
+        "Change the text or the emoji of a user's intent. An invisible user stays invisible.",
+        {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(413, 429),
+        scope=Scope.INTENT,
+        or_own=True,
+        body=http_bodies.IntentChangeBody,
+        handler=commands.amend_intent,
+    ),
+    ApiRoute(
+        "PUT /v1/users/{user}/intent",
+        "Replace a user's intent: the status shown on all devices. This can end `invisible`.",
+        {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(413, 429),
+        scope=Scope.INTENT,
+        or_own=True,
         body=http_bodies.IntentBody,
         handler=commands.set_intent,
     ),
     ApiRoute(
         "DELETE /v1/users/{user}/intent",
-        "Clear a user's intent.",
-        {200: ("The cleared intent.", commands.Chosen)} | _USUAL,
+        "Clear a user's intent. This ends `invisible`.",
+        {200: ("The cleared intent.", commands.Chosen)} | _USUAL | _errors(429),
         scope=Scope.INTENT,
+        or_own=True,
         handler=commands.clear_intent,
     ),
     # HTTP sessions.
@@ -282,7 +334,11 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "End the caller's HTTP session.",
         {200: ("The session has ended.", commands.Ended)} | _errors(400, 401, 429, 503),
         scope=ANY_USER,
-        query=(Parameter("session", "The session name that the device chose.", required=True),),
+        query=(
+            Parameter(
+                "session", schemas.ID, "The session name that the device chose.", required=True
+            ),
+        ),
         handler=commands.leave,
     ),
     # Blocks, last-seen privacy and revocations.
@@ -348,6 +404,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
             **_USUAL,
         },
         scope=Scope.FORGET,
+        revokes=True,
         handler=commands.forget,
     ),
     ApiRoute(
@@ -363,8 +420,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The explanation.", Explanation)} | _USUAL,
         scope=Scope.EXPLAIN,
         query=(
-            Parameter("user", "The user to explain.", required=True),
-            Parameter("watcher", "Explain what this user sees, with blocks."),
+            Parameter("user", schemas.ID, "The user to explain.", required=True),
+            Parameter("watcher", schemas.ID, "Explain what this user sees, with blocks."),
         ),
         handler=monitoring.explanation,
     ),
@@ -379,14 +436,14 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /socket/websocket",
         "Open a WebSocket for Phoenix clients.",
         _SOCKET,
-        query=(_VSN, Parameter("token", "The token of the user.")),
+        query=(_VSN, Parameter("token", schemas.STRING, "The token of the user.")),
         check=lambda on: on.phoenix.check_upgrade,
     ),
     SocketRoute(
         "GET /realtime/v1/websocket",
         "Open a WebSocket for Supabase clients.",
         _SOCKET,
-        query=(_VSN, Parameter("apikey", "The token of the user.")),
+        query=(_VSN, Parameter("apikey", schemas.STRING, "The token of the user.")),
         check=lambda on: on.supabase.check_upgrade,
     ),
     # Stock clients without a socket.
@@ -394,7 +451,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /socket/longpoll",
         "Start a Phoenix long-poll session, or poll for frames.",
         {200: ("The status and any frames.", Polled)} | _POLLED,
-        query=(_VSN, Parameter("token", "Session or user token.")),
+        query=(_VSN, Parameter("token", schemas.STRING, "Session or user token.")),
         preflight=True,
         handler=lambda on: on.longpoll.get,
     ),
@@ -402,7 +459,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "POST /socket/longpoll",
         "Send frames in a Phoenix long-poll session, one per line.",
         {200: ("Whether the frames were accepted.", Polled)} | _POLLED | _errors(413),
-        query=(Parameter("token", "The session token."),),
+        query=(Parameter("token", schemas.STRING, "The session token."),),
         body="application/x-ndjson",
         preflight=True,
         handler=lambda on: on.longpoll.post,
@@ -412,7 +469,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "Send several broadcasts to rooms, as Supabase clients do.",
         {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
         scope=ANY_USER,
-        body="*/*",
+        body=schemas.BROADCASTS,
         preflight=True,
         handler=lambda on: on.broadcasts.post_many,
     ),
@@ -438,8 +495,12 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The state. Its form may change.", JSON)} | _errors(400, 401),
         scope="the token of operators",
         query=(
-            Parameter("timeout_ms", "How long to wait for each process; 300 by default."),
-            Parameter("digests", "true adds the digests of small replicas."),
+            Parameter(
+                "timeout_ms",
+                schemas.integer(1, 60_000),
+                "How long to wait for each process; 300 by default.",
+            ),
+            Parameter("digests", schemas.FLAG, "true adds the digests of small replicas."),
         ),
         handler=lambda on: on.status.serve,
     ),

@@ -37,6 +37,8 @@ from presence_actors.edge.stock.broadcasts import Broadcasts
 from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoint
 from presence_actors.edge.stock.longpoll import LongPoll
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.clock import SystemClock
+from presence_actors.wire.http_headers import TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
 
 __all__ = ["EdgeServer", "Handler", "http_log"]
@@ -158,7 +160,7 @@ class EdgeServer:
         application = web.Application(middlewares=[self._admit])
         application.add_routes(bind_routes(self._endpoints))
         application.on_response_prepare.extend(
-            [_hide_server, self._endpoints.cors.add_headers, self._count_refusal]
+            [_set_headers, self._endpoints.cors.add_headers, self._count_refusal]
         )
         self._runner = web.AppRunner(
             application,
@@ -275,8 +277,9 @@ def _is_utf8(url: str) -> bool:
     return True
 
 
-async def _hide_server(_request: web.Request, response: web.StreamResponse) -> None:
+async def _set_headers(_request: web.Request, response: web.StreamResponse) -> None:
     response.headers.popall("Server", None)
+    response.headers[TIME_HEADER] = str(SystemClock().now().wall)
 
 
 def http_log() -> logging.Logger:

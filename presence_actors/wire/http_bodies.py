@@ -28,7 +28,7 @@ from presence_actors.core.limits import (
     ROOMS_PER_SESSION_MAX,
     TEXT_CHARACTERS_MAX,
 )
-from presence_actors.core.vocabulary import ErrorCode, Hello, Intent, Set
+from presence_actors.core.vocabulary import Amend, ErrorCode, Hello, Intent, Set
 from presence_actors.errors import ConfigError
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import DuplicateField, unique_fields
@@ -41,14 +41,18 @@ from presence_actors.wire.validation import (
 )
 
 __all__ = [
+    "SECONDS_MAX",
+    "TOKEN_ID_CHARACTERS_MAX",
     "BlocksBody",
     "HeartbeatBody",
     "IntentBody",
+    "IntentChangeBody",
     "LastSeenFor",
     "PresenceBody",
     "PrivacyBody",
     "RevocationBody",
     "blocks_of",
+    "change_of",
     "decode_body",
     "duration_ms_of",
     "heartbeat_of",
@@ -67,11 +71,11 @@ Body = TypeVar("Body", bound=msgspec.Struct)
 LastSeenFor = Literal["everybody", "nobody"]
 
 _REF_CHARACTERS: Final = 16
-_TOKEN_ID_CHARACTERS_MAX: Final = 256
+TOKEN_ID_CHARACTERS_MAX: Final = 256
 #: A number without a unit is in milliseconds. Below this it is refused as meant in seconds.
 _BARE_MS_MIN: Final = 1_000
 #: A later time (the year 10889) does not fit a stamp, and is refused as meant in milliseconds.
-_SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
+SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 #: The start of `msgspec`'s error for an unknown field.
 _UNKNOWN: Final = "Object contains unknown field"
 
@@ -102,6 +106,13 @@ class IntentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     #: The expiry: either a time (`until`) or a duration such as `30m` (`for`).
     until: int | None = None
     lasting: str | None = msgspec.field(default=None, name="for")
+
+
+class IntentChangeBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A change that keeps an intent's status, its expiry, and a field that is omitted here."""
+
+    text: str | UnsetType = UNSET
+    emoji: str | UnsetType = UNSET
 
 
 class BlocksBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -240,6 +251,15 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
     return cast("Intent", decode_client(encode_client(intent)))
 
 
+def change_of(body: IntentChangeBody) -> Amend:
+    """Convert a body to an `Amend`.
+
+    Raises:
+        FrameRefused: The body is invalid.
+    """
+    return cast("Amend", decode_client(encode_client(Amend(**msgspec.to_builtins(body)))))
+
+
 def watcher_of(name: str, user: UserId, *, what: str = "watcher") -> UserId:
     """Validate the watcher of a block.
 
@@ -320,17 +340,17 @@ def _token_revocation_of(body: RevocationBody) -> RevokeToken:
         )
     # Not normalised, since the claim is not.
     token_id = str(body.jti)
-    if not 0 < len(token_id) <= _TOKEN_ID_CHARACTERS_MAX or not token_id.isprintable():
+    if not 0 < len(token_id) <= TOKEN_ID_CHARACTERS_MAX or not token_id.isprintable():
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            f"jti must have 1 to {_TOKEN_ID_CHARACTERS_MAX} printable characters; "
+            f"jti must have 1 to {TOKEN_ID_CHARACTERS_MAX} printable characters; "
             "revoke other tokens by user",
         )
     return RevokeToken(token_id, _wall_ms("exp", body.exp))
 
 
 def _wall_ms(name: str, seconds: float) -> WallMs:
-    if not 0 < seconds <= _SECONDS_MAX:
+    if not 0 < seconds <= SECONDS_MAX:
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
             f"{name} = {seconds:.15g}: give seconds since 1970 as in a token, and not milliseconds",

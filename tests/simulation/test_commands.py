@@ -7,7 +7,16 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
+from presence_actors.core.commands import (
+    Choose,
+    Command,
+    Forget,
+    Hide,
+    Kick,
+    Publish,
+    Withdraw,
+    http_session_id,
+)
 from presence_actors.core.effects import CommandResult, SessionEnded
 from presence_actors.core.entries import Meta
 from presence_actors.core.events import DrainRequested
@@ -410,3 +419,33 @@ def test_a_device_without_a_socket_and_one_with_are_two_devices_of_one_user() ->
     world.run(300)
     assert statuses(watcher, "alice")[-1] == UserStatus.AWAY
     assert in_room(watcher) == ["alice"]
+
+
+@pytest.mark.parametrize(
+    ("abandoned", "later"),
+    [
+        (Kick(ALICE, revoke=True), posted(lease_ms=60_000)),
+        (Withdraw(ALICE, DOOR), posted(lease_ms=60_000)),
+        (Forget(ALICE), posted(lease_ms=60_000)),
+        (Choose(ALICE, Intent(status="dnd")), Choose(ALICE, Intent(status="invisible"))),
+        (Hide(ALICE, [UserId("bob")], hidden=False), Hide(ALICE, [UserId("bob")])),
+        (posted(), Withdraw(ALICE, DOOR)),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+def test_a_command_that_waited_out_a_stall_undoes_no_later_one(abandoned, later) -> None:
+    world = small_world()
+    bob = watch(world, [1], users=["alice"], name="bob")
+    done(world, 1, posted(lease_ms=60_000))
+    world.pause(G[0])
+    request = world.act(G[0], abandoned)
+    for command in (abandoned, later):
+        world.run(2_500)
+        done(world, 1, command)
+    world.run(500)
+    seen = statuses(bob, "alice")[-1]
+    world.resume(G[0])
+    world.run(3_000)
+    assert statuses(bob, "alice")[-1] == seen
+    assert world.acted[request].refusal.code is ErrorCode.UNAVAILABLE
+    done(world, 0, later)

@@ -218,6 +218,13 @@ class Marker(NamedTuple):
 
     at: WallMs
     secret: bytes
+    #: That time by the clock of the tokens' issuer, if it falls into another second.
+    issued_before: WallMs | None = None
+
+    @property
+    def revokes_until(self) -> WallMs:
+        """A time in the last second whose tokens the marker revokes."""
+        return self.issued_before or self.at
 
 
 class _MarkerValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -226,6 +233,8 @@ class _MarkerValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ends: WallMs
     instead: None
     secret: Annotated[bytes, msgspec.Meta(max_length=blake2b.MAX_KEY_SIZE)]
+    #: Earlier releases skip this field.
+    issued_before: WallMs | None = None
 
 
 _MARKER_DECODER: Final = msgspec.msgpack.Decoder(_MarkerValue)
@@ -239,13 +248,17 @@ def _kind_of(user: str, secret: bytes) -> str:
 def marker_row(namespace: str, user: str, marker: Marker, *, kept_ms: int) -> Row:
     """Return a marker as an unstamped rule."""
     key = rule_key(namespace, ALL, _kind_of(user, marker.secret))
-    value = _ENCODER.encode(_MarkerValue(WallMs(marker.at + kept_ms), None, marker.secret))
+    fields = _MarkerValue(WallMs(marker.at + kept_ms), None, marker.secret, marker.issued_before)
+    value = _ENCODER.encode(
+        fields if marker.issued_before else msgspec.structs.astuple(fields)[:-1]
+    )
     return Row(key, Stamp(0), Origin(""), marker.at, 1, FOR_ALL, value)
 
 
 def marker_in(row: Row) -> Marker:
     """Decode a marker."""
-    return Marker(WallMs(row.epoch), _MARKER_DECODER.decode(row.value).secret)
+    value = _MARKER_DECODER.decode(row.value)
+    return Marker(WallMs(row.epoch), value.secret, value.issued_before)
 
 
 def is_marker(row: Row) -> bool:
@@ -274,6 +287,8 @@ class Markers:
     def __init__(self) -> None:
         #: {namespace: {secret: {kind of a marker: its time}}}. No level is empty.
         self._times: dict[str, dict[bytes, dict[str, WallMs]]] = {}
+        #: {a marker's time, namespace and kind: its `issued_before`}, for the few that have one.
+        self._issued_before: dict[tuple[WallMs, str, str], WallMs] = {}
         #: A heap of each marker's end, time, namespace and kind.
         self._ends: list[tuple[WallMs, WallMs, str, str]] = []
 
@@ -288,6 +303,8 @@ class Markers:
         is_new = at > times.get(kind, -1)
         if is_new:
             times[kind] = at
+            if value.issued_before is not None:
+                self._issued_before[at, namespace, kind] = value.issued_before
             heapq.heappush(self._ends, (value.ends, at, namespace, kind))
         return is_new
 
@@ -295,6 +312,7 @@ class Markers:
         """Drop the markers that have been kept long enough."""
         while self._ends and self._ends[0][0] <= wall:
             _, at, namespace, kind = heapq.heappop(self._ends)
+            self._issued_before.pop((at, namespace, kind), None)
             secrets = self._times.pop(namespace, {})
             for times in secrets.values():
                 if times.get(kind) == at:
@@ -310,9 +328,9 @@ class Markers:
         """Return the latest marker of a user, if any."""
         found: Marker | None = None
         for secret, times in self._times[namespace].items() if namespace in self._times else ():
-            at = times.get(_kind_of(user, secret))
+            at = times.get(kind := _kind_of(user, secret))
             if at is not None and (found is None or at > found.at):
-                found = Marker(at, secret)
+                found = Marker(at, secret, self._issued_before.get((at, namespace, kind)))
         return found
 
     def forgotten_at(self, topic: str, user: str) -> WallMs | None:

@@ -48,6 +48,7 @@ from presence_actors.core.events import (
 from presence_actors.core.gateway.clients.lifecycle import LAPSED
 from presence_actors.core.grants import Permit
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.vocabulary import (
     Bye,
@@ -258,17 +259,22 @@ class GatewayDriver:
         *,
         identity: Identity | None = None,
         permits: tuple[Permit, ...] = (),
+        deadline: WallMs | None = None,
     ) -> CommandResult:
         """Run a command. The result confirms that a replica has it, or contains the refusal.
+
+        It is refused if it cannot begin by `deadline`.
 
         Raises:
             Unavailable: Too many requests are pending, or the command timed out. After a timeout it
                 may still take effect.
         """
         self._catch_up()
+        now = self._clock.now()
+        due = None if deadline is None else Instant(now.instant + deadline - now.wall)
         return await self.requests.ask(
             CommandResult,
-            lambda request: ActRequested(request, namespace, command, identity, permits),
+            lambda request: ActRequested(request, namespace, command, identity, permits, due),
         )
 
     def drain(

@@ -32,6 +32,7 @@ from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.responses import refusal
 from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
 from presence_actors.wire.http_bodies import decode_body
+from presence_actors.wire.http_headers import DEADLINE_HEADER, time_in
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
@@ -115,22 +116,26 @@ class Api:
         scope: Scope | None,
         parameters: tuple[str, ...] | None,
         request: web.Request,
+        *,
+        or_own: bool,
     ) -> web.StreamResponse:
         """Authorize a request, allow only `parameters` unless that is None, and run the handler."""
         try:
-            call = self.authorize(request, scope)
+            call = self.authorize(request, scope, or_own=or_own)
             if parameters is not None:
                 only(request.query, known=parameters)
             return await handler(call)
         except REFUSALS as error:
             return refusal_of(error)
 
-    def authorize(self, request: web.Request, scope: Scope | None) -> Call:
+    def authorize(self, request: web.Request, scope: Scope | None, *, or_own: bool = False) -> Call:
         """Verify the token of a request, and that it has `scope` unless that is None.
 
         `Scope.READ` is required only with `reads_need_scope`, and an open gateway requires no token
         for it. All other calls need a token even there. That keeps out cross-origin pages, which
         cannot send the header without a preflight.
+
+        With `or_own`, the user that the path names needs no scope, unless that user is ephemeral.
 
         Raises:
             TokenRefused: The token is missing or invalid.
@@ -138,7 +143,12 @@ class Api:
         """
         is_read = scope is Scope.READ
         call = Call(self, request, self._identity(request, allow_anonymous=is_read))
-        if scope is not None and (self.reads_need_scope or not is_read):
+        caller = call.identity
+        if or_own and scope not in caller.scopes and caller.user == call.user():
+            if caller.ephemeral:
+                error = "an ephemeral user has no intent or other record; set the device's status"
+                raise FrameRefused(ErrorCode.FORBIDDEN, error)
+        elif scope is not None and (self.reads_need_scope or not is_read):
             call.require(scope)
         return call
 
@@ -176,6 +186,7 @@ class Call:
         self.driver = api.driver
         self.request = request
         self.identity = identity
+        self._deadline = time_in(request.headers, DEADLINE_HEADER)
 
     def user(self) -> UserId:
         """Return the user that the path names."""
@@ -244,8 +255,14 @@ class Call:
             RequestRefused: The machine refused the command or the caller.
             Unavailable: The gateway is busy, or the outcome is unknown.
         """
+        # Only the first command has the deadline, so that it never leaves a request half done.
+        deadline, self._deadline = self._deadline, None
         result = await self.driver.command(
-            self.identity.namespace, command, identity=self.identity, permits=permits
+            self.identity.namespace,
+            command,
+            identity=self.identity,
+            permits=permits,
+            deadline=deadline,
         )
         raise_refusal(result.refusal)
         return result

@@ -14,12 +14,14 @@ from aiohttp import web
 from multidict import MultiMapping
 
 from presence_actors.core.commands import (
+    AmendIntent,
     Choose,
     Forget,
     Hide,
     Kick,
     Privacy,
     Publish,
+    ReadIntent,
     ReadPrivacy,
     RevokeToken,
     ShareLastSeen,
@@ -39,11 +41,13 @@ from presence_actors.wire.http_bodies import (
     BlocksBody,
     HeartbeatBody,
     IntentBody,
+    IntentChangeBody,
     LastSeenFor,
     PresenceBody,
     PrivacyBody,
     RevocationBody,
     blocks_of,
+    change_of,
     heartbeat_of,
     intent_of,
     kick_text,
@@ -53,6 +57,7 @@ from presence_actors.wire.http_bodies import (
     session_named,
     watcher_of,
 )
+from presence_actors.wire.http_headers import ISSUED_BEFORE_HEADER, time_in
 from presence_actors.wire.validation import FrameRefused
 
 #: The rate limit for all devices of one user together. Beyond: 429.
@@ -97,8 +102,8 @@ async def kick(call: Call) -> web.Response:
             ErrorCode.BAD_FRAME, "revoke ends all sessions of the user; leave out the ref"
         )
     user, text = call.user(), kick_text(query.get("reason"))
-    command = Kick(user, ref=None if ref is None else ref_of(ref), text=text, revoke=revokes)
-    result = await call.run(command)
+    before = time_in(call.request.headers, ISSUED_BEFORE_HEADER)
+    result = await call.run(Kick(user, ref and ref_of(ref), text, revokes, before))
     return answer(Kicked(user, result.at or WallMs(0)))
 
 
@@ -112,6 +117,24 @@ def _flag_of(query: MultiMapping[str], name: str) -> bool:
     if text not in ("true", "false"):
         raise FrameRefused(ErrorCode.BAD_FRAME, f"{name} = {text[:40]!r}: give true or false")
     return text == "true"
+
+
+async def get_intent(call: Call) -> web.Response:
+    """Answer with the intent of a user."""
+    return await _intent_after(call, ReadIntent(call.user()))
+
+
+async def amend_intent(call: Call) -> web.Response:
+    """Change the text or the emoji of a user's intent."""
+    change = change_of(await call.body(IntentChangeBody))
+    return await _intent_after(call, AmendIntent(call.user(), change))
+
+
+async def _intent_after(call: Call, command: ReadIntent | AmendIntent) -> web.Response:
+    result = await call.run(command)
+    if (intent := result.intent) is None:
+        raise TypeError(result)
+    return answer(Chosen(command.user, intent.status, intent.text, intent.emoji, intent.until))
 
 
 async def set_intent(call: Call) -> web.Response:
@@ -338,6 +361,6 @@ async def get_forgotten(call: Call) -> web.Response:
 
 
 async def _erasure(call: Call, *, only_reports: bool) -> Forgotten:
-    user = call.user()
-    result = await call.run(Forget(user, only_reports=only_reports))
+    user, before = call.user(), time_in(call.request.headers, ISSUED_BEFORE_HEADER)
+    result = await call.run(Forget(user, only_reports, before))
     return Forgotten(user, result.at, result.at is not None and not result.awaited, result.awaited)

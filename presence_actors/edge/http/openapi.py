@@ -10,11 +10,21 @@ import msgspec
 
 from presence_actors.edge.http.calls import PERMIT_HEADER
 from presence_actors.edge.http.responses import Failure
+from presence_actors.edge.http.schemas import (
+    COMBINATIONS,
+    FIELDS,
+    IN_PATH,
+    MOMENT,
+    SECONDS,
+    STRING,
+    Schema,
+)
+from presence_actors.wire.http_headers import DEADLINE_HEADER, ISSUED_BEFORE_HEADER, TIME_HEADER
 
 __all__ = ["ANY_USER", "JSON", "Answers", "Operation", "Parameter", "describe"]
 
-#: A body: a type, a media type without a schema, or None for no body.
-Body = type | str | None
+#: A body: a type, a schema, a media type without a schema, or None for no body.
+Body = type | Schema | str | None
 #: {status: (description, body)}
 Answers = dict[int, tuple[str, Body]]
 
@@ -23,13 +33,6 @@ JSON: Final = "application/json"
 ANY_USER: Final = "the token of a user"
 
 _REF: Final = "#/components/schemas/"
-_PERMITS: Final = {
-    "name": PERMIT_HEADER,
-    "in": "header",
-    "required": False,
-    "description": "Permits of the token's user, comma-separated. May be repeated.",
-    "schema": {"type": "string"},
-}
 #: Errors that the middleware can return for any route.
 _COMMON_ERRORS: Final[Answers] = {
     400: ("The URL is not valid UTF-8.", Failure),
@@ -38,11 +41,25 @@ _COMMON_ERRORS: Final[Answers] = {
 
 
 class Parameter(NamedTuple):
-    """A query parameter."""
+    """A parameter of the query, or a header."""
 
     name: str
+    schema: Schema
     description: str
     required: bool = False
+
+
+_PERMITS: Final = Parameter(
+    PERMIT_HEADER, STRING, "Permits of the token's user, comma-separated. May be repeated."
+)
+_DEADLINE: Final = Parameter(
+    DEADLINE_HEADER,
+    MOMENT,
+    f"Refuse the command after this time, by the clock in the responses' {TIME_HEADER}.",
+)
+_ISSUED_BEFORE: Final = Parameter(
+    ISSUED_BEFORE_HEADER, SECONDS, "The present second by the clock of the tokens' issuer."
+)
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -54,6 +71,10 @@ class Operation(msgspec.Struct, frozen=True):
     answers: Answers
     #: The scope that the token needs; empty if no token is required.
     scope: str = ""
+    #: Whether the user that the path names needs no scope.
+    or_own: bool = False
+    #: Whether the command can revoke tokens, beside what else it does.
+    revokes: bool = False
     query: tuple[Parameter, ...] = ()
     #: Whether permits add to the token's permissions.
     permits: bool = False
@@ -81,6 +102,10 @@ def describe(operations: Sequence[Operation]) -> dict[str, object]:
     _, schemas = msgspec.json.schema_components(
         bodies.values(), schema_hook=_any_json_schema, ref_template=_REF + "{name}"
     )
+    for name, body in bodies.items():
+        schemas[name] |= COMBINATIONS.get(body, {})
+        for field, rules in FIELDS.get(body, {}).items():
+            schemas[name]["properties"][field] |= rules
     paths: dict[str, dict[str, object]] = {}
     for operation in operations:
         paths.setdefault(operation.path, {})[operation.method] = _operation_object(operation)
@@ -113,8 +138,8 @@ def _operation_object(operation: Operation) -> dict[str, object]:
         "summary": operation.summary,
         "parameters": [
             *_in_path(operation.path),
-            *_in_query(operation.query),
-            *([_PERMITS] if operation.permits else []),
+            *(_parameter_object(one, "query") for one in operation.query),
+            *(_parameter_object(one, "header") for one in _headers_of(operation)),
         ],
         "responses": {
             str(status): {"description": description, **_content(body)}
@@ -125,7 +150,8 @@ def _operation_object(operation: Operation) -> dict[str, object]:
     }
     if operation.scope:
         # Bearer schemes have no scopes in OpenAPI 3.1, but may list roles.
-        spec["security"] = [{"bearer": [] if operation.scope == ANY_USER else [operation.scope]}]
+        roles = [] if operation.scope == ANY_USER else [operation.scope]
+        spec["security"] = [{"bearer": roles}, *([{"bearer": []}] if operation.or_own else [])]
     if operation.body is not None:
         spec["requestBody"] = {"required": True, **_content(operation.body)}
     return spec
@@ -139,23 +165,22 @@ def _name_of(operation: Operation) -> str:
 def _in_path(path: str) -> Iterable[dict[str, object]]:
     for part in path.split("/"):
         if part.startswith("{"):
-            yield {
-                "name": part.strip("{}"),
-                "in": "path",
-                "required": True,
-                "schema": {"type": "string"},
-            }
+            name = part.strip("{}")
+            yield {"name": name, "in": "path", "required": True, "schema": IN_PATH[name]}
 
 
-def _in_query(query: Iterable[Parameter]) -> Iterable[dict[str, object]]:
-    for name, description, required in query:
-        yield {
-            "name": name,
-            "in": "query",
-            "required": required,
-            "description": description,
-            "schema": {"type": "string"},
-        }
+def _headers_of(operation: Operation) -> Iterable[Parameter]:
+    if operation.permits:
+        yield _PERMITS
+    if operation.scope and operation.method != "get":
+        yield _DEADLINE
+    if operation.revokes:
+        yield _ISSUED_BEFORE
+
+
+def _parameter_object(parameter: Parameter, place: str) -> dict[str, object]:
+    commas = {"explode": False} if parameter.schema["type"] == "array" else {}
+    return {**parameter._asdict(), "in": place, **commas}
 
 
 def _content(body: Body) -> dict[str, object]:
@@ -163,7 +188,8 @@ def _content(body: Body) -> dict[str, object]:
         return {}
     if isinstance(body, str):
         return {"content": {body: {}}}
-    return {"content": {JSON: {"schema": {"$ref": _REF + body.__name__}}}}
+    schema = body if isinstance(body, dict) else {"$ref": _REF + body.__name__}
+    return {"content": {JSON: {"schema": schema}}}
 
 
 def _any_json_schema(kind: type) -> dict[str, object]:

@@ -30,6 +30,7 @@ from presence_actors.core.vocabulary import (
     Err,
     Hello,
     Ok,
+    OwnIntent,
     Ping,
     Pong,
     Quality,
@@ -130,7 +131,9 @@ class ScriptedMachine:
                 privacy = (
                     Privacy([], shares_last_seen=True) if isinstance(command, ReadPrivacy) else None
                 )
-                result = CommandResult(request, now.wall, self.refusal, privacy, self.awaited)
+                result = CommandResult(
+                    request, now.wall, self.refusal, privacy, self.awaited, intent=OwnIntent()
+                )
                 return [] if self.mute else [result]
         return []
 

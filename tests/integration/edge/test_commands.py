@@ -219,8 +219,10 @@ async def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Pla
 ACTS = [
     ("DELETE", "/v1/users/bob/sessions", None, Scope.KICK),
     ("DELETE", "/v1/users/bob/sessions/0123456789abcdef", None, Scope.KICK),
-    ("PUT", "/v1/users/bob/intent", {"status": "dnd"}, Scope.INTENT),
-    ("DELETE", "/v1/users/bob/intent", None, Scope.INTENT),
+    ("PUT", "/v1/users/eve/intent", {"status": "dnd"}, Scope.INTENT),
+    ("DELETE", "/v1/users/eve/intent", None, Scope.INTENT),
+    ("GET", "/v1/users/eve/intent", None, Scope.INTENT),
+    ("PATCH", "/v1/users/eve/intent", {"text": "lunch"}, Scope.INTENT),
     ("PUT", "/v1/users/bob/presence/door", {}, Scope.PUBLISH),
     ("DELETE", "/v1/users/bob/presence/door", None, Scope.PUBLISH),
 ]

@@ -7,10 +7,12 @@ import io
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any
+from urllib.parse import quote
 
 import aiohttp
 import jsonschema
 import pytest
+import yarl
 
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
@@ -58,6 +60,8 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
         "/v1/users/bob/sessions/0123456789abcdef",
         None,
     ),
+    ("get", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", None),
+    ("patch", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", {"text": "lunch"}),
     ("put", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", {"status": "dnd"}),
     ("delete", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", None),
     ("put", "/v1/users/{user}/presence/{session}"): ("/v1/users/bob/presence/door", {}),
@@ -234,6 +238,8 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ask, machine = asker(gateway), gateway.machine
     url, body, token, headers = _asked(method, path, status)
     machine.refusal = Err(code=ErrorCode.KICKED, message="kicked") if status == 409 else None
+    if status == 429 and path.endswith("/intent"):
+        machine.refusal = Err(code=ErrorCode.RATE_LIMITED, message="the quota is used up")
     machine.awaited = ["b/w0"] if status == 202 else []
     if status == 503:
         machine.ready, machine.stale = path != "/readyz", path in STALE
@@ -315,3 +321,67 @@ async def test_middleware_errors_are_documented_for_every_route(play: Play, one:
             unread = await ask(one.method, broken, body, token=None)
             assert unread[0] == 400
             check(one.method, one.path, *unread)
+
+
+#: Values of each type, on both sides of the limits.
+VALUES = [
+    *("", "a", "a\tb", "user:", "room:", "30s", "away", "invisible", "0123456789abcdef"),
+    *("x" * (length + more) for length in (16, 32, 128, 140) for more in (0, 1)),
+    *("x" * 257, None, True, -1, 0, 1, 1_000, 1_001, 10**11, 10**14),
+    *([], [""], ["a,b", "c"], ["user:"], ["a"] * 2_001, {}, {"": {}}, {"a": {}}),
+]
+
+
+def _allowed(schema, values):
+    validator = jsonschema.Draft202012Validator({**schema, **resolver()})
+    return [*filter(validator.is_valid, values)]
+
+
+def _spelt(value) -> str:
+    if isinstance(value, list):
+        return ",".join(map(_spelt, value))
+    return quote(value, safe="") if isinstance(value, str) else json.dumps(value)
+
+
+def _allowed_requests(method: str, path: str):
+    """Yield URLs and bodies that the document allows, and that differ from `FINE` in one value."""
+    operation, (url, body) = DOCUMENT["paths"][path][method], FINE[method, path]
+    start, query = url.partition("?")[0], yarl.URL(url).query
+    for parameter in operation["parameters"]:
+        name, values = parameter["name"], _allowed(parameter["schema"], VALUES)
+        assert values, name
+        for value in map(_spelt, values):
+            if parameter["in"] == "path":
+                parts = zip(path.split("/"), start.split("/"), strict=True)
+                yield "/".join(value if one == f"{{{name}}}" else fine for one, fine in parts), body
+            elif parameter["in"] == "query":
+                # OpenAPI cannot say that one parameter needs another.
+                pairs = {**query, name: value} | ({"cursor": "a"} if name == "wait" else {})
+                yield f"{start}?{'&'.join(map('='.join, pairs.items()))}", body
+    content = operation.get("requestBody", {}).get("content", {})
+    if schema := content.get("application/json", {}).get("schema"):
+        named = DOCUMENT["components"]["schemas"].get(schema.get("$ref", "").rpartition("/")[2])
+        changes = [{field: value} for field in (named or schema)["properties"] for value in VALUES]
+        assert _allowed(schema, [body])
+        bodies = [{}, *changes, *(body | change for change in changes)]
+        yield from ((url, one) for one in _allowed(schema, bodies))
+
+
+@pytest.mark.slow
+async def test_no_request_that_the_document_allows_is_malformed() -> None:
+    refused = {}
+    zone = StatusApi([KEY], lambda **_: asyncio.sleep(0, {}))
+    async with Gateway(key=KEY, status=zone) as gateway:
+        for route in (one for one in ROUTES if one.scope):
+            for number, (url, body) in enumerate(_allowed_requests(route.method, route.path)):
+                token = mint(f"shop{number}", key=KEY, scopes=list(Scope))  # Within any rate limit.
+                token = OPERATOR if route.path == "/v1/status" else token
+                async with gateway.http.request(
+                    route.method,
+                    yarl.URL(gateway.url + url, encoded=True),
+                    json=body,
+                    headers={"Authorization": f"Bearer {token}"},
+                ) as answer:
+                    if answer.status in (400, 404):
+                        refused[route.request] = await answer.text()
+    assert not refused

@@ -192,7 +192,7 @@ class Revocations:
     def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
         """Return whether a token or a permit is revoked as a whole."""
         marker = self._markers.find(token.namespace, token.user)
-        if marker is not None and issued // 1_000 <= marker.at // 1_000:
+        if marker is not None and issued // 1_000 <= marker.revokes_until // 1_000:
             return True
         return bool(self._rows) and (
             self._covers(rule_key(token.namespace, token.user, REVOKED), issued)

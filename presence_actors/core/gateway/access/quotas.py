@@ -205,6 +205,13 @@ class UserQuotas:
             self._rests_until[account] = Instant(now + wait_ms)
         return self._refusal("user_requests", account, wait_ms)
 
+    def command(self, account: str | None) -> Err | None:
+        """Check a request over HTTP that shares the quota of those on a socket."""
+        if account is None:
+            return None
+        now = self._context.now.instant
+        return self._refusal("user_requests", account, self._requests.wait_ms(account, now))
+
     def broadcast(self, account: str | None, size: int) -> Err | None:
         """Check a broadcast of `size` bytes."""
         if account is None:

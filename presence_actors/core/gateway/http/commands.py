@@ -4,7 +4,10 @@ Like a query, a command first waits up to `snapshot_wait_ms` for the topics that
 is then written, and answered when every affected replica has acknowledged it. A command may still
 take effect after its caller has timed out. All commands are idempotent, so the caller can retry.
 
-* `Choose` writes an intent as if the user had sent it.
+A command that its caller may have abandoned does not begin. The caller has repeated it at another
+gateway and gone on, so it would end a later session, or undo a later command.
+
+* An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules (`privacy`).
 * `Explain` (`explanations`) and `FindSources` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
@@ -16,18 +19,22 @@ take effect after its caller has timed out. All commands are idempotent, so the 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from crdt import Row, epoch_resume
 from presence_actors.core.commands import (
     AccessCommand,
+    AmendIntent,
     CheckAccess,
     Choose,
     Explain,
     FindSources,
     Forget,
+    IntentCommand,
     Kick,
     Publish,
+    ReadIntent,
+    ReadPrivacy,
     Revoke,
     Withdraw,
 )
@@ -35,6 +42,7 @@ from presence_actors.core.effects import CommandResult
 from presence_actors.core.entries import EntryStatus, Meta, entry_ref
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.access.credentials import Credentials
+from presence_actors.core.gateway.access.quotas import account_of
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
@@ -55,9 +63,11 @@ from presence_actors.core.shared.end_requests import (
 )
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry
-from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
+from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, OwnIntent
 
 __all__ = ["Commands"]
+
+_ABANDONED: Final = "the command has waited so long that its caller may have given up"
 
 
 class _Waiting(NamedTuple):
@@ -70,12 +80,13 @@ class _Waiting(NamedTuple):
 class _Written:
     """A command that waits for `missing` more acknowledgements."""
 
-    __slots__ = ("at", "missing", "session")
+    __slots__ = ("at", "intent", "missing", "session")
 
     def __init__(self, at: WallMs, missing: int, session: SessionKey | None) -> None:
         self.at = at
         self.missing = missing
         self.session = session
+        self.intent: OwnIntent | None = None
 
 
 class Commands:
@@ -101,6 +112,9 @@ class Commands:
                 event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} commands are already pending"
             )
             return
+        if self._is_abandoned(event):
+            self._refuse(event, ErrorCode.UNAVAILABLE, _ABANDONED)
+            return
         topics = self._required_topics(event)
         for topic in topics:
             self._gateway.subscriptions.pin(topic)
@@ -116,7 +130,7 @@ class Commands:
         written.missing -= 1
         if not written.missing:
             del self._written[request]
-            self._results.append(CommandResult(request, written.at))
+            self._results.append(CommandResult(request, written.at, intent=written.intent))
 
     def deadline(self) -> Instant | None:
         """Return when the next command stops waiting for its topics."""
@@ -139,6 +153,8 @@ class Commands:
             if not can_check:
                 error = "this gateway has not loaded the revocations yet; try again"
                 self._refuse(waiting.event, ErrorCode.UNAVAILABLE, error)
+            elif self._is_abandoned(waiting.event):
+                self._refuse(waiting.event, ErrorCode.UNAVAILABLE, _ABANDONED)
             elif (refusal := self._refusal(waiting.event)) is not None:
                 self._results.append(CommandResult(request, refusal=refusal))
             else:
@@ -147,6 +163,25 @@ class Commands:
                 gateway.subscriptions.unpin(topic)
         gateway.effects.extend(self._results)
         self._results.clear()
+
+    def _is_abandoned(self, event: ActRequested) -> bool:
+        """Return whether a command is past its deadline, or may have waited out a long stall."""
+        command, now = event.act, self._gateway.now.instant
+        if event.deadline is not None and now > event.deadline:
+            return True
+        if not self._gateway.stall_guard.input_age_ms(now):
+            return False
+        if isinstance(command, Publish):
+            # A renewal counts, or the stall would let the session's lease expire.
+            return self._held(event.namespace, command) is None
+        return not isinstance(
+            command, CheckAccess | Explain | FindSources | ReadIntent | ReadPrivacy
+        )
+
+    def _held(self, namespace: str, command: Publish | Withdraw) -> Session | None:
+        """Return the session of a command, if this gateway is its holder."""
+        session = self._gateway.sessions.get((namespace, command.user, command.session))
+        return None if session is None or session.state is State.REPLACED else session
 
     def _is_ready(self, waiting: _Waiting) -> bool:
         subscriptions = self._gateway.subscriptions
@@ -163,10 +198,9 @@ class Commands:
         own = user_topic(event.namespace, command.user)
         if isinstance(command, Explain):
             return [own, user_topic(event.namespace, command.watcher or command.user)]
-        if isinstance(command, Kick | Forget):
+        if isinstance(command, Kick | Forget | AmendIntent | ReadIntent):
             return [own]
-        session = self._gateway.sessions.get((event.namespace, command.user, command.session))
-        if session is not None and session.state is not State.REPLACED:
+        if self._held(event.namespace, command) is not None:
             return []
         return [own, *(command.topics(event.namespace) if isinstance(command, Publish) else ())]
 
@@ -205,14 +239,11 @@ class Commands:
             self._results.append(CommandResult(event.request, sources=sources))
             return
         topic = user_topic(event.namespace, event.act.user)
-        now = self._gateway.now
         match event.act:
             case Kick() as command:
                 self._kick(event, command, topic)
-            case Choose(user=user, intent=intent):
-                request = self._gateway.pending_acks.add_command(event.request)
-                self._written[event.request] = _Written(now.wall, 1, None)
-                self._gateway.registry.set_intent(topic, user, intent, now.instant, request)
+            case Choose() | AmendIntent() | ReadIntent() as command:
+                self._on_intent(event, command, topic, is_loaded=is_loaded)
             case Forget() as command:
                 self._results += self.forgetting.execute(
                     event.request, event.namespace, command, is_loaded=is_loaded
@@ -224,6 +255,28 @@ class Commands:
                 self._publish(event, command, topic)
             case Withdraw() as command:
                 self._withdraw(event, command, topic)
+
+    def _on_intent(
+        self, event: ActRequested, command: IntentCommand, topic: Topic, *, is_loaded: bool
+    ) -> None:
+        gateway, registry, user = self._gateway, self._gateway.registry, command.user
+        count = gateway.quotas.read if isinstance(command, ReadIntent) else gateway.quotas.command
+        if (refusal := count(account_of(event.identity))) is not None:
+            self._results.append(CommandResult(event.request, refusal=refusal))
+        elif not is_loaded:
+            error = "this gateway has not loaded the user's intent yet; try again"
+            self._refuse(event, ErrorCode.UNAVAILABLE, error)
+        elif isinstance(command, ReadIntent):
+            intent = registry.intents.own(topic, user)
+            self._results.append(CommandResult(event.request, intent=intent))
+        else:
+            request = gateway.pending_acks.add_command(event.request)
+            written = self._written[event.request] = _Written(gateway.now.wall, 1, None)
+            if isinstance(command, Choose):
+                registry.set_intent(topic, user, command.intent, gateway.now.instant, request)
+            else:
+                registry.amend_intent(topic, user, command.change, request)
+                written.intent = registry.intents.own(topic, user)
 
     def _sources(self, namespace: str, command: FindSources) -> Sources:
         """Return the replicas of each shard, the attached one first."""
@@ -240,7 +293,11 @@ class Commands:
 
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:
-            self._rules.execute(event.namespace, Revoke(command.user), is_loaded=True)
+            revoke = Revoke(command.user, command.issued_before)
+            outcome = self._rules.execute(event.namespace, revoke, is_loaded=True)
+            if isinstance(outcome, Err):
+                self._results.append(CommandResult(event.request, refusal=outcome))
+                return
         until = self._latest_start(topic)
         row = end_request_row(
             topic,
@@ -266,8 +323,7 @@ class Commands:
         return max([self._gateway.now.wall, *starts])
 
     def _withdraw(self, event: ActRequested, command: Withdraw, topic: Topic) -> None:
-        session = self._gateway.sessions.get((event.namespace, command.user, command.session))
-        if session is not None and session.state is not State.REPLACED:
+        if (session := self._held(event.namespace, command)) is not None:
             topics = list(session.entries)
             self._gateway.registry.end(session, LeaveReason.LEFT)
             self._confirm(event, session, topics)

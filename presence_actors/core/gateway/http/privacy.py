@@ -62,6 +62,10 @@ _MARGIN_MS: Final = 60_000
 _RULES_NOT_LOADED: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's rules; try again"
 )
+_IN_THE_FUTURE: Final = Err(
+    code=ErrorCode.BAD_FRAME,
+    message="the time is in the future; a revocation cannot be undone, so give a past one",
+)
 
 
 class Outcome(NamedTuple):
@@ -138,9 +142,11 @@ class RuleCommands:
         wall = self._gateway.now.wall
         before = wall if command.before is None else command.before
         if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
-            error = "the time is in the future; a revocation cannot be undone, so give a past one"
-            return Err(code=ErrorCode.BAD_FRAME, message=error)
+            return _IN_THE_FUTURE
         markers = self._gateway.subscriptions.markers
+        own = markers.find(namespace, command.user or ALL)
+        if own is not None and before // 1_000 > own.revokes_until // 1_000:
+            before = WallMs(max(before, own.at + 1_000))  # Or the marker would erase it.
         for marker in (markers.find(namespace, one) for one in command.watched):
             if marker is not None:  # It would erase a revocation up to its own second.
                 before = WallMs(max(before, marker.at + 1_000))
@@ -229,10 +235,12 @@ class ForgetCommands:
         gateway = self._gateway
         if not is_loaded:
             return [CommandResult(request, refusal=_RECORDS_NOT_LOADED)]
+        if (command.issued_before or 0) > gateway.now.wall + ISSUER_AHEAD_MS_MAX:
+            return [CommandResult(request, refusal=_IN_THE_FUTURE)]
         marker = self._markers.find(namespace, command.user)
         if not command.only_reports:
             view = gateway.subscriptions.want_user(user_topic(namespace, command.user))
-            marker = self._next_marker(namespace, view, marker)
+            marker = self._next_marker(namespace, view, marker, command.issued_before)
         if marker is None:
             return [CommandResult(request)]
         row = marker_row(namespace, command.user, marker, kept_ms=gateway.knobs.forgotten_ms)
@@ -245,7 +253,9 @@ class ForgetCommands:
         self._rounds[version].requests.append(request)
         return []
 
-    def _next_marker(self, namespace: str, view: UserView, current: Marker | None) -> Marker:
+    def _next_marker(
+        self, namespace: str, view: UserView, current: Marker | None, issued_before: WallMs | None
+    ) -> Marker:
         """Return the current marker if it erases all of the user's topic, or else a later one."""
         markers = self._markers
         records, entries = view.rows[DURABLE].values(), view.rows[PRESENCE].values()
@@ -255,9 +265,15 @@ class ForgetCommands:
             return current
         # Other gateways have dated these rows, by clocks that may be ahead.
         at = max([self._gateway.now.wall, self._gateway.upstreams.clock.wall(), *times])
-        if current is not None:
-            return Marker(WallMs(max(at, current.at + 1)), current.secret)
-        return Marker(WallMs(at), markers.secret_of(namespace) or self._own_secret())
+        # The marker replaces the user's revocations and the current marker, so it covers theirs.
+        revoked = [made_by(row) for row in records if is_revocation(row)]
+        if current is None:
+            secret = markers.secret_of(namespace) or self._own_secret()
+        else:
+            at, secret = WallMs(max(at, current.at + 1)), current.secret
+            revoked.append(current.revokes_until)
+        until = WallMs(max(issued_before or at, at - ISSUER_AHEAD_MS_MAX, *revoked))
+        return Marker(at, secret, None if until // 1_000 == at // 1_000 else until)
 
     def _own_secret(self) -> bytes:
         if not self._secret:

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
+from presence_actors.core.commands import (
+    AmendIntent,
+    Choose,
+    Command,
+    Kick,
+    Publish,
+    ReadIntent,
+    Withdraw,
+    http_session_id,
+)
 from presence_actors.core.effects import CommandResult, GatewayEffect
 from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import Namespace, RequestId, SessionId, UserId
@@ -12,7 +21,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX, RESUME_MAX
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry, decode_intent
-from presence_actors.core.vocabulary import ErrorCode, Intent
+from presence_actors.core.vocabulary import Amend, ErrorCode, Intent
 from tests.unit.core.builders import LOBBY, WALL
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage
 
@@ -182,3 +191,30 @@ def test_a_connection_takes_over_an_http_session() -> None:
     assert answer.refusal is None
     stage.passes(KNOBS.grace_connection_ms + 1_000)
     assert stage.replica.rows[OWN_DOOR].live
+
+
+def test_a_renewal_that_waited_out_a_stall_keeps_its_session() -> None:
+    stage = Stage()
+    asks(stage, posts(lease_ms=5_000))
+    stage.ticks()
+    stage.at += 6_000
+    asks(stage, posts(lease_ms=5_000), request=2)
+    stage.passes(3_000)
+    assert stage.replica.rows[OWN_DOOR].live
+
+
+def test_a_command_whose_deadline_passes_while_its_topics_load_writes_nothing() -> None:
+    stage = Stage()
+    stage.replica.loads = False
+    assert not acted(stage.happens(ActRequested(1, "default", Kick(ALICE), deadline=stage.at + 1)))
+    assert refusal(stage.passes(2 * KNOBS.snapshot_wait_ms)) is ErrorCode.UNAVAILABLE
+    assert not stage.replica.written
+
+
+@pytest.mark.parametrize("command", [ReadIntent(ALICE), AmendIntent(ALICE, Amend(text="lunch"))])
+def test_an_intent_that_has_not_loaded_is_not_taken_for_none(command: Command) -> None:
+    stage = Stage()
+    stage.replica.loads = False
+    asks(stage, command)
+    assert refusal(stage.passes(2 * KNOBS.snapshot_wait_ms)) is ErrorCode.UNAVAILABLE
+    assert not stage.replica.chosen

@@ -1,8 +1,9 @@
 """A gateway's part in forgetting a user: the command, and what a marker removes."""
 
 import msgspec
+import pytest
 
-from presence_actors.core.commands import Choose, Forget
+from presence_actors.core.commands import Choose, Forget, Kick, Revoke
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.epochs import turn_of
 from presence_actors.core.events import ActRequested
@@ -10,7 +11,7 @@ from presence_actors.core.messages import ErasureReport
 from presence_actors.core.shared import rules
 from presence_actors.core.shared.rules import Marker, generation_of, marker_row
 from presence_actors.core.values import RETURNED, decode_end
-from presence_actors.core.vocabulary import CloseCode, ErrorCode, Intent, StatusFrame, Sub
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Intent, StatusFrame, Sub
 from tests.unit.core.builders import WALL
 from tests.unit.core.gateway.gateway_stage import Stage, closed, told
 
@@ -69,3 +70,39 @@ def test_a_marker_ends_the_sessions_and_drops_the_records_and_a_new_token_works(
     answer = stage.says(bob, Sub(users=["alice"]))
     frames = [one for one in told(answer, bob) if isinstance(one, StatusFrame)]
     assert frames[-1].status == "online"
+
+
+def forgets(offset_s: int) -> Forget:
+    return Forget("alice", issued_before=WALL + 1_000 * offset_s)
+
+
+@pytest.mark.parametrize(
+    ("commands", "last_revoked_s"),
+    [
+        ([forgets(5)], 5),
+        ([forgets(-5)], -5),
+        ([forgets(-60)], -10),
+        ([Revoke("alice", WALL - 2_000), forgets(-5)], -2),
+        ([forgets(-5), Revoke("alice", WALL - 2_000)], 1),
+        ([forgets(5), Choose("alice", Intent(status="dnd")), Forget("alice")], 5),
+    ],
+)
+def test_a_marker_revokes_by_the_issuer_s_clock_and_revives_no_token(commands, last_revoked_s):
+    stage = Stage()
+    stage.says(stage.enters("bob"), Sub(users=["alice"]))
+    for command in commands:
+        results(stage, command)
+        stage.hears(stage.replica.says(durable=stage.replica.chosen[-1:]))
+    stage.passes(2_000)
+    revocations, alice = stage.machine._gateway.revocations, Identity("default", "alice")
+    revoked = [s for s in range(-20, 20) if revocations.is_revoked(alice, WALL + 1_000 * s)]
+    assert revoked == [*range(-20, last_revoked_s + 1)]
+
+
+@pytest.mark.parametrize(
+    "command", [forgets(60), Kick("alice", revoke=True, issued_before=WALL + 60_000)]
+)
+def test_an_issuer_s_time_far_in_the_future_is_refused(command):
+    stage = Stage()
+    (result,) = results(stage, command)
+    assert (result.refusal.code, stage.replica.chosen) == (ErrorCode.BAD_FRAME, [])

@@ -1,0 +1,129 @@
+"""States in JSON Schema which values the handlers accept, for the OpenAPI document.
+
+The handlers validate by themselves, with messages that name the remedy.
+`tests/integration/edge/test_openapi.py` checks that they accept what these schemas allow.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from presence_actors.core import limits
+from presence_actors.core.entries import EntryStatus, IntentStatus
+from presence_actors.wire import http_bodies
+from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
+
+Schema = dict[str, object]
+
+
+def text(length_max: int, *, length_min: int = 0) -> Schema:
+    """Return the schema of a string without control characters."""
+    pattern = "^[^\\x00-\\x1f\\x7f-\\x9f\u2028\u2029]*$"
+    return {"type": "string", "minLength": length_min, "maxLength": length_max, "pattern": pattern}
+
+
+def integer(minimum: int, maximum: int) -> Schema:
+    """Return the schema of a whole number."""
+    return {"type": "integer", "minimum": minimum, "maximum": maximum}
+
+
+def array(items: Schema, count_max: int, *, count_min: int = 1) -> Schema:
+    """Return the schema of a list."""
+    return {"type": "array", "items": items, "minItems": count_min, "maxItems": count_max}
+
+
+STRING: Final[Schema] = {"type": "string"}
+FLAG: Final[Schema] = {"type": "boolean"}
+ID: Final = text(limits.ID_CHARACTERS_MAX, length_min=1)
+ROOM: Final[Schema] = {**ID, "not": {"pattern": "^(user:|room:$)"}}
+TOPIC: Final[Schema] = {**ID, "not": {"enum": ["user:", "room:"]}}
+REF: Final[Schema] = {**STRING, "pattern": "^[0-9a-f]{16}$"}
+TEXT: Final = text(limits.TEXT_CHARACTERS_MAX)
+CURSOR: Final[Schema] = {**STRING, "maxLength": CURSOR_CHARACTERS_MAX}
+LIMIT: Final = integer(1, limits.QUERY_ENTRIES_MAX)
+#: Milliseconds since 1970. Anything else was meant in another unit.
+MOMENT: Final = integer(10**11, 10**14 - 1)
+SECONDS: Final = integer(1, http_bodies.SECONDS_MAX)
+_SPAN: Final[Schema] = {
+    "maxLength": 40,
+    "pattern": r"^([1-9][0-9]{3,}|([0-9]+(\.[0-9]+)? *(ms|min|m|s|h|d) *)+)$",
+}
+DURATION: Final = STRING | _SPAN
+
+#: The parameters in paths, by name.
+IN_PATH: Final[dict[str, Schema]] = {
+    "user": ID,
+    "watcher": ID,
+    "session": ID,
+    "topic": ROOM,
+    "ref": REF,
+    "event": {**STRING, "minLength": 1, "maxLength": limits.BROADCAST_EVENT_BYTES_MAX},
+    "name": ID,
+}
+
+_PRESENCE: Final[dict[str, Schema]] = {
+    "rooms": {"propertyNames": ROOM, "maxProperties": limits.ROOMS_PER_SESSION_MAX},
+    "status": {"enum": [status.word for status in EntryStatus]},
+    "device": text(limits.DEVICE_CHARACTERS_MAX, length_min=1),
+    "lease": {
+        **_SPAN,
+        "description": f"From {limits.HTTP_LEASE_MS_MIN}ms to {limits.HTTP_LEASE_MS_MAX}ms.",
+    },
+}
+_TEXTS: Final = {"text": TEXT, "emoji": text(limits.EMOJI_CHARACTERS_MAX)}
+_WATCHERS: Final = array(ID, limits.BLOCKS_PER_COMMAND_MAX, count_min=0)
+_CLAIMED_TIME: Final[Schema] = {"exclusiveMinimum": 0, "maximum": http_bodies.SECONDS_MAX}
+
+#: What the fields of a body must meet, beyond their types.
+FIELDS: Final[dict[type, dict[str, Schema]]] = {
+    http_bodies.PresenceBody: _PRESENCE,
+    http_bodies.HeartbeatBody: {**_PRESENCE, "session": ID},
+    http_bodies.IntentChangeBody: _TEXTS,
+    http_bodies.IntentBody: {
+        **_TEXTS,
+        "status": {"enum": ["online", *(status.value for status in IntentStatus)]},
+        "until": {"anyOf": [MOMENT, {"type": "null"}]},
+        "for": _SPAN,
+    },
+    http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
+    http_bodies.RevocationBody: {
+        "user": ID,
+        "room": ROOM,
+        "users": array(ID, limits.BLOCKS_PER_COMMAND_MAX),
+        "issued_before": {**_CLAIMED_TIME, "description": "Not in the future."},
+        "jti": {
+            "anyOf": [text(http_bodies.TOKEN_ID_CHARACTERS_MAX, length_min=1), {"type": "integer"}]
+        },
+        "exp": _CLAIMED_TIME,
+    },
+}
+#: Which fields of a body go together.
+COMBINATIONS: Final[dict[type, Schema]] = {
+    http_bodies.IntentBody: {
+        "not": {"required": ["until", "for"], "properties": {"until": MOMENT, "for": STRING}}
+    },
+    http_bodies.BlocksBody: {
+        "not": {"properties": {"add": {"maxItems": 0}, "remove": {"maxItems": 0}}}
+    },
+    http_bodies.RevocationBody: {
+        "minProperties": 1,
+        "dependentRequired": {"room": ["user"], "users": ["user"], "jti": ["exp"], "exp": ["jti"]},
+        "dependentSchemas": {"jti": {"maxProperties": 2}},
+    },
+}
+
+#: The body of several broadcasts. Supabase clients add further fields.
+BROADCASTS: Final[Schema] = {
+    "type": "object",
+    "required": ["messages"],
+    "properties": {
+        "messages": array(
+            {
+                "type": "object",
+                "required": ["topic", "event"],
+                "properties": {"topic": ID, "event": IN_PATH["event"], "payload": {}},
+            },
+            limits.BROADCASTS_PER_SECOND_MAX,
+        )
+    },
+}

@@ -1,0 +1,40 @@
+"""Names and reads the headers that date a command.
+
+They are no parameters, because a gateway of an earlier release refuses those that it does not know.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from presence_actors.core.instants import WallMs
+from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.wire.validation import FrameRefused
+
+__all__ = ["DEADLINE_HEADER", "ISSUED_BEFORE_HEADER", "TIME_HEADER", "time_in"]
+
+#: In each response: the gateway's clock, in milliseconds since 1970.
+TIME_HEADER: Final = "Presence-Time"
+#: When the caller stops waiting for the answer, by that clock.
+DEADLINE_HEADER: Final = "Presence-Deadline"
+#: The last second of the tokens that a logout or an erasure revokes, by their issuer's clock.
+ISSUED_BEFORE_HEADER: Final = "Presence-Issued-Before"
+
+_DIGITS_MAX: Final = 15
+
+
+def time_in(headers: Mapping[str, str], name: str) -> WallMs | None:
+    """Return the time in one of these headers, if it is there.
+
+    >>> time_in({ISSUED_BEFORE_HEADER: "1800000000"}, ISSUED_BEFORE_HEADER)
+    1800000000000
+
+    Raises:
+        FrameRefused: The value is not a whole number.
+    """
+    text = headers.get(name)
+    if text is None:
+        return None
+    unit, unit_ms = ("seconds", 1_000) if name == ISSUED_BEFORE_HEADER else ("milliseconds", 1)
+    if not (text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX):
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{name}: give whole {unit} since 1970")
+    return WallMs(int(text) * unit_ms)
