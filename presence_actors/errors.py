@@ -16,7 +16,8 @@
 `InvariantBroken` is outside the tree, so that a bug is never handled as an ordinary refusal.
 
 Each error carries data, and its message states what is wrong, where, and what to do. All can be
-pickled, because some cross process boundaries inside Ray.
+pickled, because some cross process boundaries inside Ray. `type(error)(*error.args)` also gives an
+equal error, because task queues such as Celery store no more than that.
 """
 
 from collections.abc import Sequence
@@ -32,7 +33,7 @@ class PresenceError(Exception):
         return f"{type(self).__name__}({str(self)!r})"
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle by attributes: the default fails for keyword-only constructors."""
+        """Pickle by attributes: a subclass's constructor may not take its `args`."""
         return (_rebuild, (type(self), self.args, dict(self.__dict__)))
 
 
@@ -50,7 +51,7 @@ class ConfigError(PresenceError):
     definite = True
 
     def __init__(self, knob: str, value: object, constraint: str) -> None:
-        super().__init__()
+        super().__init__(knob, value, constraint)
         self.knob = knob
         self.value = value
         self.constraint = constraint
@@ -64,8 +65,8 @@ class UsageError(PresenceError, ValueError):
 
     definite = True
 
-    def __init__(self, reason: str, *, remedy: str = "") -> None:
-        super().__init__()
+    def __init__(self, reason: str, remedy: str = "") -> None:
+        super().__init__(reason, remedy)
         self.reason = reason
         self.remedy = remedy
 
@@ -79,8 +80,8 @@ class Unavailable(PresenceError):
     `where` is empty if `what` needs no location.
     """
 
-    def __init__(self, *, what: str, where: str, retry_after_ms: int | None = None) -> None:
-        super().__init__()
+    def __init__(self, what: str, where: str, retry_after_ms: int | None = None) -> None:
+        super().__init__(what, where, retry_after_ms)
         self.what = what
         self.where = where
         self.retry_after_ms = retry_after_ms
@@ -103,8 +104,8 @@ class ShardUnreachable(Unavailable):
 class SessionLost(PresenceError):
     """The session's lease expired, or another connection took over the session."""
 
-    def __init__(self, *, session: str, reason: str) -> None:
-        super().__init__()
+    def __init__(self, session: str, reason: str) -> None:
+        super().__init__(session, reason)
         self.session = session
         self.reason = reason
 
@@ -130,8 +131,8 @@ class LocalProtocolError(ProtocolError):
 
     definite = True
 
-    def __init__(self, reason: str, *, remedy: str = "") -> None:
-        super().__init__()
+    def __init__(self, reason: str, remedy: str = "") -> None:
+        super().__init__(reason, remedy)
         self.reason = reason
         self.remedy = remedy
 
@@ -151,8 +152,8 @@ class RemoteProtocolError(ProtocolError):
 
     definite = True
 
-    def __init__(self, *, peer: str, code: str, reason: str, remedy: str = "") -> None:
-        super().__init__()
+    def __init__(self, peer: str, code: str, reason: str, remedy: str = "") -> None:
+        super().__init__(peer, code, reason, remedy)
         self.peer = peer
         self.code = code
         self.reason = reason
@@ -165,7 +166,7 @@ class RemoteProtocolError(ProtocolError):
 class VersionRefused(RemoteProtocolError):
     """The peer and this side have no protocol version in common."""
 
-    def __init__(self, *, peer: str, theirs: int, ours: Sequence[int]) -> None:
+    def __init__(self, peer: str, theirs: int, ours: Sequence[int]) -> None:
         supported = ", ".join(str(version) for version in ours)
         super().__init__(
             peer=peer,
@@ -175,6 +176,7 @@ class VersionRefused(RemoteProtocolError):
         )
         self.theirs = theirs
         self.ours = tuple(ours)
+        self.args = (peer, theirs, self.ours)
 
 
 class InvariantBroken(Exception):

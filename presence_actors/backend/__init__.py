@@ -21,6 +21,7 @@ from presence_actors.backend.results import (
     HttpSession,
     OnlineCount,
     OnlineUsers,
+    Privacy,
     RoomState,
 )
 from presence_actors.backend.webhooks import StatusChange, WebhookRefused
@@ -32,6 +33,7 @@ __all__ = [
     "HttpSession",
     "OnlineCount",
     "OnlineUsers",
+    "Privacy",
     "RequestRefused",
     "RoomState",
     "StatusChange",

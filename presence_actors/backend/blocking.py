@@ -58,16 +58,24 @@ class Backend(Signer):
     absent = _blocking(AsyncBackend.absent)
     count_online = _blocking(AsyncBackend.count_online)
     room = _blocking(AsyncBackend.room)
+    explain = _blocking(AsyncBackend.explain)
+    intent = _blocking(AsyncBackend.intent)
     set_intent = _blocking(AsyncBackend.set_intent)
+    update_intent = _blocking(AsyncBackend.update_intent)
+    send = _blocking(AsyncBackend.send)
     publish = _blocking(AsyncBackend.publish)
     withdraw = _blocking(AsyncBackend.withdraw)
     kick = _blocking(AsyncBackend.kick)
     block = _blocking(AsyncBackend.block)
     unblock = _blocking(AsyncBackend.unblock)
     blocked = _blocking(AsyncBackend.blocked)
+    privacy = _blocking(AsyncBackend.privacy)
+    set_privacy = _blocking(AsyncBackend.set_privacy)
     revoke = _blocking(AsyncBackend.revoke)
     revoke_token = _blocking(AsyncBackend.revoke_token)
+    revoke_all = _blocking(AsyncBackend.revoke_all)
     forget = _blocking(AsyncBackend.forget)
+    forgotten = _blocking(AsyncBackend.forgotten)
 
     def online(self) -> BlockingOnlineUsers:
         """Return the statuses of all users that have a session; see `AsyncBackend.online`."""
@@ -100,11 +108,11 @@ def backend_of(
     namespace: str = DEFAULT_NAMESPACE,
     timeout_s: float = 10.0,
 ) -> Backend:
-    """Return a backend for the cluster that runs on this process's Ray.
+    """Return a backend for a cluster on this process's Ray, of this machine, or at `RAY_ADDRESS`.
 
     It has the addresses and keys from the cluster's supervisor, and asks again when all gateways
-    fail or refuse its key. Presence data does not pass through Ray. A process that is not connected
-    to Ray is connected to that of the zone, if the zone was started from this machine.
+    fail or refuse its key. Presence data does not pass through Ray. It never connects this process
+    to Ray, so the process outlives the cluster.
 
     Args:
         zone: The cluster's zone.
@@ -116,7 +124,7 @@ def backend_of(
         UsageError: Ray is not installed, or the zone does not run on it.
         Unavailable: The supervisor does not answer, or no gateway has started.
     """
-    first = _look_up(zone, timeout_s, has_key=key is not None, may_connect=True)
+    first = _look_up(zone, timeout_s, has_key=key is not None, is_first=True)
     backend = Backend(
         first.urls, key=first.key if key is None else key, namespace=namespace, timeout_s=timeout_s
     )
@@ -128,19 +136,19 @@ def backend_of(
 
 
 def _look_up_again(zone: str, key: bytes | None, timeout_s: float) -> Access:
-    found = _look_up(zone, timeout_s, has_key=key is not None, may_connect=False)
+    found = _look_up(zone, timeout_s, has_key=key is not None, is_first=False)
     return found if key is None else dataclasses.replace(found, key=key)
 
 
-def _look_up(zone: str, timeout_s: float, *, has_key: bool, may_connect: bool) -> Access:
+def _look_up(zone: str, timeout_s: float, *, has_key: bool, is_first: bool) -> Access:
     try:
-        from presence_actors.actors.discovery import discover  # noqa: PLC0415  # loads Ray
+        from presence_actors.actors import discovery  # noqa: PLC0415  # loads Ray
     except ModuleNotFoundError as error:
         raise UsageError(
             f"backend_of needs Ray and the whole of presence-actors, but {error.name} is missing",
             remedy="install presence-actors, or give the gateways' URLs to Backend",
         ) from error
-    urls, settings = discover(zone, timeout_s=timeout_s, may_connect=may_connect)
+    urls, settings = (discovery.discover if is_first else discovery.discover_again)(zone, timeout_s)
     config, secret = settings.config, settings.token_key
     if secret is None and not has_key and (config.jwt_public_keys or config.idp):
         raise UsageError(

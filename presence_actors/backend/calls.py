@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import time
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
-from typing import ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Literal, Self
 from urllib.parse import quote
 
 import msgspec
@@ -19,6 +19,7 @@ from presence_actors.backend.results import (
     HttpSession,
     OnlineCount,
     OnlinePage,
+    Privacy,
     RoomState,
 )
 from presence_actors.backend.transports import AsyncTransport, Transport
@@ -26,11 +27,11 @@ from presence_actors.client.arguments import checked, topic_of, user_of
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_TOPICS_MAX
-from presence_actors.core.vocabulary import Quality, Set, UserStatus
+from presence_actors.core.vocabulary import OwnIntent, Quality, Set, Speak, UserStatus
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
-from presence_actors.signing.tokens import mint, mint_permit
+from presence_actors.signing.tokens import KEY_REMEDY, mint, mint_permit
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["AsyncBackend", "Signer"]
@@ -54,6 +55,10 @@ class _Users(msgspec.Struct, frozen=True):
 
 class _RoomPage(RoomState, frozen=True, kw_only=True):
     next: str | None = None
+
+
+class _Forgotten(Erasure, frozen=True, kw_only=True):
+    at: int | None
 
 
 class _Blocks(msgspec.Struct, frozen=True):
@@ -156,7 +161,7 @@ class Signer:
         """Return a permit that adds exactly these rooms and users to a user's token."""
         key = self._gateways.access.key
         if key is None:
-            raise UsageError("a permit needs a key", remedy="give the backend one with key=")
+            raise UsageError("a permit needs a key", remedy=KEY_REMEDY)
         return mint_permit(
             _user(user),
             key=key,
@@ -284,6 +289,18 @@ class AsyncBackend(Signer):
             )
         return follow(self._gateways, f"/v1/events?{query}", EventReader(topics, names))
 
+    async def explain(self, user: str, *, watcher: str | None = None) -> dict[str, Any]:
+        """Return why a user has a status, as JSON for operators. It reveals invisible users."""
+        seen_by = "" if watcher is None else f"&watcher={_quoted(_user(watcher))}"
+        path = f"/v1/explain?user={_quoted(_user(user))}{seen_by}"
+        call = Call("GET", path, (Scope.EXPLAIN,), silence_s=_PATIENT_S)
+        return await self._gateways.ask(call, dict[str, Any])
+
+    async def intent(self, user: str) -> OwnIntent:
+        """Return what a user has chosen, also if that is `invisible`."""
+        call = Call("GET", f"{_path(user)}/intent", (Scope.INTENT,))
+        return await self._gateways.ask(call, OwnIntent)
+
     # Commands.
 
     async def set_intent(
@@ -297,10 +314,26 @@ class AsyncBackend(Signer):
     ) -> None:
         """Set a user's status on all devices: `away`, `dnd` or `invisible`. Without, clear it.
 
+        This replaces the whole intent, and so **ends `invisible`**; `update_intent` does not.
         `until` is a time with a zone, milliseconds since 1970, or a span from now.
         """
         body = {"status": status, "text": text, "emoji": emoji, "until": _wall_ms(until)}
         await self._command("PUT", f"{_path(user)}/intent", Scope.INTENT, body)
+
+    async def update_intent(
+        self, user: str, *, text: str | None = None, emoji: str | None = None
+    ) -> None:
+        """Change the text or the emoji of a user's intent, and keep its status and its expiry."""
+        body = {name: new for name, new in (("text", text), ("emoji", emoji)) if new is not None}
+        await self._command("PATCH", f"{_path(user)}/intent", Scope.INTENT, body)
+
+    async def send(self, room: str, event: str, payload: object = None) -> None:
+        """Send a message without a user to a room's listeners. A retry may deliver it twice."""
+        topic = topic_of(_text(room, "room"))
+        checked(Speak(topic=topic, event=event, payload=payload))
+        body = {"messages": [{"topic": topic, "event": event, "payload": payload}]}
+        # The route has no scope. This one opens all rooms, also those of a closed cluster.
+        await self._command("POST", "/realtime/v1/api/broadcast", Scope.READ, body)
 
     async def publish(
         self,
@@ -330,11 +363,20 @@ class AsyncBackend(Signer):
         """End a session of `publish` at once."""
         await self._command("DELETE", _session_path(user, session), Scope.PUBLISH)
 
-    async def kick(self, user: str, *, reason: str = "", revoke: bool = False) -> None:
-        """End all sessions of a user. With `revoke`, also refuse the user's tokens so far."""
-        path = f"{_path(user)}/sessions?reason={_quoted(reason)}&revoke={str(bool(revoke)).lower()}"
-        scopes = (Scope.KICK, Scope.REVOKE) if revoke else (Scope.KICK,)
-        await self._gateways.ask(Call("DELETE", path, scopes), _Done)
+    async def kick(
+        self, user: str, *, reason: str = "", revoke: bool = False, ref: str | None = None
+    ) -> None:
+        """End all sessions of a user, or the one that has the entry `ref`.
+
+        With `revoke`, also refuse the user's tokens up to the end of this second.
+        """
+        one = "" if ref is None else f"/{_quoted(_text(ref, 'ref'))}"
+        path = f"{_path(user)}/sessions{one}?reason={_quoted(reason)}"
+        call = Call("DELETE", path, (Scope.KICK,))
+        if revoke:
+            scopes = (Scope.KICK, Scope.REVOKE)
+            call = Call("DELETE", f"{path}&revoke=true", scopes, issued_before=int(time.time()))
+        await self._gateways.ask(call, _Done)
 
     async def block(self, user: str, *watchers: str) -> None:
         """Hide a user from watchers. To them the user has signed off."""
@@ -348,6 +390,16 @@ class AsyncBackend(Signer):
         """Return the watchers from which a user is hidden."""
         call = Call("GET", f"{_path(user)}/hidden-from", (Scope.PRIVACY,))
         return (await self._gateways.ask(call, _Blocks)).hidden_from
+
+    async def privacy(self, user: str) -> Privacy:
+        """Return what `set_privacy` has set."""
+        call = Call("GET", f"{_path(user)}/privacy", (Scope.PRIVACY,))
+        return await self._gateways.ask(call, Privacy)
+
+    async def set_privacy(self, user: str, *, last_seen: Literal["everybody", "nobody"]) -> None:
+        """Set the audience of a user's last-seen time."""
+        body = {"last_seen": last_seen}
+        await self._command("PUT", f"{_path(user)}/privacy", Scope.PRIVACY, body)
 
     async def revoke(
         self, user: str, *, room: str | None = None, users: Iterable[str] | None = None
@@ -368,10 +420,22 @@ class AsyncBackend(Signer):
         body = {"jti": token_id, "exp": -(-(_wall_ms(until) or 0) // 1_000)}
         await self._command("POST", "/v1/revocations", Scope.REVOKE, body)
 
+    async def revoke_all(self) -> None:
+        """Refuse all tokens and permits of the namespace up to the end of this second."""
+        body = {"issued_before": int(time.time())}
+        await self._gateways.transport.sleep(1)  # Otherwise it would cover our next tokens too.
+        await self._command("POST", "/v1/revocations", Scope.REVOKE, body)
+
     async def forget(self, user: str) -> Erasure:
         """End a user's sessions, revoke the tokens, and erase all records. Repeat until `done`."""
         call = Call("DELETE", _path(user), (Scope.FORGET,), silence_s=_PATIENT_S)
-        return await self._gateways.ask(call, Erasure)
+        return await self._gateways.ask(call._replace(issued_before=int(time.time())), Erasure)
+
+    async def forgotten(self, user: str) -> Erasure | None:
+        """Return how far the erasure of a user has come, or None if none was ordered."""
+        call = Call("GET", f"{_path(user)}/forgotten", (Scope.FORGET,))
+        found = await self._gateways.ask(call, _Forgotten)
+        return None if found.at is None else Erasure(done=found.done, awaited=found.awaited)
 
     async def _change_blocks(self, user: str, change: str, watchers: Iterable[str]) -> None:
         path = f"{_path(user)}/hidden-from"

@@ -1,11 +1,13 @@
 """Signs each request, and repeats it at one gateway after the other until a deadline.
 
-Every route is idempotent, so a request with an unknown outcome can be sent again.
+Every command is idempotent, so a request with an unknown outcome can be sent again. The abandoned
+copy must not run after the app's next command, so each attempt tells the gateway its own deadline.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -23,6 +25,7 @@ from presence_actors.core.grants import Scope
 from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailable, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.signing.tokens import mint
+from presence_actors.wire.http_headers import DEADLINE_HEADER, ISSUED_BEFORE_HEADER, TIME_HEADER
 
 __all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
 
@@ -46,10 +49,11 @@ class RequestRefused(UsageError):
         code: One of the protocol's error codes, such as `unauthorized`; empty from a proxy.
     """
 
-    def __init__(self, reason: str, *, status: int, code: str, remedy: str = "") -> None:
+    def __init__(self, reason: str, status: int, code: str, remedy: str = "") -> None:
         super().__init__(reason, remedy=remedy)
         self.status = status
         self.code = code
+        self.args = (reason, status, code, remedy)
 
 
 @dataclass(frozen=True)
@@ -72,6 +76,8 @@ class Call(NamedTuple):
     #: How long a gateway may be silent. It answers most routes within 2 s, if only with a 503.
     silence_s: float = 3.0
     token_ms: int = 300_000
+    #: For a command that also revokes: the last second of the tokens, by the clock that signs them.
+    issued_before: int | None = None
 
 
 class _Failure(msgspec.Struct, frozen=True):
@@ -103,6 +109,8 @@ class Gateways:
     transport: Transport
     #: Looks the cluster up again within a number of seconds, or raises `PresenceError`.
     look_up: Callable[[float], Access] | None = None
+    #: How far the clock of the gateway that answered last is ahead of ours, at least.
+    ahead_s: float = 0.0
     _first: str = ""
 
     def pass_over(self, url: str) -> None:
@@ -125,7 +133,8 @@ class Gateways:
             try:
                 async with self.transport.open(request) as reply:
                     if await attempts.accepts(url, reply):
-                        return _decoded(await reply.body(), kind, url)
+                        empty = b"{}" if reply.status == HTTPStatus.ACCEPTED else b""
+                        return _decoded(await reply.body() or empty, kind, url)
             except OSError as error:
                 attempts.note_failure(url, str(error) or "no answer in time")
 
@@ -154,12 +163,13 @@ class Gateways:
         return [*urls[start:], *urls[:start]]
 
     async def refresh(self, within_s: float) -> bool:
-        """Look the cluster up again, if that is possible. Return whether anything has changed."""
-        before = self.access
-        if self.look_up is not None and within_s > 0:
-            with contextlib.suppress(PresenceError):
+        """Look the cluster up again, if that is possible. Return False if the answer is to come."""
+        try:
+            if self.look_up is not None:
                 self.access = await self.transport.call(partial(self.look_up, within_s))
-        return self.access != before
+        except PresenceError as error:
+            return not isinstance(error, Unavailable)
+        return True
 
 
 class _Attempts:
@@ -177,6 +187,8 @@ class _Attempts:
         self._waits_s: list[int] = []
         #: The key of the latest request.
         self._key: bytes | None = None
+        #: Its deadline, if it is a command.
+        self._gives_up_at = math.inf
 
     @property
     def _left_s(self) -> float:
@@ -201,14 +213,20 @@ class _Attempts:
             scopes=call.scopes,
         )
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        silence_s = min(call.silence_s, left_s)
+        if call.method != "GET":
+            self._gives_up_at = round((time.time() + gateways.ahead_s + silence_s) * 1_000)
+            headers[DEADLINE_HEADER] = str(self._gives_up_at)
+        if call.issued_before is not None:
+            headers[ISSUED_BEFORE_HEADER] = str(call.issued_before)
         body = None if call.body is None else _encoded(call.body)
-        return url, Request(
-            call.method, url + call.path, headers, body, min(call.silence_s, left_s)
-        )
+        is_retry = bool(self._failures)
+        return url, Request(call.method, url + call.path, headers, body, silence_s, is_retry)
 
     async def _begin_round(self) -> None:
-        gateways = self._gateways
-        if not await gateways.refresh(self._left_s / 2):
+        gateways, before = self._gateways, self._gateways.access
+        await gateways.refresh(self._left_s / 2)
+        if gateways.access == before:
             pause_s = self._pause_s * random.uniform(0.5, 1)  # noqa: S311  # jitter
             pause_s = max(pause_s, min(self._waits_s, default=0))
             if pause_s >= self._left_s:
@@ -220,26 +238,31 @@ class _Attempts:
     async def accepts(self, url: str, reply: Reply) -> bool:
         """Return whether a reply is the answer. Raise `RequestRefused` if no other will be."""
         gateways, status = self._gateways, reply.status
+        if wall := _number_in(reply, TIME_HEADER):
+            gateways.ahead_s = wall / 1_000 - time.time()
         if status < HTTPStatus.MULTIPLE_CHOICES:
             return True
         try:
             failure = msgspec.json.decode(await reply.body(), type=_Failure)
         except ValueError:
             failure = _Failure(f"HTTP {status}")
+        if status == HTTPStatus.SERVICE_UNAVAILABLE and wall > self._gives_up_at:
+            # We are still waiting, so the deadline came from a wrong `ahead_s`.
+            self._failures[url] = failure.message
+            self._untried.insert(0, url)
+            return False
         is_final, remedy = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _PASSING, ""
         if status in _NO_ROUTE:
             self._without_route.add(url)
             is_final = self._without_route.issuperset(gateways.access.urls)
             remedy = "check the URL, and that the gateways' release has this route"
         elif status == HTTPStatus.UNAUTHORIZED:
-            await gateways.refresh(self._left_s / 2)
-            is_final = gateways.access.key == self._key
+            is_final = await gateways.refresh(self._left_s / 2) and gateways.access.key == self._key
             remedy = "give the key that the gateways were started with"
         if is_final:
             reason = f"{url}: {failure.message}"
             raise RequestRefused(reason, status=status, code=failure.code, remedy=remedy)
-        wait = reply.retry_after
-        self.note_failure(url, failure.message, int(wait) if wait.isdecimal() else 0)
+        self.note_failure(url, failure.message, _number_in(reply, "Retry-After"))
         return False
 
     def note_failure(self, url: str, reason: str, wait_s: int = 0) -> None:
@@ -255,6 +278,11 @@ class _Attempts:
             where="",
             retry_after_ms=1_000 * min(self._waits_s, default=0) or None,
         )
+
+
+def _number_in(reply: Reply, header: str) -> int:
+    text = reply.header(header) or ""
+    return int(text) if text.isdecimal() else 0
 
 
 def _encoded(body: object) -> bytes:

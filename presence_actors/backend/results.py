@@ -10,7 +10,7 @@ from presence_actors.backend.transports import iterate
 from presence_actors.client.events import Status
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 
-__all__ = ["Erasure", "HttpSession", "OnlineCount", "OnlineUsers", "RoomState"]
+__all__ = ["Erasure", "HttpSession", "OnlineCount", "OnlineUsers", "Privacy", "RoomState"]
 
 
 class RoomState(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,6 +81,13 @@ class BlockingOnlineUsers(OnlineUsers):
 
     def __iter__(self) -> Generator[Status]:
         return iterate(self._statuses())
+
+
+class Privacy(msgspec.Struct, frozen=True, kw_only=True):
+    """A user's privacy settings."""
+
+    #: The audience of the last-seen time: `everybody` or `nobody`.
+    last_seen: str
 
 
 class HttpSession(msgspec.Struct, frozen=True, kw_only=True):

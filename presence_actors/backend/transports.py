@@ -37,7 +37,12 @@ __all__ = [
 T = TypeVar("T")
 
 _CONNECT_S: Final = 3.0
+#: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
+_IDLE_S: Final = 15.0
 _CHUNK_BYTES: Final = 64 * 1024
+
+#: Idle connections, each with the time of its last use.
+_Idle = list[tuple[http.client.HTTPConnection, float]]
 
 
 class Request(NamedTuple):
@@ -50,13 +55,16 @@ class Request(NamedTuple):
     body: bytes | None
     #: How long the server may be silent.
     silence_s: float
+    #: A retry takes a new connection, since all idle ones may be as dead as the one that failed.
+    is_retry: bool
 
 
 class Reply(NamedTuple):
     """The start of a response."""
 
     status: int
-    retry_after: str
+    #: Returns the value of a header.
+    header: Callable[[str], str | None]
     #: Returns the next part of the body, and nothing at its end.
     read: Callable[[], Awaitable[bytes]]
 
@@ -107,7 +115,8 @@ class AsyncTransport:
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:
         """Send a request; see `Transport`."""
-        kept, silence_s = self._sessions.get(asyncio.get_running_loop()), request.silence_s
+        kept = None if request.is_retry else self._sessions.get(asyncio.get_running_loop())
+        silence_s = request.silence_s
         timeout = aiohttp.ClientTimeout(connect=min(_CONNECT_S, silence_s), sock_read=silence_s)
         try:
             async with (
@@ -121,8 +130,7 @@ class AsyncTransport:
                     allow_redirects=False,
                 ) as response,
             ):
-                retry_after = response.headers.get("Retry-After", "")
-                yield Reply(response.status, retry_after, response.content.readany)
+                yield Reply(response.status, response.headers.get, response.content.readany)
         except aiohttp.ClientError as error:
             # The text of a response's error has the URL, and so the names of users.
             is_response = isinstance(error, aiohttp.ClientResponseError)
@@ -139,7 +147,8 @@ class AsyncTransport:
 
 def _session() -> aiohttp.ClientSession:
     # Without a limit, since event streams would otherwise use up the connections of the calls.
-    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), middlewares=[via_proxy])
+    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_IDLE_S)
+    return aiohttp.ClientSession(connector=connector, middlewares=[via_proxy])
 
 
 class BlockingTransport:
@@ -147,7 +156,7 @@ class BlockingTransport:
 
     def __init__(self) -> None:
         #: By process id and origin. After a `fork` the child must not write to the parent's.
-        self._idle: dict[tuple[int, yarl.URL], list[http.client.HTTPConnection]] = {}
+        self._idle: dict[tuple[int, yarl.URL], _Idle] = {}
         weakref.finalize(self, _close_all, self._idle)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -174,11 +183,11 @@ class BlockingTransport:
                     if not part and not response.will_close:
                         unfinished.pop_all()
                         response.close()
-                        idle.append(connection)
+                        idle.append((connection, time.monotonic()))
                     return part
 
                 with response:
-                    yield Reply(response.status, response.getheader("Retry-After", ""), read)
+                    yield Reply(response.status, response.getheader, read)
         except http.client.HTTPException as error:
             raise ConnectionError(f"no valid HTTP ({type(error).__name__})") from error
 
@@ -192,28 +201,41 @@ class BlockingTransport:
 
 
 def _send(
-    request: Request, url: yarl.URL, idle: list[http.client.HTTPConnection]
+    request: Request, url: yarl.URL, idle: _Idle
 ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
     """Send a request on an idle connection, or on a new one if the server has closed those."""
     proxy = yarl.URL(address) if (address := proxy_for(request.url)) else None
     is_relayed = proxy is not None and url.scheme == "http"
     headers = {**request.headers, **(_login(proxy) if is_relayed else {})}
     target = request.url if is_relayed else url.raw_path_qs
+    if request.is_retry:
+        _close(idle)
+    kept = _take(idle)
     while True:
+        connection = kept or _connection(url, proxy, min(_CONNECT_S, request.silence_s))
         try:
-            connection, is_new = idle.pop(), False
-        except IndexError:
-            connection, is_new = _connection(url, proxy, min(_CONNECT_S, request.silence_s)), True
-        try:
-            if is_new:
+            if kept is None:
                 connection.connect()
             connection.sock.settimeout(request.silence_s)
             connection.request(request.method, target, request.body, headers)
             return connection, connection.getresponse()
         except BaseException as error:
             connection.close()
-            if is_new or not isinstance(error, ConnectionError | ssl.SSLEOFError):
+            _close(idle)
+            if kept is None or not isinstance(error, ConnectionError | ssl.SSLEOFError):
                 raise
+            kept = None
+
+
+def _take(idle: _Idle) -> http.client.HTTPConnection | None:
+    """Remove and return the connection that was used last. Close those that have expired."""
+    with contextlib.suppress(IndexError):
+        while True:
+            connection, used = idle.pop()
+            if time.monotonic() - used < _IDLE_S:
+                return connection
+            connection.close()
+    return None
 
 
 def _connection(url: yarl.URL, proxy: yarl.URL | None, wait_s: float) -> http.client.HTTPConnection:
@@ -221,7 +243,7 @@ def _connection(url: yarl.URL, proxy: yarl.URL | None, wait_s: float) -> http.cl
     if url.scheme == "http":
         return http.client.HTTPConnection(peer.raw_host or "", peer.port, timeout=wait_s)
     connection = http.client.HTTPSConnection(
-        peer.raw_host or "", peer.port, timeout=wait_s, context=_tls()
+        peer.raw_host or "", peer.port, timeout=wait_s, context=_tls(ssl.SSLContext)
     )
     if proxy is not None:
         connection.set_tunnel(url.raw_host or "", url.port, _login(proxy))
@@ -229,7 +251,8 @@ def _connection(url: yarl.URL, proxy: yarl.URL | None, wait_s: float) -> http.cl
 
 
 @functools.cache
-def _tls() -> ssl.SSLContext:
+def _tls(_kind: type) -> ssl.SSLContext:
+    """Return one context for each class: gevent replaces it, and cannot use an earlier context."""
     return ssl.create_default_context()
 
 
@@ -240,11 +263,15 @@ def _login(proxy: yarl.URL | None) -> dict[str, str]:
     return {"Proxy-Authorization": f"Basic {login.decode()}"}
 
 
-def _close_all(idle: dict[tuple[int, yarl.URL], list[http.client.HTTPConnection]]) -> None:
-    for connections in list(idle.values()):
-        with contextlib.suppress(IndexError):
-            while True:
-                connections.pop().close()
+def _close(idle: _Idle) -> None:
+    with contextlib.suppress(IndexError):
+        while True:
+            idle.pop()[0].close()
+
+
+def _close_all(pools: dict[tuple[int, yarl.URL], _Idle]) -> None:
+    for idle in list(pools.values()):
+        _close(idle)
 
 
 def finish(work: Awaitable[T]) -> T:

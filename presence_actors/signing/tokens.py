@@ -25,6 +25,7 @@ from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
+    "KEY_REMEDY",
     "OPEN_PREFIX",
     "OPEN_SERVER_PREFIX",
     "PERMIT_CHARACTERS_MAX",
@@ -40,6 +41,8 @@ OPEN_SERVER_PREFIX: Final = "dev-server:"
 TOKEN_CHARACTERS_MAX: Final = 8 * 1024
 #: Fits 1,000 UUIDs, and leaves room for the rest of a 64 kB frame.
 PERMIT_CHARACTERS_MAX: Final = 60 * 1024
+#: For all that an open gateway cannot do.
+KEY_REMEDY: Final = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 
 
 def mint(  # noqa: PLR0913  # one for each claim
@@ -78,14 +81,14 @@ def mint(  # noqa: PLR0913  # one for each claim
             raise UsageError(
                 f"namespace {namespace!r}: an open gateway has the namespace "
                 f"{DEFAULT_NAMESPACE!r} only",
-                remedy="give a key",
+                remedy=KEY_REMEDY,
             )
         if permissions or token_id:
             raise UsageError(
-                "a token for an open gateway has no permissions and no id", remedy="give a key"
+                "a token for an open gateway has no permissions and no id", remedy=KEY_REMEDY
             )
         if ephemeral:
-            raise UsageError("a token for an open gateway cannot be ephemeral", remedy="give a key")
+            raise UsageError("a token for an open gateway cannot be ephemeral", remedy=KEY_REMEDY)
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
     if ephemeral:
         claims["ephemeral"] = True

@@ -1,9 +1,11 @@
 """The exception hierarchy: attributes, messages and pickling."""
 
+import json
 import pickle
 
 import pytest
 
+from presence_actors.backend import RequestRefused
 from presence_actors.errors import (
     ConfigError,
     GatewayBusy,
@@ -94,3 +96,11 @@ def test_the_hierarchy_is_as_documented() -> None:
 
 def test_the_base_class_keeps_its_message_when_pickled():
     assert str(pickle.loads(pickle.dumps(PresenceError("lost")))) == "lost"  # noqa: S301
+
+
+@pytest.mark.parametrize(
+    "error", [*dict(ERRORS), RequestRefused("no", status=403, code="forbidden", remedy="ask")]
+)
+def test_an_error_can_be_rebuilt_from_its_args_in_json_as_celery_does(error):
+    copy = type(error)(*json.loads(json.dumps(error.args)))
+    assert (str(copy), vars(copy)) == (str(error), vars(error))

@@ -4,20 +4,37 @@ import asyncio
 import contextlib
 import datetime as dt
 import inspect
+import re
 import subprocess
 import sys
+import time
+from functools import partial
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
 
-from presence_actors import Connected, Interrupted, Join, Leave, SessionLost, Status, connect
+from presence_actors import (
+    Connected,
+    Interrupted,
+    Join,
+    Leave,
+    Message,
+    SessionLost,
+    Status,
+    connect,
+)
 from presence_actors.backend import AsyncBackend, Backend, RequestRefused
+from presence_actors.backend.gateways import Call
+from presence_actors.config import AbuseLimits
 from presence_actors.core.grants import Scope
-from presence_actors.errors import UsageError
+from presence_actors.embedded import Server
+from presence_actors.errors import PresenceError, UsageError
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.peer import SLICE_SUBJECT
 from tests.integration.quick_zone import QuickZone
-from tests.project_files import ROOT
+from tests.integration.serving import serving
+from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
@@ -236,3 +253,131 @@ def test_threads_and_a_forked_child_share_one_backend():
 
     done = asyncio.run(story())
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+@both
+async def test_a_new_text_keeps_a_user_invisible(kind):
+    async with running(kind) as (_, backend):
+        assert (await call(backend.intent, "ann")).status == ""
+        await call(backend.publish, "ann", "door")
+        await call(backend.set_intent, "ann", "invisible", emoji="x", until=4 * 10**12)
+        await call(backend.update_intent, "ann", text="lunch")
+        own = await call(backend.intent, "ann")
+        assert (own.status, own.text, own.emoji, own.until) == ("invisible", "lunch", "x", 4e12)
+        shown = (await call(backend.statuses, ["ann"]))["ann"]
+        assert (shown.status, shown.text) == ("offline", "")
+
+
+async def test_a_user_s_token_opens_only_the_own_intent_and_shares_the_socket_s_quota():
+    async with (
+        QuickZone(token_key=KEY, abuse=AbuseLimits(user_requests=3)) as cluster,
+        aiohttp.ClientSession() as http,
+    ):
+        backend = AsyncBackend(cluster.urls, key=KEY)
+        ann = backend.token("ann", users=[])
+
+        async def ask(method, token, **body):
+            url, headers = (
+                f"{backend.urls[0]}/v1/users/ann/intent",
+                {"Authorization": f"Bearer {token}"},
+            )
+            async with http.request(method, url, json=body, headers=headers) as response:
+                found = await response.json()
+                return (found["status"], found["text"]) if response.ok else response.status
+
+        for other in (backend.token("bob"), backend.token("ann", ephemeral=True)):
+            assert {await ask(one, other) for one in ("GET", "PUT", "PATCH", "DELETE")} == {403}
+        async with connect(cluster.urls[0], ann) as client:
+            await client.set_intent("dnd")
+        assert await ask("PUT", ann, status="invisible") == ("invisible", "")
+        assert await ask("PATCH", ann, text="x" * 141) == await ask("PATCH", ann, status="") == 400
+        assert await ask("PATCH", ann, text="lunch") == ("invisible", "lunch")
+        assert await ask("DELETE", ann) == 429
+        assert await ask("GET", ann) == ("invisible", "lunch")
+        assert await ask("GET", mint("ann", key=KEY, namespace="shop")) == ("", "")
+        await backend.revoke("ann")
+        assert await ask("GET", ann) == 401
+
+
+async def test_messages_privacy_and_single_kicks_work_in_a_closed_cluster():
+    async with Server(closed=True) as server, asyncio.timeout(20):
+        backend, token = server.backend.as_async(), server.token("ann", join=["x/y"])
+        async with connect(server.url, token) as ann:
+            await (await ann.join("x/y")).listen()
+            events = ann.events()
+            await backend.send("x/y", "notice", [1])
+            while not isinstance(message := await anext(events), Message):
+                pass
+            assert (message.event, message.payload, message.user) == ("notice", [1], None)
+            await backend.publish("ann", "door")
+            await backend.kick("ann", ref=(await backend.room("x/y")).entries[0].ref)
+            with pytest.raises(SessionLost):
+                [one async for one in events]
+        assert (await backend.explain("ann", watcher="bob"))["watcher"] == "bob"
+        assert await backend.absent(["ann"]) == []
+        await backend.set_privacy("ann", last_seen="nobody")
+        assert (await backend.privacy("ann")).last_seen == "nobody"
+        await backend.revoke_all()
+        with pytest.raises(UsageError, match="revoked"):
+            await connect(server.url, token).open()
+        assert await backend.forgotten("ann") is None
+        assert await backend.forget("ann") == await backend.forgotten("ann")
+
+
+@pytest.mark.parametrize("ahead_s", [5, -5])
+@pytest.mark.parametrize("command", ["kick", "forget"])
+async def test_a_logout_goes_by_the_clock_that_signs_the_tokens(command, ahead_s, monkeypatch):
+    async with running(AsyncBackend) as (cluster, backend):
+        now = time.time() + ahead_s
+        clock = SimpleNamespace(time=lambda: now, monotonic=time.monotonic)
+        for module in ("signing.tokens", "backend.calls", "backend.gateways"):
+            monkeypatch.setattr(f"presence_actors.{module}.time", clock)
+        old = backend.token("ann")
+        now += 1
+        await (backend.kick("ann", revoke=True) if command == "kick" else backend.forget("ann"))
+        now += 1
+        with pytest.raises(UsageError, match="revoked"):
+            async with connect(cluster.urls[0], old):
+                pass
+        async with connect(cluster.urls[0], backend.token("ann")) as ann:
+            await ann.join("x")
+            assert list((await backend.room("x")).who()) == ["ann"]
+
+
+@both
+async def test_a_command_that_the_network_held_back_ends_no_later_session(kind, monkeypatch):
+    held = asyncio.Queue()
+
+    async def hold(reader, writer):
+        held.put_nowait(await reader.read())  # Until the kit gives up.
+        writer.close()
+
+    monkeypatch.setattr("presence_actors.backend.calls.Call", partial(Call, silence_s=0.5))
+    async with (
+        running(kind) as (cluster, backend),
+        await asyncio.start_server(hold, "127.0.0.1", 0) as slow,
+    ):
+        first = f"http://127.0.0.1:{slow.sockets[0].getsockname()[1]}"
+        await call(kind([first, cluster.urls[1]], key=KEY).withdraw, "ann", "door")
+        await call(backend.publish, "ann", "door")
+        reader, writer = await asyncio.open_connection(
+            *cluster.urls[0].removeprefix("ws://").split(":")
+        )
+        with contextlib.closing(writer):
+            writer.write(await held.get())
+            assert b" 503 " in await reader.readline()
+        assert await call(backend.absent, ["ann"]) == []
+
+
+@pytest.mark.long
+async def test_the_recipe_for_a_laptop_runs_code_with_permissions(tmp_path):
+    section = text_of(ROOT / "docs/backend.md").partition("## On a laptop")[2]
+    make_key, serve = re.findall(r"^\$ (.*)", section.replace("~", str(tmp_path)), re.MULTILINE)[:2]
+    await call(subprocess.run, ["sh", "-c", make_key], check=True)
+    with serving(*serve.split()[2:]) as server:
+        backend = Backend(server.url, key=(tmp_path / "presence-dev.key").read_bytes())
+        async with connect(server.url, backend.token("ann", join=["a"])) as ann:
+            await ann.join("a")
+            await ann.join("b", permit=backend.permit("ann", join=["b"]))
+            with pytest.raises(PresenceError, match="allows"):
+                await ann.join("c")

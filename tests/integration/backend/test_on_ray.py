@@ -38,13 +38,54 @@ def cluster(states):
         yield cluster
 
 
-def test_the_recipe_for_a_task_runs_as_a_program_of_its_own(cluster, states):
+OUTLIVING = """
+import pathlib, subprocess, sys, pytest, ray
+from presence_actors import Unavailable
+from presence_actors.backend import backend_of
+
+def presence(words):
+    subprocess.run([sys.executable, "-m", "presence_actors.cli", *words.split()], check=True)
+
+def up(port):
+    pathlib.Path("key").touch(0o600)
+    pathlib.Path("key").write_text(f"key of {port:032}")
+    presence(f"up --nodes 1 --shards 4 --metrics-port 0 --port {port} --jwt-key-file key")
+
+try:
+    up(int(sys.argv[1]))
+    backend = backend_of("a", timeout_s=3)
+    assert backend.blocked("ann") == [] and not ray.is_initialized()
+    presence("down")
+    with pytest.raises(Unavailable):
+        backend.blocked("ann")
+    up(int(sys.argv[1]) + 1)
+    for _ in range(20):
+        try:
+            sys.exit(backend.block("ann", "bob"))
+        except Unavailable:
+            pass
+    sys.exit("the backend has not recovered")
+finally:
+    presence("down")
+"""
+
+
+def test_a_program_outlives_its_cluster_and_finds_the_next_with_another_port_and_key(tmp_path):
+    command = [sys.executable, "-c", OUTLIVING, str(first_of_free_ports(2))]
+    environment = os.environ | {"PRESENCE_STATE_DIR": str(tmp_path)}
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True)
+
+
+@pytest.mark.parametrize("is_job", [False, True], ids=["by the state folder", "by RAY_ADDRESS"])
+def test_the_recipe_for_a_task_runs_as_a_program_of_its_own(cluster, states, tmp_path, is_job):
+    variables = {"PRESENCE_STATE_DIR": str(tmp_path if is_job else states)}
+    variables["RAY_ADDRESS"] = ray.get_runtime_context().gcs_address if is_job else "local"
     blocks = re.findall(r"```python\n(.*?)```", text_of(ROOT / "docs/backend.md"), re.DOTALL)
     (recipe,) = (block for block in blocks if "@ray.remote" in block)
     with connect(cluster.gateway_urls, backend_of().token("bob")):
         done = subprocess.run(
             [sys.executable, "-c", recipe],
-            env={**os.environ, "PRESENCE_STATE_DIR": str(states)},
+            env=os.environ | variables,
             capture_output=True,
             text=True,
             timeout=120,

@@ -6,6 +6,7 @@ import datetime as dt
 import inspect
 import json
 import pickle
+import re
 import subprocess
 import sys
 from itertools import islice
@@ -17,7 +18,9 @@ import pytest
 from presence_actors import Connected, Interrupted, Join, Leave, Refused, Snapshot, View
 from presence_actors.backend import AsyncBackend, Backend, RequestRefused
 from presence_actors.backend.transports import Reply
+from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.routes import ROUTES
 from presence_actors.errors import ConfigError, RemoteProtocolError, Unavailable, UsageError
 from tests.key_pairs import KeyPair
 from tests.project_files import ROOT
@@ -26,10 +29,11 @@ KEY = "a secret of thirty-two characters"
 A, B = "http://a.invalid", "http://b.invalid"
 NOBODY = (200, {"users": [{"user": "x", "status": "offline"}]})
 BUSY = (503, {"code": "unavailable", "message": "busy"}, "1")
+HEADERS = ("Retry-After", "Presence-Time")
 
 
 class Script:
-    """Answers each request with the next reply: (status, body, Retry-After), or an error."""
+    """Answers each request with the next reply: (status, body, *HEADERS), or an error."""
 
     def __init__(self, replies):
         self.replies, self.requests, self.now = list(replies), [], 0.0
@@ -45,14 +49,14 @@ class Script:
         if isinstance(reply, OSError):
             self.now += request.silence_s * isinstance(reply, TimeoutError)
             raise reply
-        status, body, *retry_after = reply(request) if callable(reply) else reply
+        status, body, *values = reply(request) if callable(reply) else reply
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         parts = (data[start : start + 50] for start in range(0, len(data), 50))
 
         async def read():
             return next(parts, b"")
 
-        yield Reply(status, "".join(retry_after), read)
+        yield Reply(status, dict(zip(HEADERS, values, strict=False)).get, read)
 
     async def sleep(self, seconds):
         self.now += seconds
@@ -62,6 +66,9 @@ class Script:
 
     def monotonic(self):
         return self.now
+
+    def time(self):
+        return 1_800_000_000 + self.now
 
 
 @pytest.fixture
@@ -122,6 +129,53 @@ def test_a_repeated_command_has_the_same_times(scripted, monkeypatch):
     bodies = [json.loads(request.body) for request in script.requests]
     assert bodies == 3 * [bodies[0]] + 3 * [{"user": "x", "issued_before": 1_800_000_001}]
     assert isinstance(bodies[0]["until"], int)
+
+
+@pytest.mark.parametrize("ahead_s", [-60, 60])
+def test_a_command_s_deadline_follows_the_clock_of_the_gateway(scripted, ahead_s):
+    left_ms = []
+
+    def gateway(request):
+        wall = round((script.time() + ahead_s) * 1_000)
+        left_ms.append(int(request.headers["Presence-Deadline"]) - wall)
+        return *(BUSY if left_ms[-1] < 0 else (200, {}, "")), str(wall)
+
+    backend, script = scripted(gateway)
+    backend.kick("x")
+    backend.kick("x")
+    assert ({*left_ms[1:]}, {*script.hosts}, script.now) == ({3_000}, {"a"}, 0)
+
+
+def test_each_route_for_app_servers_has_a_call(scripted):
+    backend, script = scripted((403, {"message": "no"}))
+    given = {"until": dt.timedelta(1), "users": ["x"], "last_seen": "nobody"}
+    for name, method in inspect.getmembers(backend, inspect.ismethod):
+        needed = inspect.signature(method).parameters.values()
+        arguments = {
+            one.name: given.get(one.name, "x") for one in needed if one.default is one.empty
+        }
+        if name[0] != "_":
+            with contextlib.suppress(UsageError):
+                method("x", "y") if "watchers" in arguments else method(**arguments)
+    for rest in (
+        lambda: backend.kick("x", ref="y"),
+        lambda: list(backend.online()),
+        lambda: list(backend.changes(users=["x"])),
+    ):
+        with pytest.raises(RequestRefused):
+            rest()
+    sent = {f"{one.method} {one.url.removeprefix(A).partition('?')[0]}" for one in script.requests}
+    assert {
+        route.request
+        for route in ROUTES
+        if route.scope in tuple(Scope)
+        and not any(re.fullmatch(re.sub("{.*?}", "[^/]+", route.request), one) for one in sent)
+    } == {
+        "GET /v1/stats",  # It is about one gateway. The others are short forms of routes in use.
+        "DELETE /v1/users/{user}/intent",
+        "PUT /v1/users/{user}/hidden-from/{watcher}",
+        "DELETE /v1/users/{user}/hidden-from/{watcher}",
+    }
 
 
 def test_each_request_has_a_short_token_with_only_its_scopes(scripted):
@@ -229,7 +283,9 @@ def test_a_stream_that_never_began_raises(scripted):
         (lambda _: Backend(A, key=ROOT), "give its bytes"),
         (lambda _: Backend(A, namespace="shop"), "give a key"),
         (lambda _: Backend(A, timeout_s=0), "greater than 0"),
-        (lambda _: Backend(A).permit("x", users=["y"]), "needs a key"),
+        (lambda _: Backend(A).permit("x", users=["y"]), "needs a key.*presence serve"),
+        (lambda _: Backend(A).token("x", join=["y"]), "no permissions.*presence serve"),
+        (lambda backend: backend.send("x", "y", float("nan")), "number"),
         (lambda backend: backend.absent("alice"), "one string"),
         (lambda backend: backend.absent([7]), "not a string"),
         (lambda backend: backend.token(7), "not a string"),
