@@ -104,6 +104,9 @@ types: $(STAMP)
 imports: $(STAMP)
 	$(BIN)/lint-imports
 
+check-js: js/node_modules  ## check lint and types of the JavaScript client
+	cd js && npm run --silent lint && npm run --silent types
+
 unit: $(STAMP)  ## run unit tests, doctests and checks of project conventions
 	$(PYTEST) $(PARALLEL) $(DECIDES) $(ARGS)
 
@@ -187,6 +190,9 @@ bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, and m
 
 bench-start: $(STAMP)  ## compare the time and memory that presence serve and presence up need to start (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_start $(ARGS)
+
+bench-hooks: $(STAMP) node-packages  ## load 2,000 rows in Chromium, with a React hook each and with one for all (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_hooks $(ARGS)
 
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)

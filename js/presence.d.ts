@@ -2,8 +2,24 @@
 export type Json = null | boolean | number | string | Json[] | { [key: string]: Json }
 export type Meta = { [key: string]: Json }
 
+/** The part of `T` that is JSON. Unlike `Json`, it admits interfaces, which have no index signature. */
+export type AsJson<T> = T extends Json | undefined
+  ? T
+  : T extends Function | bigint | symbol
+    ? never
+    : { [K in keyof T]: AsJson<T[K]> }
+
+/**
+ * What a room with the meta type `M` accepts: an `M`, or for an untyped room any JSON object `G`.
+ * `M` is never inferred, since other devices and later calls may have other fields.
+ */
+export type GivenMeta<M, G> = [M][M extends unknown ? 0 : never] | (string extends keyof M ? G & object & AsJson<G> : never)
+
+/** A JSON merge patch of `M`. */
+export type Patch<M> = string extends keyof M ? M : M extends readonly unknown[] ? M : { [K in keyof M]?: Patch<M[K]> | null }
+
 /** One device of one user in one room. `ref` is the same at every gateway and across reconnects. */
-export interface Entry {
+export interface Entry<M = Meta> {
   ref: string
   key: string
   /** The status of the device. */
@@ -12,7 +28,7 @@ export interface Entry {
   intent?: "away" | "dnd"
   device: string
   since: number
-  meta: Meta
+  meta: M
 }
 
 /** The user ids in [`start`, `end`), in code point order. Either bound may be omitted. */
@@ -31,6 +47,11 @@ export interface PermitOption {
    * function share one permit, which must open all their rooms and users.
    */
   permit?: string | (() => Credential | Promise<Credential>)
+  /**
+   * Keep the room or the users even if the function fails at first, and ask it once more after a
+   * revocation. `add` then resolves at once, and a refused user affects no other. Default: false.
+   */
+  retry?: boolean
 }
 
 /**
@@ -63,15 +84,25 @@ export interface Status {
   certain: boolean
 }
 
-export interface JoinEvent {
-  user: string
-  entry: Entry
+/** What a user has chosen to show on all devices. */
+export interface Intent {
+  /** Empty if the devices decide. */
+  status: "" | "away" | "dnd" | "invisible"
+  text: string
+  emoji: string
+  /** When it ends, in milliseconds since 1970. */
+  until?: number
 }
-export interface UpdateEvent extends JoinEvent {
-  previous: Entry
+
+export interface JoinEvent<M = Meta> {
+  user: string
+  entry: Entry<M>
+}
+export interface UpdateEvent<M = Meta> extends JoinEvent<M> {
+  previous: Entry<M>
 }
 /** `reason` is empty if the entry ended while this client was disconnected. */
-export interface LeaveEvent extends JoinEvent {
+export interface LeaveEvent<M = Meta> extends JoinEvent<M> {
   reason: "" | "left" | "timeout" | "replaced" | "kicked" | "gateway_lost" | "retired" | "erased"
 }
 /** The status changed, or its `as_of` came or went. */
@@ -87,11 +118,13 @@ export type LinkEvent =
   | { state: "lost"; reason: string; retryMs: number }
   | { state: "ended"; code: number; reason: string }
 
-export interface MessageEvent {
+export interface MessageEvent<P = Json> {
   event: string
-  payload?: Json
+  payload?: P
   /** The sender, set by the gateway. Absent for HTTP senders and invisible Supabase clients. */
   user?: string
+  /** The sender's device: the `ref` that its entry in this room has. Older gateways omit it. */
+  ref?: string
 }
 
 export interface SendOptions {
@@ -109,7 +142,7 @@ export interface Count {
 /** Removes the handler. */
 export type Stop = () => void
 
-/** A refusal. The request had no effect. */
+/** A refusal. The request had no effect, unless it is `retrying`. */
 export class PresenceError extends Error {
   readonly name: "PresenceError"
   /** As in docs/protocol.md; `left` if a room was left before it was ready. */
@@ -118,6 +151,8 @@ export class PresenceError extends Error {
   /** For `forbidden`: the topic, `room:NAME` or `user:NAME`, and what is not allowed there. */
   readonly target?: string
   readonly action?: "join" | "watch" | "say"
+  /** Whether the client keeps `target`, and asks for it again once its permit function answers. */
+  readonly retrying: boolean
 }
 
 /** Throw this in a token function to end the client. After other errors it retries. */
@@ -130,55 +165,55 @@ export interface Typing {
   /** The other users that are typing, earliest first. Needs a handler of typing or messages. */
   readonly users: readonly string[]
   onChange(handler: (users: readonly string[]) => void): Stop
-  /** Show this user as typing for up to 5 s. Call it for every key; it sends once in 3 s. */
+  /** Show this user as typing for up to 5 s, and as active. Call it for every key; it sends once in 3 s. */
   keystroke(): Promise<boolean>
   /** Stop showing this user as typing, as when the text is submitted. */
   stop(): Promise<boolean>
 }
 
 /** A room that this client has joined or only observes. Handlers receive only net changes. */
-export interface Room {
+export interface Room<M = Meta> {
   readonly topic: string
   /** Every device in the room, by its `ref`. */
-  readonly entries: ReadonlyMap<string, Entry>
+  readonly entries: ReadonlyMap<string, Entry<M>>
   readonly view: View
   /** The range of users that is watched; undefined for all users. */
   readonly keys: KeyRange | undefined
   /** Whether the room's state was confirmed on the current connection. */
   readonly synced: boolean
   /** This device's meta; undefined if it has not joined the room. */
-  readonly meta: Meta | undefined
+  readonly meta: M | undefined
   /**
    * Resolves once the room is synced, and rejects if it never will be. Each `observe` with other
    * keys replaces the promise.
    */
-  readonly ready: Promise<Room>
+  readonly ready: Promise<Room<M>>
   /** The size of the room, or of the watched range. Undefined until the room is ready. */
   readonly count: Count | undefined
   readonly typing: Typing
   /** Return the users in the room, each with their devices, oldest first. */
-  who(): Map<string, Entry[]>
-  onJoin(handler: (event: JoinEvent) => void): Stop
-  onUpdate(handler: (event: UpdateEvent) => void): Stop
-  onLeave(handler: (event: LeaveEvent) => void): Stop
+  who(): Map<string, Entry<M>[]>
+  onJoin(handler: (event: JoinEvent<M>) => void): Stop
+  onUpdate(handler: (event: UpdateEvent<M>) => void): Stop
+  onLeave(handler: (event: LeaveEvent<M>) => void): Stop
   /** Fires after the first sync and after each batch of changes. Use it to render the room. */
-  onSync(handler: (room: Room) => void): Stop
+  onSync(handler: (room: Room<M>) => void): Stop
   onView(handler: (view: View) => void): Stop
   onCount(handler: (count: Count) => void): Stop
   /** Like `Client.onRefused`, but only for joining and watching this room. */
   onRefused(handler: (error: PresenceError) => void): Stop
   /** Receive the messages with this event name, also after reconnects. */
-  onMessage(event: string, handler: (message: MessageEvent) => void): Stop
+  onMessage<P = Json>(event: string, handler: (message: MessageEvent<P>) => void): Stop
   /**
    * Send a message to the room's listeners, at most once. Resolves with true if the gateway accepted
    * it, and with false if the throttle replaced it or the connection was lost. A refusal rejects,
    * and also goes to `Client.onRefused`, so the promise may be ignored.
    */
-  send(event: string, payload?: Json, options?: SendOptions): Promise<boolean>
+  send<P = Json>(event: string, payload?: Json | (P & AsJson<P>), options?: SendOptions): Promise<boolean>
   /** Join the room with this meta, or replace the whole meta. */
-  set(meta?: Meta): Promise<void>
+  set<G = M>(meta?: GivenMeta<M, G>): Promise<void>
   /** Change some fields of the meta (a JSON merge patch). null removes a field. */
-  patch(fields: Meta): Promise<void>
+  patch<G = M>(fields: GivenMeta<Patch<M>, G>): Promise<void>
   /** Leave the room at once, but keep observing it. */
   unset(): Promise<void>
   /** Leave the room and stop observing it. Also resolves if the client is closed first. */
@@ -228,34 +263,43 @@ export interface Client {
   readonly welcome: { session: string; gateway: string; server_ms: number } | null
   /** Why the session ended; null until it ends. */
   readonly ended: { code: number; message: string } | null
+  /** The user's own intent. Undefined until a gateway has told it, which does not mean "none". */
+  readonly intent: Readonly<Intent> | undefined
   /** Join a room and watch it. With `start` or `end`, watch only that range of users. */
-  join(room: string, meta?: Meta, options?: KeyRange & PermitOption): Room
+  join<M = Meta, G = M>(room: string, meta?: GivenMeta<M, G>, options?: KeyRange & PermitOption): Room<M>
   /**
    * Watch a room without joining it, or only a range of users. Call it again to change the
    * range: it returns the same `Room`, and users outside the range leave with an empty reason.
    */
-  observe(room: string, options?: KeyRange & PermitOption): Room
+  observe<M = Meta>(room: string, options?: KeyRange & PermitOption): Room<M>
   /**
    * Watch only the `count` of a room, which changes at most once a second. A room that is already
    * observed keeps its entries, and one with a range throws. `join` and `observe` add the entries.
    */
   count(room: string, options?: PermitOption): Room
   watch(users: string | string[], options?: PermitOption): Watch
+  /** Renew the token without reconnecting. A token of another user ends the client. */
+  setToken(token: Options["token"]): void
   /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
   /** Report that the user is at this device, which postpones `away`. Sends once a minute at most. */
   noteActivity(): void
-  /** Set the status that the user shows on all devices. `online` clears it. */
+  /** Replace the user's whole intent. Any other `status`, or none, ends `invisible`. */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"
     text?: string
     emoji?: string
     until?: number
   }): Promise<void>
+  /** Change the text or the emoji, and keep the rest. An empty string clears a field. */
+  updateIntent(fields: { text?: string; emoji?: string }): Promise<void>
+  /** Fires when the user's own intent has loaded, changes on any device, or expires. */
+  onIntent(handler: (intent: Readonly<Intent>) => void): Stop
+  /** `lost` also fires for each failed attempt before the first connection. */
   onLink(handler: (event: LinkEvent) => void): Stop
   /**
    * Fires for refusals without a promise: of a `join`, a `watch`, or state resent on reconnect. Also
-   * fires when a permission ends, after the client has dropped `target`, and for refused messages.
+   * fires when a permission ends, after the client has stopped showing `target`, and for refused messages.
    */
   onRefused(handler: (error: PresenceError) => void): Stop
   /** End the session. Subscribers see this device leave at once. */

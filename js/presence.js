@@ -3,27 +3,25 @@
 // The desired state (joined rooms, subscriptions, status) outlives connections and is restated on
 // each new one, along with unanswered requests. A room's local state outlives connections too:
 // after a reconnect, only the net difference produces events. Messages belong to one connection.
+//
+// A gateway serves this file with its imports in place, as one module (`edge/http/pages.py`). So
+// each import has one line and no `as`, and no two files declare the same name.
+
+import { OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
+import { LoggedOut, PresenceError, isTemporary } from "./lib/errors.js"
+import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
+import { AMEND, Requests, aged, inParts, textOf } from "./lib/requests.js"
+import { RETRY_MS_MAX, now, resendMs } from "./lib/time.js"
+
+export { LoggedOut, PresenceError }
 
 const COMPLETE = { quality: "complete" }
-/** Milliseconds of a monotonic clock. */
-const now = () => Math.round(performance.now())
 const SUBPROTOCOL = "presence.v1.json"
 const QUICK_MS = 1_000
 const JITTER_MS = 10_000
-const RETRY_MS_MAX = 60_000
 const GREETING_MS = 5_000
 const GREETING_MS_MAX = 20_000
-const RESEND_MS_MIN = 1_000
 const ANSWER_MS = 5_000
-const REFRESH_MS_MIN = 500
-const PERMIT_FETCH_MS = 10_000
-/** The minimum wait after a refused token. A revocation also covers the rest of its second. */
-const REFUSED_MS = 1_000
-/** The jitter on top of it, which doubles with each refusal. */
-const REFUSED_JITTER_MS = 250
-/** So many refused tokens in a row, over about three minutes, end the session. */
-const REFUSALS_MAX = 12
-const TOKEN_LENGTH_MAX = 8_192
 /** How long a session outlasts its page, which may only be reloading. */
 const LINGER_MS = 1_800
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
@@ -35,41 +33,17 @@ const HIDDEN_MS = 60_000
 /** A typist repeats the event this often, and receivers forget the typist after the longer time. */
 const TYPING_MS = 3_000
 const TYPIST_MS = 5_000
-/** A timer with a longer delay fires at once. */
-const TIMER_MS_MAX = 2 ** 31 - 1
-const NAMES_PER_FRAME = 50
-const WAITING_MAX = 1_000
 const INVALID = ["bad_frame", "too_long", "too_big"]
-const TEMPORARY = ["unavailable", "rate_limited"]
 const TOO_BIG = 1009
 const DRAINED = 1012
 const BAD = 4400
 const UNAUTHORIZED = 4401
 const KICKED = 4403
 const REPLACED = 4409
-const OTHER_USER = "the token is of another user than the session"
 const NO_TOKEN = "no token"
 const NO_MESSAGES = "this gateway's release has no messages or typing; upgrade it"
+const NO_INTENT = "this gateway's release does not tell a user's own intent; upgrade it"
 const OPEN = 1
-/** A lane is a sequence of frames that must keep their order: one per room, and this one. */
-const USERS = "users"
-
-export class PresenceError extends Error {
-  name = "PresenceError"
-
-  constructor({ code, message, retry_after_ms: retryAfterMs, target, action }) {
-    super(message)
-    Object.assign(this, { code, retryAfterMs, target, action })
-  }
-}
-
-export class LoggedOut extends Error {
-  name = "LoggedOut"
-
-  constructor(message = "the user is logged out") {
-    super(message)
-  }
-}
 
 /** Apply a JSON merge patch (RFC 7396). */
 const merged = (target, patch) => {
@@ -93,20 +67,14 @@ const isSame = (one, other) => visibleFields(one) === visibleFields(other)
 /** Like `isSame`, but a mark (`as_of`) that comes or goes is a change too. */
 const isSameStatus = (one, other) => isSame(one, other) && !one.as_of === !other.as_of
 
-/** Reject NaN and infinities. JSON would turn them into null, which removes a field. */
-const finiteOnly = (_, value) => {
-  if (typeof value !== "number" || Number.isFinite(value)) return value
-  throw new PresenceError({ code: "bad_frame", message: "a number is NaN or infinite" })
-}
-
 /** Extend a collection to find a user by any Unicode-equivalent spelling of the name. */
 const byName = (Kind) =>
   class extends Kind {
     has(name) {
-      return super.has(name.normalize())
+      return super.has(name?.normalize?.())
     }
     get(name) {
-      return super.get(name.normalize())
+      return super.get(name?.normalize?.())
     }
   }
 const Names = byName(Set)
@@ -121,6 +89,14 @@ const addressOf = (given) => {
 
 /** Return where a gateway's socket may be: a path is a prefix, or a proxy's name for `/ws`. */
 const socketsOf = (url) => (/^[^?]*\/ws(\?|$)/.test(url) ? [url] : [url.replace(/\/?(?=\?|$)/, "/ws"), url])
+
+/** Explain a first connection that has failed. A browser does not tell a page why. */
+const noConnection = (url, cause) => {
+  const origin = globalThis.location?.origin
+  const allowed = origin ? `, and that it allows this page with --origin ${origin}` : ""
+  const what = `cannot connect to ${url.split("?")[0]}${cause ? ` (${cause})` : ""}`
+  return `${what}: check that a gateway runs there, that any proxy passes WebSockets${allowed}`
+}
 
 class Emitter {
   #listeners = new Set()
@@ -183,7 +159,7 @@ class Messages extends Emitter {
     clearTimeout(this.#retryTimer)
     if (!this.#stops.size) return
     this.#client._once({ type: "listen", topic: this.#topic }).catch((error) => {
-      if (TEMPORARY.includes(error.code)) {
+      if (isTemporary(error)) {
         this.#retryTimer = setTimeout(() => this.listen(), resendMs(error.retryAfterMs))
       } else if (!error.action) this.#client._fire("refused", error)
       // A missing permission refuses the room's `sub` too, which reports it.
@@ -249,6 +225,7 @@ class Messages extends Emitter {
 }
 
 class Typing extends Emitter {
+  #client
   #messages
   /** When this device last said that it is typing. */
   #saidAt = -Infinity
@@ -256,14 +233,18 @@ class Typing extends Emitter {
   #timers = new Map()
   users = []
 
-  constructor(messages) {
+  constructor(client, messages) {
     super()
+    this.#client = client
     this.#messages = messages
   }
 
   onChange = (handler) => this.#messages.listenUntil(this._on("change")(handler))
 
-  keystroke = () => this.#say(true, now() - this.#saidAt >= TYPING_MS)
+  keystroke = () => {
+    this.#client.noteActivity()
+    return this.#say(true, now() - this.#saidAt >= TYPING_MS)
+  }
 
   stop = () => this.#say(false, now() - this.#saidAt < TYPIST_MS)
 
@@ -302,7 +283,7 @@ class Room extends Emitter {
     this.#client = client
     this.topic = topic
     this._messages = new Messages(client, topic)
-    this.typing = new Typing(this._messages)
+    this.typing = new Typing(client, this._messages)
   }
 
   onJoin = this._on("join")
@@ -387,6 +368,14 @@ class Room extends Emitter {
     this.#change([...this.entries.values()], [])
   }
 
+  /** Empty the room until a permit opens it again. It must not look complete meanwhile. */
+  _suspend() {
+    this.cursor = this.#staleView = undefined
+    this.#wasSynced = false
+    this._clear()
+    this._publishView()
+  }
+
   _unsync() {
     this.synced = this.#viewReceived = false
   }
@@ -429,10 +418,10 @@ class Room extends Emitter {
     if (count && !isSame(before, count)) this._fire("count", count)
   }
 
-  _message({ event, payload, user }) {
+  _message({ event, payload, user, ref }) {
     const isTyping = event === "typing" && typeof payload?.typing === "boolean"
     if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing)
-    this._messages._fire(event, { event, payload, user })
+    this._messages._fire(event, { event, payload, user, ...(ref && { ref }) })
   }
 
   _view(view) {
@@ -512,11 +501,12 @@ class Watch extends Emitter {
 
   onStatus = this._on("status")
 
-  add(users, { permit } = {}) {
-    const names = users.map((user) => user.normalize())
+  add(users, options) {
+    const names = [...new Set(userNames(users))]
     const fresh = names.filter((user) => !this.users.has(user))
     for (const user of fresh) this.users.add(user)
-    this.#client._permit(permit, names.map(userTopic))
+    this.#client._permits.use(names.map(userTopic), options ?? {}, this)
+    if (options?.retry) return this.#keep(fresh)
     const asked = inParts(fresh).map((part) =>
       this.#client._request({ type: "sub", users: part }).catch((error) => {
         // Drop them. Otherwise a restated `sub` would also fail for the other users in it.
@@ -527,8 +517,27 @@ class Watch extends Emitter {
     return Promise.all(asked)
   }
 
+  /** Make users standing state at once. Those that another watch has loaded need no request. */
+  async #keep(users) {
+    for (const other of this.#client._watches) {
+      for (const user of users.filter((one) => other.#received.has(one))) {
+        this.#received.set(user, other.#received.get(user))
+        // A mark that the other has not published yet must not show here first.
+        this.#published.set(user, other.#published.get(user))
+      }
+    }
+    const loaded = users.flatMap((user) => this.#received.get(user) ?? [])
+    this.#client._subUsers(users.filter((user) => !this.#received.has(user)))
+    this._mark(loaded)
+    await Promise.resolve() // The caller has yet to add its handler.
+    for (const { user } of loaded) {
+      const status = this.#published.get(user)
+      if (status) this._fire("status", { user, status, certain: status.certain })
+    }
+  }
+
   remove(users) {
-    const names = [users].flat().map((user) => user.normalize())
+    const names = userNames(users)
     const watched = names.filter((user) => this.users.has(user))
     for (const user of watched) this.#delete(user)
     this.#client._unsub(watched)
@@ -538,10 +547,10 @@ class Watch extends Emitter {
     this.#client._unwatch(this)
   }
 
-  /** Remove a user that this client may no longer watch. */
-  _drop(user) {
-    this._status({ user, status: "unknown", reason: "forbidden" })
-    this.#delete(user)
+  /** Stop showing a user that the gateway has refused. */
+  _refuse(user, { code, retrying }) {
+    this._status({ user, status: "unknown", reason: code })
+    if (!retrying) this.#delete(user)
   }
 
   #delete(user) {
@@ -666,8 +675,6 @@ class Client extends Emitter {
   #attempt
   /** The timer for the next dial, ping or timeout. */
   #timer
-  /** The timer for the next token refresh. */
-  #refreshTimer
   /** The timer for reporting stale state after a loss. */
   #staleTimer
   /** Attempts since the last established connection. */
@@ -675,8 +682,6 @@ class Client extends Emitter {
   /** When the first of them began, and when the current round through all gateways began. */
   #firstAt
   #roundAt
-  /** Tokens that were refused since the last established connection. */
-  #refusals = 0
   /** The session to resume. Before the first welcome, that of the previous page. */
   #session
   #resume = 0
@@ -688,37 +693,46 @@ class Client extends Emitter {
   /** The marks of the last connection: for offline users, and for all since it went silent. */
   #doubt
   #staleSince
+  /** When the device was last used, and the last use that a gateway has been or will be told. */
   #usedAt = now()
+  #reportedAt = now()
   /** The last intent from this device that a gateway accepted. */
   #intent
   /** The id of the pending `invisible` that the last hello carried. */
   #hidingId
+  /** Lets the updates of the intent go, which a gateway takes only once it has loaded the intent. */
+  #releaseAmends
   /** The last `err` or `goaway` that the gateway sent before closing. */
   #closeHint = {}
-  #ids = 0
-  /** The joins that a gateway accepted: {topic: {meta, since}}. */
+  /** The joins that a gateway accepted, or that wait for a permit: {topic: {meta, since}}. */
   #rooms = new Map()
-  /**
-   * Unanswered frames, in request order: {id: {frame, waiting, instead}}. A frame without `waiting`
-   * callbacks is standing state. `instead` is the last accepted state, sent after a refusal.
-   */
-  #flights = new Map()
-  /** The unanswered frames that no later connection repeats: {id: the callback for the answer}. */
-  #once = new Map()
   #activity
   #observed = new Map()
-  #watches = new Set()
-  /**
-   * The permit of each room and user, one per source: {topic: {source, text, renewAt, error}}.
-   * Its `wanted` counts the calls that added topics, and `covered` those before `text` was fetched.
-   */
-  #permits = new Map()
-  /** The timer for the next renewal of a permit. */
-  #permitTimer
-  /** The frames that wait on this connection until a permit is answered: {lanes, frames}. */
-  #holds = new Set()
+  _watches = new Set()
+  #tokens
+  #requests = new Requests({
+    isOpen: () => !!this.#socket,
+    write: (text, { type, topic }) => {
+      // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
+      if (type === "unset") this.#rooms.delete(topic)
+      this.#socket.send(text)
+    },
+    onAnswer: (flight, answer) => this.#answered(flight, answer),
+  })
+  _permits = new Permits({
+    random: () => this.#options.random(),
+    serverMs: () => this._now,
+    show: (permit) => this.#requests.ask({ type: "permit", permit }),
+    hold: (topics, until) => this.#requests.hold(topics, until),
+    needs: (topic, watch) =>
+      watch
+        ? this._watches.has(watch) && watch.users.has(userOf(topic))
+        : this.#observed.has(topic) || this.#rooms.has(topic),
+    reopen: (topics) => this.#reopen(topics),
+  })
   connected = false
   welcome = null
+  intent
   ended = null
 
   constructor(urls, options) {
@@ -734,12 +748,18 @@ class Client extends Emitter {
       ...options,
     }
     if (!this.#options.WebSocket) throw new TypeError("no WebSocket: pass one in the options")
+    this.#tokens = new Tokens(this.#options.token, {
+      random: this.#options.random,
+      show: (token) => this.#requests.send({ type: "hello", token }),
+      logOut: (message) => this.#leave(UNAUTHORIZED, message),
+    })
     this.#dial()
     if (globalThis.document && this.#options.lifecycle !== false) this.#followPage()
     this.#activity = new Activity(this, this.#options)
   }
 
   onLink = this._on("link")
+  onIntent = this._on("intent")
   onRefused = this._on("refused")
 
   get user() {
@@ -749,16 +769,16 @@ class Client extends Emitter {
   join(name, meta, options) {
     const room = this.observe(name, options)
     room.set(meta).catch((error) => {
-      room._reject(error)
+      if (!error.retrying) room._reject(error)
       this.#refuse(room, error)
     })
     return room
   }
 
   observe(name, options) {
-    const { permit, ...range } = options ?? {}
+    const { permit, retry, ...range } = options ?? {}
     const keys = Object.keys(range).length ? range : undefined
-    const room = this.#room(name, permit)
+    const room = this.#room(name, { permit, retry })
     const isNew = !room.ready || room._countsOnly || !isSame(room.keys, keys)
     room._countsOnly = undefined
     if (isNew) room._resubscribe(keys)
@@ -766,7 +786,7 @@ class Client extends Emitter {
   }
 
   count(name, options) {
-    const room = this.#room(name, options?.permit)
+    const room = this.#room(name, options ?? {})
     // A connection has one subscription per room.
     if (room.keys) throw new TypeError(`${room.topic} is observed with a range, so it has no total`)
     if (!room.ready) {
@@ -776,19 +796,24 @@ class Client extends Emitter {
     return room
   }
 
-  #room(name, permit) {
-    const topic = `room:${name.replace(/^room:/, "")}`.normalize()
+  #room(name, options) {
+    const topic = roomTopic(name)
     const room = this.#observed.get(topic) ?? new Room(this, topic)
     this.#observed.set(topic, room)
-    this._permit(permit, [topic])
+    this._permits.use([topic], options)
     return room
   }
 
   watch(users, options) {
     const watch = new Watch(this)
-    this.#watches.add(watch)
-    watch.add([users].flat(), options).catch((error) => this._fire("refused", error))
+    this._watches.add(watch)
+    watch.add(users, options).catch((error) => this._fire("refused", error))
     return watch
+  }
+
+  setToken(token) {
+    this.#tokens.replace(token)
+    if (this.#socket) this.#tokens.renew()
   }
 
   setStatus(status) {
@@ -800,7 +825,21 @@ class Client extends Emitter {
   }
 
   setIntent(intent) {
+    // This replaces the updates that wait. They must not take effect after it.
+    this.#requests.answerAll({ type: "ok" }, AMEND)
     return this._request({ type: "intent", ...intent, made: this._now })
+  }
+
+  /** The gateway merges the fields. A copy here may be stale, and could end `invisible`. */
+  updateIntent({ text, emoji, ...others } = {}) {
+    const [other] = Object.keys(others)
+    if (other) {
+      const message = `updateIntent changes only text and emoji; set ${other} with setIntent`
+      return Promise.reject(new PresenceError({ code: "bad_frame", message }))
+    }
+    const answer = this._request({ type: AMEND, text, emoji })
+    this.#checkOwn()
+    return answer
   }
 
   close() {
@@ -815,7 +854,7 @@ class Client extends Emitter {
   }
 
   /** Return the meta that a room will have once all of `flights` are accepted. */
-  _meta(topic, flights = [...this.#flights.values()]) {
+  _meta(topic, flights = this.#requests.flights) {
     return flights.reduce(
       (meta, { frame }) => (frame.topic === topic ? metaAfter(meta, frame) : meta),
       this.#rooms.get(topic)?.meta,
@@ -831,76 +870,75 @@ class Client extends Emitter {
   }
 
   _unwatch(watch) {
-    this.#watches.delete(watch)
+    this._watches.delete(watch)
     this._unsub([...watch.users])
+  }
+
+  /** Subscribe to those of the users that a watch still has, as standing state. */
+  _subUsers(names, perFrame) {
+    const users = names.filter((user) => this.#watchesOf(user).length)
+    for (const part of inParts(users, perFrame)) this.#requests.enqueue({ type: "sub", users: part })
   }
 
   /** Unsubscribe from those of the users that no watch has. */
   _unsub(names) {
+    if (!names.length) return
     const others = this.#watched()
-    const users = names.filter((user) => !others.includes(user))
-    for (const part of inParts(users)) this.#send({ type: "unsub", users: part })
+    const users = names.filter((user) => !others.has(user))
+    for (const part of inParts(users)) this.#requests.send({ type: "unsub", users: part })
   }
 
   _forget(topic) {
     const error = new PresenceError({ code: "left", message: "left" })
-    if (this.#drop(topic, error)) this.#send({ type: "unsub", topics: [topic] })
+    if (this.#drop(topic, error)) this.#requests.send({ type: "unsub", topics: [topic] })
   }
 
   _request(frame) {
-    if (frame.type !== "sub" && !frame.permit) frame.at = this.#usedAt = now()
-    const answer = new Promise((resolve, reject) => {
-      JSON.stringify(frame, finiteOnly)
-      const done = (error) => {
-        // `onLink` reports the end of the session, so avoid an unhandled rejection here.
-        if (error?.code > 0) queueMicrotask(() => answer.catch(() => {}))
-        error ? reject(error) : resolve()
-      }
-      if (this.#flights.size < WAITING_MAX) this.#enqueue(frame, [done])
-      else done(new PresenceError({ code: "too_many", message: "too many" }))
-    })
-    return answer
+    if (frame.type !== "sub") frame.at = this.#usedAt = this.#reportedAt = now()
+    return this.#requests.ask(frame)
   }
 
   /** Send a frame on this connection or never. Resolve with whether the gateway accepted it. */
-  _once(frame) {
-    return new Promise((resolve, reject) => {
-      JSON.stringify(frame, finiteOnly)
-      if (!this.#socket) return resolve(false)
-      if (!this.welcome.caps?.includes("messages")) {
-        throw new PresenceError({ code: "unknown_type", message: NO_MESSAGES })
-      }
-      const id = ++this.#ids
-      this.#once.set(id, (answer) => {
-        this.#once.delete(id)
-        answer?.code ? reject(this.#errorOf(answer)) : resolve(!!answer)
-      })
-      this.#send({ ...frame, id })
-    })
+  async _once(frame) {
+    if (this.#socket && !this.welcome.caps?.includes("messages")) {
+      throw new PresenceError({ code: "unknown_type", message: NO_MESSAGES })
+    }
+    const answer = await this.#requests.askOnce(frame)
+    if (answer?.code) throw this.#errorOf(answer)
+    return !!answer
   }
 
-  /** Settle the frames of a connection that has ended, as refused or as unconfirmed. */
-  #cancelOnce(refusal) {
-    for (const done of this.#once.values()) done(refusal)
+  /** Stop waiting for the own intent if this gateway will never tell it. */
+  #checkOwn() {
+    if (!this.#socket || this.welcome.caps?.includes("own")) return
+    this.intent = undefined
+    this.#requests.answerAll({ code: "unknown_type", message: NO_INTENT }, AMEND)
+  }
+
+  /** Drop what belongs to a connection that has ended. A refusal fails all pending requests. */
+  #disconnect(refusal) {
+    this._permits.disconnect()
+    this.#requests.disconnect(refusal)
     for (const room of this.#observed.values()) room._messages.cancel()
   }
 
   /** Call `report` unless a recent request has told the gateway of use, or the next hello will. */
   _noteUse(report) {
-    if (!this.#socket) this.#usedAt = now()
-    else if (now() - this.#usedAt >= ACTIVITY_MS) report()
+    this.#usedAt = now()
+    if (!this.#socket) this.#reportedAt = now()
+    else if (now() - this.#reportedAt >= ACTIVITY_MS) report()
   }
 
   /** Subscribe to a room, from its cursor if it has one. Replaces a pending `sub` of the room. */
   _sub(room) {
     const { topic, keys, cursor, _countsOnly: counts } = room
-    this.#flights.delete(room._subId)
-    room._subId = this.#enqueue({ type: "sub", topics: [topic], keys, cursor, counts })
+    this.#requests.cancel(room._subId)
+    room._subId = this.#requests.enqueue({ type: "sub", topics: [topic], keys, cursor, counts })
   }
 
   #drop(topic, error) {
     const room = this.#observed.get(topic)
-    this.#flights.delete(room?._subId)
+    this.#requests.cancel(room?._subId)
     this.#observed.delete(topic)
     room?._close(error)
     return room
@@ -912,124 +950,87 @@ class Client extends Emitter {
   }
 
   #watched() {
-    return [...new Set([...this.#watches].flatMap(({ users }) => [...users]))]
+    return new Set([...this._watches].flatMap(({ users }) => [...users]))
   }
 
-  #enqueue(frame, waiting = [], instead) {
-    const id = ++this.#ids
-    this.#flights.set(id, { frame, waiting, instead })
-    if (this.ended) this.#answered(id, this.ended)
-    else this.#send({ ...frame, id })
-    return id
+  #watchesOf(user) {
+    return [...this._watches].filter(({ users }) => users.has(user))
   }
 
-  /** Send a frame, even to an unresponsive gateway, which may only be slow. */
-  #send(frame) {
-    if (!this.#socket) return
-    const lane = frame.users ? USERS : (frame.topic ?? frame.topics?.[0])
-    const hold = [...this.#holds].find((one) => one.lanes.has(lane))
-    if (hold) return hold.frames.push(frame)
-    // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
-    if (frame.type === "unset") this.#rooms.delete(frame.topic)
-    this.#socket.send(textOf(aged(frame)))
-  }
-
-  // Permits.
-
-  /** Use a permit for these topics. `source` is its text, or a function that fetches one. */
-  _permit(source, topics) {
-    const isInUse = (permit) => permit?.source === source && !permit.error
-    if (!source || topics.every((topic) => isInUse(this.#permits.get(topic)))) return
-    const known = [...this.#permits.values()].find((permit) => permit.source === source)
-    const permit = known ?? { source, wanted: 0, covered: 0 }
-    permit.wanted += 1
-    for (const topic of topics) this.#permits.set(topic, permit)
-    if (this.#socket) this.#hold(topics, this.#fetchSoon(permit))
-  }
-
-  /** Fetch and show a permit, once for all calls in this turn of the event loop. */
-  #fetchSoon(permit) {
-    return (permit.soon ??= Promise.resolve().then(() => {
-      permit.soon = undefined
-      return this.#present(permit, permit.source)
-    }))
-  }
-
-  /** Drop the permits that no room or user needs, and return the others. */
-  #neededPermits() {
-    const users = this.#watched().map(userTopic)
-    const needed = new Set([...this.#observed.keys(), ...this.#rooms.keys(), ...users])
-    for (const topic of this.#permits.keys()) if (!needed.has(topic)) this.#permits.delete(topic)
-    return [...new Set(this.#permits.values())]
-  }
-
-  /** Hold further frames in the lanes of these topics until their permit is answered. */
-  async #hold(topics, answered) {
-    const lanes = new Set(topics.map((topic) => (topic.startsWith("user:") ? USERS : topic)))
-    const hold = { lanes, frames: [] }
-    this.#holds.add(hold)
-    await answered
-    if (this.#holds.delete(hold)) for (const frame of hold.frames) this.#send(frame)
-  }
-
-  /** Show a permit on a new connection. Fetch one only if the last is not enough. */
-  async #show(permit) {
-    if (permit.text) await this.#present(permit, permit.text)
-    const expiresNow = typeof permit.source === "function" && !permit.renewAt
-    const isEnough = permit.covered === permit.wanted && !permit.error && !expiresNow
-    if (!isEnough) await this.#present(permit, permit.source)
-  }
-
-  async #present(permit, source) {
-    const covered = source === permit.source ? permit.wanted : permit.covered
-    permit.renewAt = undefined
-    try {
-      const text = typeof source === "function" ? await fetched(source) : source
-      await this._request({ type: "permit", permit: text })
-      // Keep the permit whose fetch began last, since only it covers all topics.
-      if (covered >= permit.covered) Object.assign(permit, { text, covered })
-      permit.error = undefined
-    } catch (error) {
-      permit.error = error.message
-    }
-    // After a failure, this plans another attempt within the lifetime of the last good permit.
-    const ms = expiryOf(permit.text) - this._now
-    if (typeof permit.source === "function" && ms >= REFRESH_MS_MIN) {
-      permit.renewAt = now() + this.#mostOf(ms)
-    }
-    this.#renewPermits()
-  }
-
-  /** Renew the permits that are due, and set the timer for the next one. */
-  #renewPermits() {
-    clearTimeout(this.#permitTimer)
-    let next = Infinity
-    for (const permit of this.ended ? [] : this.#neededPermits()) {
-      if (permit.renewAt <= now()) this.#present(permit, permit.source)
-      else if (permit.renewAt < next) next = permit.renewAt
-    }
-    if (next < Infinity) this.#permitTimer = setTimeout(() => this.#renewPermits(), next - now())
-  }
+  // Refusals.
 
   /** Return the error for a refusal. It names the failure of a permit that should have applied. */
-  #errorOf(refusal) {
-    const cause = this.#permits.get(refusal.target)?.error
+  #errorOf(refusal, retrying) {
+    const cause = this._permits.errorOf(refusal.target)
     const message = cause ? `${refusal.message} (${cause})` : refusal.message
-    return new PresenceError({ ...refusal, message })
+    return new PresenceError({ ...refusal, message, retrying })
   }
 
-  /** Drop the entry or the subscription that the gateway no longer allows. */
+  /** Like `#errorOf`, but first let the permits decide whether the target is tried again. */
+  #judge(refusal, isHeld) {
+    const retrying = refusal.code === "forbidden" && this._permits.noteForbidden(refusal.target, isHeld)
+    return this.#errorOf(refusal, retrying)
+  }
+
+  /** Handle the end of a permission. A restated `set` or a pending `sub` gets its own answer. */
   #forbidden(refusal) {
     const { target, action } = refusal
-    const error = this.#errorOf(refusal)
-    const room = this.#observed.get(target)
-    // A restated `set` or a `sub` that is still pending gets its own answer.
-    const isRestated = ({ frame, instead }) => instead && frame.topic === target
-    if (action === "join" && ![...this.#flights.values()].some(isRestated)) this.#rooms.delete(target)
-    else if (action !== "watch" || this.#flights.has(room?._subId)) return
-    else if (target.startsWith("user:")) for (const one of this.#watches) one._drop(target.slice(5))
-    else if (this.#drop(target, error)) room._clear()
+    if (userOf(target)) this.#refuseUser(userOf(target), refusal)
+    else if (action === "join") {
+      const isRestated = this.#requests.flights.some(({ frame, instead }) => instead && frame.topic === target)
+      if (!isRestated) this.#refuseJoin(target, refusal)
+    } else if (action === "watch" && !this.#requests.has(this.#observed.get(target)?._subId)) {
+      this.#refuseWatch(target, refusal)
+    }
+  }
+
+  #refuseJoin(topic, refusal) {
+    const error = this.#judge(refusal, true)
+    if (!error.retrying) this.#rooms.delete(topic)
+    this.#refuse(this.#observed.get(topic), error)
+  }
+
+  #refuseWatch(topic, refusal) {
+    const room = this.#observed.get(topic)
+    const error = this.#judge(refusal, room?._wasAccepted)
+    if (error.retrying) room?._suspend()
+    else if (this.#drop(topic, error) && error.target) room._clear()
     this.#refuse(room, error)
+  }
+
+  #refuseUser(user, refusal) {
+    const error = this.#judge({ ...refusal, target: userTopic(user) }, true)
+    for (const watch of this.#watchesOf(user)) watch._refuse(user, error)
+    this._fire("refused", error)
+  }
+
+  /** One user fails a whole `sub`. Find the users that the refusal is about, and ask for the others. */
+  #refuseUsers(users, refusal) {
+    // The gateway does not say which name is invalid.
+    if (INVALID.includes(refusal.code) && users.length > 1) {
+      return this._subUsers(users, Math.ceil(users.length / 2))
+    }
+    const named = userOf(refusal.target)
+    const lacksPermit = (user) => this.#watchesOf(user).every((one) => this._permits.lacks(userTopic(user), one))
+    // Without their permit, the others would be refused one by one.
+    const isShared = named && lacksPermit(named)
+    const others = []
+    for (const user of users.filter((one) => this.#watchesOf(one).length)) {
+      if (user === named || !users.includes(named)) this.#refuseUser(user, refusal)
+      else if (isShared && lacksPermit(user)) this.#refuseUser(user, { ...refusal, message: `cannot watch ${user}` })
+      else others.push(user)
+    }
+    this._subUsers(others)
+  }
+
+  /** Ask again for the rooms and users that have waited for a permit. */
+  #reopen(topics) {
+    this._subUsers(topics.map(userOf).filter(Boolean))
+    for (const topic of topics) {
+      const meta = this.#rooms.has(topic) && this._meta(topic)
+      if (meta) this.#requests.enqueue({ type: "set", topic, meta, since: this.#rooms.get(topic).since })
+      if (this.#observed.has(topic)) this.#restateWatch(this.#observed.get(topic))
+    }
   }
 
   // The page's life cycle.
@@ -1109,6 +1110,7 @@ class Client extends Emitter {
       if (socket === this.#attempt || socket === this.#socket) handle(event)
     }
     socket.onopen = ifActive(() => {
+      socket._hasOpened = true
       this.#addresses[url] = [address]
       this.#greet(ifActive, socket)
     })
@@ -1117,13 +1119,13 @@ class Client extends Emitter {
       if (isLast || this.#addresses[url].length === 1) this.#lost(socket, reason, code)
       else this.#open(url, true)
     })
-    socket.onerror = () => {} // A close event follows.
+    socket.onerror = (event) => (socket._error = event?.message) // A close event follows.
   }
 
   async #greet(ifActive, socket) {
     const { device, status } = this.#options
     try {
-      const token = await this.#token()
+      const token = await this.#tokens.forHello()
       ifActive(() => {
         const session = this.#session
         const hello = {
@@ -1134,7 +1136,7 @@ class Client extends Emitter {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
-          caps: ["doubt", "statuses"],
+          caps: ["doubt", "statuses", "own"],
           intent: this.#intentForHello(),
         }
         socket.send(textOf(hello))
@@ -1146,52 +1148,15 @@ class Client extends Emitter {
 
   /** Return the latest intent if it hides, else the last accepted one. Either may have been lost. */
   #intentForHello() {
-    const [id, latest] = [...this.#flights].findLast(([, { frame }]) => frame.type === "intent") ?? []
+    const [id, latest] = this.#requests.findLast("intent") ?? []
     this.#hidingId = latest?.frame.status === "invisible" && id
     const intent = this.#hidingId ? latest.frame : this.#intent
     return intent && aged(intent)
   }
 
-  async #token() {
-    const { token } = this.#options
-    if (!this.#canRefresh) return token
-    try {
-      const text = await bodyOf(await token())
-      // An error page or object would make the hello invalid, and that ends the session.
-      if (typeof (text ?? "") !== "string") throw new Error("the function returned no string")
-      if (text?.length > TOKEN_LENGTH_MAX) {
-        throw new Error(`it has ${text.length} characters; at most ${TOKEN_LENGTH_MAX} are allowed`)
-      }
-      return text
-    } catch (error) {
-      if (error instanceof LoggedOut) this.#leave(UNAUTHORIZED, error.message)
-      throw error
-    }
-  }
-
-  get #canRefresh() {
-    return typeof this.#options.token === "function"
-  }
-
-  /** Refresh the token before it expires in `ms`, and retry if no new token is available. */
-  #refreshWithin(ms) {
-    clearTimeout(this.#refreshTimer)
-    if (!this.#canRefresh || !(ms >= REFRESH_MS_MIN)) return
-    const wait = this.#mostOf(ms)
-    this.#refreshTimer = setTimeout(() => {
-      this.#refreshWithin(ms - wait)
-      this.#token().then((token) => this.#send({ type: "hello", token }), () => {})
-    }, wait)
-  }
-
-  /** Return the delay until the renewal of a token or permit that expires in `ms`. */
-  #mostOf(ms) {
-    return Math.min(ms * (0.8 + 0.1 * this.#options.random()), TIMER_MS_MAX)
-  }
-
   /** Return the reaction to a close; see "Retry, ask again or end" in docs/protocol.md. */
   #reactionTo(code, isCurrent) {
-    if (code === UNAUTHORIZED && this.#canRefresh && this.#refusals + 1 < REFUSALS_MAX) return "ask"
+    if (code === UNAUTHORIZED && this.#tokens.mayAskAgain) return "ask"
     // A later hello of this client may have moved the session.
     if (code === REPLACED && isCurrent && this.#resume > this.#welcomedAs) return "retry"
     // The previous page's session is of no use, for example after a login as another user.
@@ -1203,7 +1168,7 @@ class Client extends Emitter {
   #lost(socket, reason, code) {
     const isCurrent = socket === this.#socket
     const wasConnected = isCurrent && this.connected
-    const message = this.#closeHint.message ?? reason
+    let message = this.#closeHint.message ?? reason
     const reaction = this.#reactionTo(code, isCurrent)
     if (reaction === "end") return this.#end(code, message)
     socket.close()
@@ -1213,9 +1178,7 @@ class Client extends Emitter {
       for (const room of this.#observed.values()) room._unsync()
       this.#markStale()
       // Resending the frame would close the next connection too.
-      const refusal = code === TOO_BIG ? { code: "too_big", message } : undefined
-      if (refusal) this.#answerAll(refusal)
-      this.#cancelOnce(refusal)
+      this.#disconnect(code === TOO_BIG ? { code: "too_big", message } : undefined)
       if (this.#attempt) return
     }
     this.#attempt = null
@@ -1224,7 +1187,8 @@ class Client extends Emitter {
       return this.#dialIn(0)
     }
     if (code === DRAINED) this.#closeHint.jitter_ms ??= JITTER_MS
-    const wait = reaction === "ask" ? this.#noteRefusal() : this.#waitMs()
+    const hasExpired = this.#closeHint.code === "token_expired"
+    const wait = reaction === "ask" ? this.#tokens.noteRefusal(hasExpired) : this.#waitMs()
     const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
     this.#closeHint = {}
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
@@ -1233,20 +1197,17 @@ class Client extends Emitter {
     else if (wasConnected || !isCurrent) this.#nextGateway()
     this.#dialIn(wait)
     // An unresponsive gateway may have recovered during the failed attempt.
-    this.#send({ type: "ping" })
+    this.#requests.send({ type: "ping" })
     if (wasConnected) {
       // Delay the events for stale state, so that users do not see a short interruption.
       clearTimeout(this.#staleTimer)
       this.#staleTimer = setTimeout(() => this.#publishStale(), this.#answerMs)
-    } else if (reaction !== "ask" && !reason?.startsWith(NO_TOKEN)) return
+    } else if (reaction !== "ask" && !reason?.startsWith(NO_TOKEN)) {
+      // Once the client has been connected, the loss itself was reported.
+      if (this.welcome) return
+      if (!socket._hasOpened || !message) message = noConnection(socket._gateway, socket._error ?? message)
+    }
     this._fire("link", { state: "lost", reason: message, retryMs: wait })
-  }
-
-  /** Count a refused token, and return the wait before asking for another. */
-  #noteRefusal() {
-    const jitter = Math.min(REFUSED_JITTER_MS * 2 ** ++this.#refusals, RETRY_MS_MAX)
-    const hasJustExpired = this.#refusals === 1 && this.#closeHint.code === "token_expired"
-    return (hasJustExpired ? 0 : REFUSED_MS) + this.#options.random() * jitter
   }
 
   /** Report stale state, and try another gateway unless this one responds first. */
@@ -1266,11 +1227,12 @@ class Client extends Emitter {
     this.#attempt?.close()
     this.#attempt = null
     this.connected = true
-    this.#attempts = this.#refusals = 0
+    this.#attempts = 0
+    this.#tokens.noteConnected()
     this.#url = this.#socket._gateway
     this.#beat()
     this.#staleSince = undefined
-    for (const watch of this.#watches) watch._mark()
+    for (const watch of this._watches) watch._mark()
     for (const room of this.#observed.values()) room._clearStale()
     this.#publishStale()
     this._fire("link", { state: "live", resumed: true })
@@ -1280,12 +1242,12 @@ class Client extends Emitter {
     const since = this.#wallAt(this.#receivedAt)
     for (const room of this.#observed.values()) room._markStale(this.welcome.gateway, since)
     this.#staleSince ??= since
-    for (const watch of this.#watches) watch._mark()
+    for (const watch of this._watches) watch._mark()
   }
 
   #publishStale() {
     for (const room of this.#observed.values()) room._publishView()
-    for (const watch of this.#watches) watch._publish()
+    for (const watch of this._watches) watch._publish()
   }
 
   #nextGateway() {
@@ -1341,16 +1303,15 @@ class Client extends Emitter {
     if (this.ended) return
     for (const type of PAGE_EVENTS) globalThis.removeEventListener?.(type, this.#onPage)
     clearTimeout(this.#timer)
-    clearTimeout(this.#refreshTimer)
-    clearTimeout(this.#permitTimer)
     clearTimeout(this.#staleTimer)
+    this.#tokens.stop()
     this.#attempt?.close()
     this.#socket?.close()
     this.#attempt = this.#socket = null
     this.connected = false
     this.#activity.close()
-    this.#cancelOnce()
-    this.#answerAll({ code, message })
+    this.#disconnect()
+    this.#requests.end({ code, message })
     this.ended = { code, message }
     for (const topic of this.#observed.keys()) this.#drop(topic, new PresenceError(this.ended))
     this._fire("link", { state: "ended", code, reason: message })
@@ -1367,7 +1328,7 @@ class Client extends Emitter {
     this.#timer = setTimeout(
       () => {
         const asked = now()
-        this.#send({ type: "ping" })
+        this.#requests.send({ type: "ping" })
         this.#timer = setTimeout(
           () => (this.#receivedAt < asked ? this.#onUnresponsive() : this.#beat()),
           this.#answerMs,
@@ -1387,18 +1348,18 @@ class Client extends Emitter {
     const room = this.#observed.get(frame.topic ?? frame.scope)
     if (frame.type === "message") return room?._message(frame)
     // Until the latest `sub` of a room is accepted, its frames belong to an earlier one.
-    if (this.#flights.has(room?._subId)) return
+    if (this.#requests.has(room?._subId)) return
     switch (frame.type) {
       case "welcome":
         // Gateways of earlier releases do not check the user.
         if (this.welcome && frame.user !== this.user) return this.#leave(KICKED, OTHER_USER)
+        if (this.#tokens.takeReplaced(socket === this.#socket)) this._fire("replaced")
         if (socket === this.#attempt) this.#welcomed(frame)
-        this.#refreshWithin(frame.token_ms)
+        this.#tokens.renewWithin(frame.token_ms)
         break
       case "ok":
       case "err":
-        if (this.#once.has(frame.id)) this.#once.get(frame.id)(frame)
-        else if (frame.id) this.#answered(frame.id, frame)
+        if (frame.id) this.#requests.answer(frame.id, frame)
         else if (frame.target) this.#forbidden(frame)
         else this.#hinted(frame, socket)
         break
@@ -1419,18 +1380,21 @@ class Client extends Emitter {
         room?._view(frame)
         break
       case "status":
-        for (const watch of this.#watches) watch._status(frame)
+        for (const watch of this._watches) watch._status(frame)
         break
       case "statuses":
-        for (const watch of this.#watches) {
+        for (const watch of this._watches) {
           for (const user of frame.offline ?? []) watch._status({ user, status: "offline" })
           for (const status of frame.statuses ?? []) watch._status(status)
         }
         break
+      case "own":
+        this.#noteOwn(frame)
+        break
       case "doubt":
         this.#doubt = frame.as_of
-        for (const watch of this.#watches) watch._mark()
-        for (const watch of this.#watches) watch._publishDoubt()
+        for (const watch of this._watches) watch._mark()
+        for (const watch of this._watches) watch._publishDoubt()
         break
       case "goaway":
         this.#closeHint = { jitter_ms: 0, ...frame }
@@ -1439,14 +1403,21 @@ class Client extends Emitter {
     }
   }
 
+  #noteOwn({ status = "", text = "", emoji = "", until }) {
+    const intent = { status, text, emoji, until }
+    this.#releaseAmends?.()
+    if (!isSame(this.intent, intent)) this._fire("intent", (this.intent = intent))
+  }
+
   #hinted(frame, socket) {
     // Of the frames without an id, only the renewal of a token can be forbidden.
     if (frame.code === "forbidden" && socket === this.#socket) return this.#leave(KICKED, OTHER_USER)
+    if (isTemporary(frame) && socket === this.#socket) this.#tokens.repeatIn(resendMs(frame.retry_after_ms))
     this.#closeHint = frame
     if (socket !== this.#attempt || !INVALID.includes(frame.code)) return
     // Every later hello would be invalid too, unless its pending intent was the cause.
     if (!this.#hidingId) return this.#end(BAD, frame.message)
-    this.#answered(this.#hidingId, frame)
+    this.#requests.answer(this.#hidingId, frame)
     this.#lost(socket)
   }
 
@@ -1455,49 +1426,49 @@ class Client extends Emitter {
     this.#socket?.close()
     this.#socket = this.#attempt
     this.#attempt = null
-    this.#cancelOnce()
+    this.#disconnect()
     for (const room of this.#observed.values()) room._unsync()
-    for (const watch of this.#watches) watch._keepMarks()
+    for (const watch of this._watches) watch._keepMarks()
     this.#doubt = this.#staleSince = undefined
     this.welcome = welcome
     this.#session = welcome.session
     this.connected = true
-    this.#attempts = this.#refusals = 0
+    this.#attempts = 0
+    this.#tokens.noteConnected()
     this.#welcomedAs = this.#resume
     this.#since = this.#receivedAt = now()
     this.#closeHint = {}
     this.#learn(welcome.gateways)
     this.#beat()
+    this.#requests.hold([AMEND], new Promise((resolve) => (this.#releaseAmends = resolve)))
     this.#restate()
+    this.#checkOwn()
     this._fire("link", { state: "live", resumed })
   }
 
   /** Resend the desired state, with the requests for each room merged. Each gets its answer. */
   #restate() {
-    const before = [...this.#flights.values()].filter(({ frame }) => !frame.permit)
+    const before = this.#requests.takeFlights().filter(({ frame }) => !frame.permit)
     const topics = new Set([...this.#rooms.keys(), ...before.map(({ frame }) => frame.topic)])
     // Send leaves first. Otherwise the joins could exceed the limit on rooms.
-    const left = [...topics].filter((topic) => !this._meta(topic))
-    this.#flights.clear()
-    this.#holds.clear()
-    for (const permit of this.#neededPermits()) {
-      const opened = [...this.#permits.keys()].filter((one) => this.#permits.get(one) === permit)
-      this.#hold(opened, this.#show(permit))
-    }
+    const left = [...topics].filter((topic) => !this._meta(topic, before))
+    this._permits.connect()
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
       // An intent from before the first welcome has no server time yet.
       if (frame.type === "intent") frame.made ??= this.#wallAt(frame.at)
-      if (!frame.topic && waiting.length) this.#enqueue(frame, waiting)
+      if (!frame.topic && waiting.length) this.#requests.enqueue(frame, waiting)
     }
     // Keep users that were never accepted in their own frames, since a refusal fails a whole `sub`.
-    const asked = [...this.#flights.values()].flatMap(({ frame }) => frame.users ?? [])
-    const users = this.#watched().filter((user) => !asked.includes(user))
-    for (const room of this.#observed.values()) {
-      this._sub(room)
-      room._messages.listen()
-    }
-    for (const part of inParts(users)) this.#enqueue({ type: "sub", users: part })
+    const asked = new Set(this.#requests.flights.flatMap(({ frame }) => frame.users ?? []))
+    for (const room of this.#observed.values()) this.#restateWatch(room)
+    this._subUsers([...this.#watched()].filter((user) => !asked.has(user)))
+  }
+
+  #restateWatch(room) {
+    room._unsync()
+    this._sub(room)
+    room._messages.listen()
   }
 
   #restateRoom(topic, before) {
@@ -1508,55 +1479,43 @@ class Client extends Emitter {
     const meta = this._meta(topic, before)
     if (meta) {
       const since = (granted ?? about[0].frame).since || this.welcome.server_ms
-      this.#enqueue({ type: "set", topic, meta, since }, waiting, instead)
+      this.#requests.enqueue({ type: "set", topic, meta, since }, waiting, instead)
     } else {
       // Another gateway may hold the entry for the grace period. Take it over and end it at once.
-      if (instead) this.#enqueue(instead)
-      this.#enqueue({ type: "unset", topic, at: about.at(-1).frame.at }, waiting)
+      if (instead) this.#requests.enqueue(instead)
+      this.#requests.enqueue({ type: "unset", topic, at: about.at(-1).frame.at }, waiting)
     }
   }
 
-  /** Give all pending requests the same answer. */
-  #answerAll(answer) {
-    for (const [id, { waiting }] of this.#flights) {
-      if (waiting.length) this.#answered(id, answer)
-    }
-  }
-
-  #answered(id, answer) {
-    const flight = this.#flights.get(id)
-    if (!flight) return
-    const { frame, waiting, instead } = flight
-    const isStanding = !waiting.length
-    if (TEMPORARY.includes(answer.code) && (isStanding || frame.type === "sub" || frame.permit)) {
-      // After a reconnect the id is gone, because the frame was restated under a new one.
-      setTimeout(() => {
-        if (this.#flights.has(id)) this.#send({ ...frame, id })
-      }, resendMs(answer.retry_after_ms))
-      return
-    }
-    this.#flights.delete(id)
+  #answered({ frame, waiting, instead }, answer) {
     // A refused `unset` counts as success, since the session is not in the room.
-    const isGranted = answer.type === "ok" || frame.type === "unset"
-    const error = isGranted ? null : this.#errorOf(answer)
-    for (const done of waiting) done(error)
-    if (isGranted) this.#granted(frame, answer)
-    else if (isStanding && answer.target) {
-      this.#forbidden(answer)
-      // One forbidden user fails a whole `sub`, so ask again for the others.
-      const watched = this.#watched()
-      const users = frame.users?.filter((user) => watched.includes(user))
-      if (users?.length) this.#enqueue({ type: "sub", users })
-    } else if (isStanding) {
-      this.#rooms.delete(frame.topic)
-      this.#refuse(this.#drop(frame.topics?.[0], error) ?? this.#observed.get(frame.topic), error)
-    } else if (instead) this.#enqueue(instead)
+    if (answer.type === "ok" || frame.type === "unset") {
+      for (const done of waiting) done()
+      this.#granted(frame, answer)
+    } else if (waiting.length) {
+      const error = this.#judge(answer, this.#rooms.has(frame.topic))
+      for (const done of waiting) done(error)
+      if (error.retrying && frame.topic) this.#noteMeta(frame)
+      else if (instead) this.#requests.enqueue(instead)
+    } else if (frame.users) this.#refuseUsers(frame.users, answer)
+    else if (frame.topics) this.#refuseWatch(frame.topics[0], answer)
+    else this.#refuseJoin(frame.topic, answer)
   }
 
   #granted(frame, { since }) {
     if (frame.type === "set" && frame.status) this.#options.status = frame.status
     if (frame.type === "intent") this.#intent = frame
-    // A frame without a topic yields no meta and changes no room.
+    if (frame.type === AMEND && this.#intent) {
+      for (const field of ["text", "emoji"]) this.#intent[field] = frame[field] ?? this.#intent[field]
+    }
+    if (frame.topic) this.#noteMeta(frame, since)
+    for (const topic of frame.topics ?? frame.users?.map(userTopic) ?? []) this._permits.noteAccepted(topic)
+    const room = this.#observed.get(frame.topic ?? frame.topics?.[0])
+    if (room && frame.topics) room._wasAccepted = true
+    room?._fire("accepted", frame.topics ? "watch" : "join")
+  }
+
+  #noteMeta(frame, since) {
     const room = this.#rooms.get(frame.topic)
     const meta = metaAfter(room?.meta, frame)
     if (meta) this.#rooms.set(frame.topic, { meta, since: since ?? room?.since })
@@ -1564,26 +1523,9 @@ class Client extends Emitter {
   }
 }
 
-/** Add the age of a request, so that an old one counts neither as recent nor as device activity. */
-const aged = ({ at, ...frame }) => ({ ...frame, age_ms: now() - at || undefined })
-
-/** Serialise a frame. Replace lone surrogates (half an emoji), which a gateway refuses. */
-const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellFormed?.() ?? value)
-
 const metaAfter = (meta, { type, meta: given }) => {
   if (type === "set") return given
   return type === "patch" ? merged(meta, given) : undefined
-}
-
-const resendMs = (retryAfterMs = 0) => Math.max(retryAfterMs, RESEND_MS_MIN)
-
-const userTopic = (user) => `user:${user}`
-
-/** Return the answer of a token or permit function, which may be a `Response` of `fetch`. */
-const bodyOf = (answer) => {
-  if (typeof answer?.text !== "function") return answer
-  if (answer.ok) return answer.text()
-  throw answer.status === 401 ? new LoggedOut() : new Error(`HTTP ${answer.status}`)
 }
 
 /** Replace or remove what this tab has stored for a gateway, and return what it was. */
@@ -1598,34 +1540,5 @@ const swapStored = (url, value) => {
     // Storage is blocked or full. Each page then has a session of its own.
   }
 }
-
-/** Call the application's function for a permit, with a timeout. */
-const fetched = async (source) => {
-  let timer
-  const timeout = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error("timed out")), PERMIT_FETCH_MS)
-  })
-  try {
-    const text = await Promise.race([Promise.resolve(source()).then(bodyOf), timeout])
-    if (text && typeof text === "string") return text
-    throw new Error("the function returned no string")
-  } catch (error) {
-    throw new Error(`no permit: ${error?.message}`)
-  } finally {
-    clearTimeout(timer)
-  }
-}
-
-/** Return the `exp` of a permit in milliseconds, or NaN if it has none. */
-const expiryOf = (text) => {
-  try {
-    return JSON.parse(atob(text.split(".")[1].replace(/-/g, "+").replace(/_/g, "/"))).exp * 1_000
-  } catch {
-    return NaN
-  }
-}
-
-const inParts = (names) =>
-  names.length ? [names.slice(0, NAMES_PER_FRAME), ...inParts(names.slice(NAMES_PER_FRAME))] : []
 
 export const connect = (urls, options) => new Client(urls, options)

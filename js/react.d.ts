@@ -3,6 +3,8 @@ import type { ReactElement, ReactNode } from "react"
 import type {
   Client,
   Entry,
+  GivenMeta,
+  Json,
   MessageEvent,
   Meta,
   Options,
@@ -13,11 +15,14 @@ import type {
   View,
 } from "./presence.js"
 
+/** A room or user. A hook skips one that has not loaded. */
+export type Name = string | null | undefined | false
+
 /** The client's options. All but `url` and `token` are read only when it connects. */
 export interface PresenceProviderProps extends Omit<Options, "token"> {
-  /** The gateways. Other URLs replace the client. */
-  url: string | string[]
-  /** Another string replaces the client, and another function does not. Without one, it waits. */
+  /** The gateways. Other URLs replace the client. Without one, it waits. */
+  url: string | string[] | null | undefined
+  /** Only another user's string replaces the client. Without one, it waits. */
   token: Options["token"] | null | undefined
   children?: ReactNode
 }
@@ -26,34 +31,38 @@ export interface PresenceProviderProps extends Omit<Options, "token"> {
 export function PresenceProvider(props: PresenceProviderProps): ReactElement
 
 export interface PresenceState {
-  /** For `setStatus`, `setIntent` and the like. Undefined before the provider has mounted. */
+  /** For `setStatus`, `updateIntent` and the like. Undefined before the provider has mounted. */
   readonly client: Client | undefined
   readonly connected: boolean
+  /** The user's own intent. Undefined until it has loaded, which does not mean "none". */
+  readonly intent: Client["intent"]
+  /** Why there is no connection, while the client keeps trying. */
+  readonly connectionError: PresenceError | undefined
   /** Why the session has ended for good. All hooks then have this error, and no data. */
   readonly error: PresenceError | undefined
 }
 
 export function usePresence(): PresenceState
 
-export interface RoomOptions extends PermitOption {
+export interface RoomOptions<M = Meta, G = M> extends PermitOption {
   /** Join with this meta. Without one, the hook only watches. Metas merge by top-level key. */
-  meta?: Meta
+  meta?: GivenMeta<M, G>
 }
 
-export interface RoomState {
+export interface RoomState<M = Meta> {
   /** The users in the room, each with their devices, oldest first. */
-  readonly users: ReadonlyMap<string, readonly Entry[]>
+  readonly users: ReadonlyMap<string, readonly Entry<M>[]>
   /** `starting` until the room has loaded. */
   readonly view: View
   /** Why joining or watching was refused. */
   readonly error: PresenceError | undefined
   /** Change fields of this device's meta. They last until `meta` changes the same top-level key. */
-  readonly patch: Room["patch"]
+  readonly patch: Room<M>["patch"]
   readonly send: Room["send"]
 }
 
 /** Join or watch a room. The device leaves shortly after the last hook with a meta has unmounted. */
-export function useRoom(room: string, options?: RoomOptions): RoomState
+export function useRoom<M = Meta, G = M>(room: Name, options?: RoomOptions<M, G>): RoomState<M>
 
 export interface StatusesState {
   /** Every given user, in the given order. A user that has not loaded is `unknown`. */
@@ -61,7 +70,7 @@ export interface StatusesState {
   readonly error: PresenceError | undefined
 }
 
-export function useStatuses(users: readonly string[], options?: PermitOption): StatusesState
+export function useStatuses(users: readonly Name[] | null | undefined, options?: PermitOption): StatusesState
 
 export interface TypingState {
   /** The other users that are typing, earliest first. */
@@ -74,12 +83,12 @@ export interface TypingState {
 }
 
 /** Watch a room and its typists. */
-export function useTyping(room: string, options?: PermitOption): TypingState
+export function useTyping(room: Name, options?: PermitOption): TypingState
 
 /** Watch a room, and call the latest `handler` for each message with this event name. */
-export function useMessage(
-  room: string,
+export function useMessage<P = Json>(
+  room: Name,
   event: string,
-  handler: (message: MessageEvent) => void,
+  handler: (message: MessageEvent<P>) => void,
   options?: PermitOption,
 ): void

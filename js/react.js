@@ -15,28 +15,37 @@ import {
   useSyncExternalStore,
 } from "react"
 
-import { PresenceError, connect } from "./presence.js"
+import { OTHER_USER, claimsOf } from "./lib/credentials.js"
+import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
+import { SteadyMeta, sortedText } from "./lib/metas.js"
+import { roomTopic, userOf, wrongName } from "./lib/names.js"
+import { resendMs } from "./lib/time.js"
+import { connect } from "./presence.js"
 
 /** How long an unmounted holder still counts, so that a remount sends nothing. */
 const LINGER_MS = 250
+/** With more users none linger. Otherwise one list and the next could exceed the gateway's limit. */
+const LINGERING_USERS_MAX = 1_000
 /** The topics of the holders that have no room. */
 const USERS = "users"
 const LINK = "link"
 const NO_ROOM = { users: new Map(), view: { quality: "starting" } }
 const NO_TYPISTS = []
 
-/** Serialise with sorted keys, so that equal objects give equal texts. */
-const textOf = (given) =>
-  JSON.stringify(given, (_, value) =>
-    value?.constructor === Object
-      ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1)))
-      : value,
-  )
+/** Return whose token this is, as far as the page can tell. The gateway has the last word. */
+const identityOf = (token) => {
+  if (typeof token !== "string") return !!token
+  const claims = claimsOf(token)
+  return claims ? [claims.ns ?? "default", claims.sub] : token
+}
 
-/** Return a dependency for a token or permit: its text, or the same value for every function. */
-const keyOf = (credential) => typeof credential === "function" || credential
+/** Return whether a name has loaded. `false` comes from `isReady && name`. */
+const isGiven = (name) => (name ?? false) !== false
 
-const topicOf = (name) => `room:${name.replace(/^room:/, "")}`.normalize()
+const isWrong = (name) => isGiven(name) && typeof name !== "string"
+
+const nameError = (kind, name) =>
+  isWrong(name) ? new PresenceError({ code: "bad_frame", message: wrongName(kind, name) }) : undefined
 
 /** Compare two snapshots field by field, and the maps in them entry by entry. */
 const isSame = (one, other) =>
@@ -46,6 +55,34 @@ const isSame = (one, other) =>
     return value.size === before.size && [...value].every(([key, item]) => before.get(key) === item)
   })
 
+/**
+ * Give the holders that have the same permit function the same `source`, and return those whose
+ * source has changed. The client fetches a permit for each new function, so a source stays the same
+ * while renders replace the function that it calls.
+ */
+const shareSources = (holders) => {
+  const [byFunction, taken] = [new Map(), new Set()]
+  const sourceOf = ({ permit, source: before, onChange: isMounted }) => {
+    if (typeof permit !== "function") return permit || undefined
+    if (byFunction.has(permit)) return byFunction.get(permit)
+    if (!isMounted && taken.has(before)) return before
+    const source = typeof before === "function" && !taken.has(before) ? before : () => source.latest()
+    source.latest = permit
+    byFunction.set(permit, source)
+    taken.add(source)
+    return source
+  }
+  // Mounted holders have the first claim to their sources, and new holders join them last.
+  const rank = ({ source, onChange }) => (typeof source !== "function" ? 2 : onChange ? 0 : 1)
+  const changed = []
+  for (const holder of holders.sort((a, b) => rank(a) - rank(b))) {
+    const source = sourceOf(holder)
+    if (source !== holder.source) changed.push(holder)
+    holder.source = source
+  }
+  return changed
+}
+
 /** One room, on behalf of all its holders. */
 class SharedRoom {
   #hub
@@ -53,7 +90,7 @@ class SharedRoom {
   /** The meta and the permit that the holders had at the last `sync`. */
   #meta
   #permit
-  #permitHolder
+  #isRetryDue
   /** {holder: the function that removes its handler from `room`} */
   #stops = new Map()
   room
@@ -66,20 +103,23 @@ class SharedRoom {
     this.#topic = topic
   }
 
-  /** The client fetches a permit again for each new function, so it gets only this one. */
-  #fetchPermit = () => this.#permitHolder.permit()
+  /** Try again after an error. */
+  retry = () => {
+    this.#isRetryDue = true
+    this.#hub.syncSoon(this.#topic)
+  }
 
   sync(holders) {
-    const metas = holders.map(({ meta }) => meta).filter(Boolean)
+    const metas = holders.map(({ meta }) => meta?.value).filter(Boolean)
     const meta = metas.length ? Object.assign({}, ...metas) : undefined
     // Keep the permit of a holder that has gone, since the others may depend on it.
-    this.#permitHolder = holders.findLast(({ permit }) => permit) ?? this.#permitHolder
-    const permit = this.#permitHolder?.permit
-    const isChanged = textOf(meta) !== textOf(this.#meta) || keyOf(permit) !== this.#permit
-    const isRetry = this.error && (isChanged || holders.some((holder) => !this.#stops.has(holder)))
+    const permit = holders.findLast(({ source }) => source)?.source ?? this.#permit
+    const isChanged = sortedText(meta) !== sortedText(this.#meta) || permit !== this.#permit
+    const isRetry = this.error && (this.#isRetryDue || holders.some((holder) => !this.#stops.has(holder)))
+    this.#isRetryDue = false
     if (!this.room || isChanged || isRetry) {
-      this.#permit = keyOf(permit)
-      this.#observe(this.#permit === true ? this.#fetchPermit : permit)
+      this.#permit = permit
+      this.#observe(permit)
       this.#settle(this.#declare(meta))
     }
     for (const holder of holders) {
@@ -93,7 +133,7 @@ class SharedRoom {
   }
 
   #observe(permit) {
-    const room = this.#hub.client.observe(this.#topic, { permit })
+    const room = this.#hub.client.observe(this.#topic, { permit, retry: true })
     if (room === this.room) return
     // This is the first call, or the client has dropped the room after a refusal.
     this.room = room
@@ -101,6 +141,9 @@ class SharedRoom {
     room.onSync(() => this.#update({ users: room.who() }))
     room.onView(() => this.#update())
     room.onRefused((error) => this.#update({ error }))
+    room._on("accepted")((action) => {
+      if (this.error?.retrying && this.error.action === action) this.#update({ error: undefined })
+    })
     if (room.synced) this.#update({ users: room.who() })
   }
 
@@ -112,9 +155,9 @@ class SharedRoom {
     if (!meta) return room.meta && room.unset()
     const next = { ...room.meta }
     for (const key of Object.keys({ ...before, ...meta })) {
-      if (this.error || textOf(meta[key]) !== textOf(before[key])) next[key] = meta[key]
+      if (this.error || sortedText(meta[key]) !== sortedText(before[key])) next[key] = meta[key]
     }
-    return textOf(next) === textOf(room.meta) || room.set(next)
+    return sortedText(next) === sortedText(room.meta) || room.set(next)
   }
 
   /** Show the outcome of a request. An error stays until a retry has succeeded. */
@@ -122,15 +165,18 @@ class SharedRoom {
     const { error } = this
     try {
       await Promise.all([answer, this.room.ready])
-      if (error && error === this.error) this.#update({ error: undefined })
+      // While the client waits for a permit, only the gateway's acceptance ends the error.
+      const isWaiting = error?.retrying && (error.action === "watch" || this.#meta)
+      if (error && error === this.error && !isWaiting) this.#update({ error: undefined })
     } catch (refusal) {
       this.#update({ error: refusal })
+      if (isTemporary(refusal)) setTimeout(this.retry, resendMs(refusal.retryAfterMs))
     }
   }
 
   #update(fields) {
     Object.assign(this, fields)
-    if (textOf(this.room.view) !== textOf(this.view)) this.view = this.room.view
+    if (sortedText(this.room.view) !== sortedText(this.view)) this.view = this.room.view
     this.#hub.notify(this.#topic)
   }
 }
@@ -138,106 +184,180 @@ class SharedRoom {
 /** The watched users, on behalf of all their holders. */
 class SharedWatch {
   #hub
-  #watch
-  /** {user: the holder whose permit opens the user} */
-  #owners = new Map()
+  /** {the source of a permit, or undefined: the watch of the users that were given with it} */
+  #watches = new Map()
+  /** {user: its holders} */
+  #holders = new Map()
+  /** {holder: its source}, for the holders whose users have been asked for. */
+  #asked = new Map()
   statuses = new Map()
+  errors = new Map()
 
   constructor(hub) {
     this.#hub = hub
-    this.#watch = hub.client.watch([])
-    this.#watch.onStatus(({ user, status }) => {
-      this.statuses.set(user, status)
-      hub.notify(USERS)
-    })
-    hub.client.onRefused((error) => {
-      const owner = error.target?.startsWith("user:") && this.#owners.get(error.target.slice(5))
-      if (owner) this.#fail(owner, error)
-    })
+    hub.client.onRefused((error) => this.#note(this.errors, userOf(error.target), error))
   }
 
-  sync(holders) {
-    const [watch, before] = [this.#watch, this.#owners]
-    const owners = (this.#owners = new Map())
-    for (const holder of holders.filter(({ error }) => !error)) {
-      for (const user of holder.users) if (holder.permit || !owners.has(user)) owners.set(user, holder)
-    }
-    const wanted = new Set(holders.flatMap(({ users }) => users))
-    watch.remove([...watch.users].filter((user) => !wanted.has(user)))
-    for (const user of this.statuses.keys()) if (!wanted.has(user)) this.statuses.delete(user)
-    for (const holder of new Set(owners.values())) {
-      const isNew = (user) => before.get(user) !== holder || !watch.users.has(user)
-      const users = holder.users.filter((user) => owners.get(user) === holder && isNew(user))
-      const permit = keyOf(holder.permit) === true ? holder.fetchPermit : holder.permit
-      if (users.length) watch.add(users, { permit }).catch((error) => this.#fail(holder, error))
-    }
-  }
-
-  /** A refusal drops all users of its request, so the other holders ask for theirs again. */
-  #fail(holder, error) {
-    holder.error = error
-    this.#hub.notify(USERS)
+  /** Ask again for the users that were refused. */
+  retry() {
+    this.#asked.clear()
     this.#hub.syncSoon(USERS)
   }
+
+  sync(all) {
+    const isLarge = new Set(all.flatMap(({ users }) => users)).size > LINGERING_USERS_MAX
+    const holders = isLarge ? all.filter(({ onChange }) => onChange) : all
+    this.#holders = grouped(holders, ({ users }) => users)
+    for (const known of [this.statuses, this.errors]) {
+      for (const user of known.keys()) if (!this.#holders.has(user)) known.delete(user)
+    }
+    // Make room first. A user that moves to another watch goes last, and so stays subscribed.
+    for (const watch of this.#watches.values()) keepOnly(watch, this.#holders)
+    const bySource = grouped(holders, ({ source }) => [source])
+    for (const [source, group] of bySource) this.#add(source, group)
+    for (const [source, watch] of this.#watches) {
+      keepOnly(watch, new Set(bySource.get(source)?.flatMap(({ users }) => users)))
+      if (bySource.has(source)) continue
+      watch.close()
+      this.#watches.delete(source)
+    }
+    this.#asked = new Map(holders.map((holder) => [holder, holder.source]))
+  }
+
+  #add(permit, holders) {
+    const watch = this.#watches.get(permit) ?? this.#open(permit)
+    const users = holders.flatMap((holder) => {
+      const wasAsked = this.#asked.has(holder) && this.#asked.get(holder) === permit
+      const isRefused = (user) => wasAsked && this.errors.get(user)?.retrying === false
+      return holder.users.filter((user) => !watch.users.has(user) && !isRefused(user))
+    })
+    if (users.length) watch.add(users, { permit, retry: true })
+  }
+
+  #open(permit) {
+    const watch = this.#hub.client.watch([])
+    this.#watches.set(permit, watch)
+    watch.onStatus(({ user, status }) => {
+      if (status.reason !== this.errors.get(user)?.code) this.errors.delete(user)
+      this.#note(this.statuses, user, status)
+    })
+    return watch
+  }
+
+  #note(known, user, value) {
+    if (!this.#holders.has(user)) return
+    known.set(user, value)
+    this.#hub.tell(this.#holders.get(user))
+  }
 }
+
+/** Return a map from each key to the items that have it. */
+const grouped = (items, keysOf) => {
+  const groups = new Map()
+  for (const item of items) {
+    for (const key of keysOf(item)) {
+      if (!groups.has(key)) groups.set(key, [])
+      groups.get(key).push(item)
+    }
+  }
+  return groups
+}
+
+const keepOnly = (watch, wanted) => watch.remove([...watch.users].filter((user) => !wanted.has(user)))
 
 /** The client of one provider, and all that its hooks hold. It connects for the first holder. */
 class Hub {
   #url
-  /** {topic: {holder: the timer that removes it, while it lingers}} */
+  #options
+  /** {topic: its holders, also those that linger} */
   #holders = new Map()
-  /** The topics whose holders have changed, and those whose holders have something to read. */
+  /** The holders that this commit has unmounted. They go together, with one request. */
+  #leaving
+  /** The topics whose holders have changed, and the holders that have something to read. */
   #unsynced = new Set()
   #changed = new Set()
   rooms = new Map()
   watch
   client
-  /** Why the session has ended. */
+  /** Why the session has ended, and why it has no connection until then. */
   error
+  connectionError
 
   constructor(url, options) {
     this.#url = url
-    this.options = options
+    this.#options = options
+  }
+
+  /** Take the provider's latest props. Their token is of the same user, as far as is known. */
+  setOptions(options) {
+    const isRenewed = typeof options.token === "string" && options.token !== this.#options.token
+    this.#options = options
+    if (!isRenewed) return
+    if (this.error) this.#connect()
+    else this.client?.setToken(options.token)
   }
 
   /** Count a holder until shortly after the returned function is called. */
   hold(holder, onChange) {
     const { topic } = holder
-    if (!this.client && this.options.token) this.#connect()
-    const holders = this.#holders.get(topic) ?? new Map()
-    this.#holders.set(topic, holders)
-    clearTimeout(holders.get(holder))
-    holders.set(holder, undefined)
+    if (!this.client && this.#url && this.#options.token) this.#connect()
+    this.#holders.set(topic, (this.#holders.get(topic) ?? new Set()).add(holder))
+    holder.leaving?.delete(holder)
     holder.onChange = onChange
     this.syncSoon(topic)
     return () => {
       holder.onChange = undefined
-      holders.set(holder, setTimeout(() => this.#release(holder, holders), LINGER_MS))
+      holder.leaving = (this.#leaving ??= this.#releaseLater()).add(holder)
     }
   }
 
-  #release(holder, holders) {
+  #releaseLater() {
+    const leaving = new Set()
+    queueMicrotask(() => (this.#leaving = undefined))
+    setTimeout(() => leaving.forEach((holder) => this.#release(holder)), LINGER_MS)
+    return leaving
+  }
+
+  #release(holder) {
+    const holders = this.#holders.get(holder.topic)
     holders.delete(holder)
     if (!holders.size) this.#holders.delete(holder.topic)
     if (this.#holders.size) return this.syncSoon(holder.topic)
     this.client?.close()
-    this.client = this.watch = this.error = undefined
-    this.rooms.clear()
+    this.client = this.error = undefined
   }
 
   #connect() {
-    const { token } = this.options
-    const latest = keyOf(token) === true ? () => this.options.token() : token
-    this.client = connect(this.#url, { ...this.options, token: latest })
+    const { token } = this.#options
+    const isFunction = typeof token === "function"
+    this.client = connect(this.#url, { ...this.#options, token: isFunction ? () => this.#options.token() : token })
+    const isRenewed = () => !isFunction && this.#options.token !== token
+    this.client.onIntent(() => this.notify(LINK))
     this.client.onLink(({ state, code, reason }) => {
-      if (state !== "ended") return this.notify(LINK)
-      // Nothing confirms the last state any more, so the hooks stop showing it.
-      this.error = new PresenceError({ code, message: reason })
-      this.watch = undefined
-      this.rooms.clear()
-      for (const topic of this.#holders.keys()) this.notify(topic)
+      if (state !== "ended") this.#noteLink(state === "lost" && (reason || "the connection was lost"))
+      else if (reason === OTHER_USER && isRenewed()) this.#connect()
+      else this.#reset(new PresenceError({ code, message: reason }))
     })
+    // A new token may open what the last one did not.
+    this.client._on("replaced")(() => [this.watch, ...this.rooms.values()].forEach((one) => one?.retry()))
+    this.#reset()
+  }
+
+  #noteLink(message) {
+    if (message === this.connectionError?.message) return
+    this.connectionError = message ? new PresenceError({ code: "unavailable", message }) : undefined
     this.notify(LINK)
+  }
+
+  /** Drop the state of the last session. Nothing confirms it any more. */
+  #reset(error) {
+    this.error = error
+    this.watch = this.connectionError = undefined
+    this.rooms.clear()
+    for (const topic of this.#holders.keys()) {
+      this.syncSoon(topic)
+      this.notify(topic)
+    }
   }
 
   /** Sync after all effects of this commit, so that they cause one request per topic. */
@@ -247,10 +367,13 @@ class Hub {
   }
 
   #sync() {
+    if (!this.#unsynced.size) return
+    const all = [...this.#holders.values()].flatMap((holders) => [...holders])
+    for (const { topic } of shareSources(all)) this.#unsynced.add(topic)
     for (const topic of this.#unsynced) {
       this.#unsynced.delete(topic)
       if (!this.client || this.error || topic === LINK) continue
-      const holders = [...(this.#holders.get(topic)?.keys() ?? [])]
+      const holders = [...(this.#holders.get(topic) ?? [])]
       if (topic === USERS) (this.watch ??= new SharedWatch(this)).sync(holders)
       else if (holders.length) {
         if (!this.rooms.has(topic)) this.rooms.set(topic, new SharedRoom(this, topic))
@@ -262,19 +385,25 @@ class Hub {
     }
   }
 
-  /** Tell the holders of a topic to read again, once for all events of a frame. */
   notify(topic) {
-    if (this.#changed.has(topic)) return
-    this.#changed.add(topic)
-    queueMicrotask(() => {
-      this.#changed.delete(topic)
-      for (const holder of this.#holders.get(topic)?.keys() ?? []) holder.onChange?.()
-    })
+    this.tell(this.#holders.get(topic) ?? [])
+  }
+
+  /** Tell holders to read again, once for all events of a frame. */
+  tell(holders) {
+    if (!this.#changed.size) {
+      queueMicrotask(() => {
+        const changed = this.#changed
+        this.#changed = new Set()
+        for (const holder of changed) holder.onChange?.()
+      })
+    }
+    for (const holder of holders) this.#changed.add(holder)
   }
 
   /** Return a held room, or undefined. The caller may be an effect that runs before the holder's. */
   async room(topic) {
-    await null
+    await Promise.resolve()
     this.#sync()
     return this.rooms.get(topic)?.room
   }
@@ -293,9 +422,10 @@ const useHub = () => {
 /**
  * Hold a topic while the component is mounted, and return its snapshot.
  * `create` returns the holder, whose `read(hub)` builds the snapshot. It is called again when `key`
- * changes. `latest` is assigned to the holder after each render.
+ * changes. The holder gets `latest` after each render.
  */
 const useHolder = (hub, key, create, latest) => {
+  const { meta, permit, handler } = latest ?? {}
   const [holder, ...store] = useMemo(() => {
     const holder = create()
     const initial = holder.read(IDLE)
@@ -306,68 +436,82 @@ const useHolder = (hub, key, create, latest) => {
     }
     return [holder, (onChange) => hub.hold(holder, onChange), read, () => initial]
   }, [hub, key])
+  const snapshot = useSyncExternalStore(...store)
   useEffect(() => {
-    Object.assign(holder, latest)
+    holder.meta?.note(meta, snapshot)
+    holder.handler = handler
+    // This syncs only the topics whose sources change, so an inline function costs little.
+    if (holder.permit !== permit) hub.syncSoon(LINK)
+    holder.permit = permit
   })
-  useEffect(() => hub.syncSoon(holder.topic), [holder, textOf(latest?.meta), keyOf(latest?.permit)])
-  return useSyncExternalStore(...store)
+  return snapshot
+}
+
+/** Like `useHolder`, for a room. Without a valid name it holds none, and `create` gets the error. */
+const useRoomHolder = (name, create, latest, key) => {
+  const hub = useHub()
+  const topic = typeof name === "string" ? roomTopic(name) : LINK
+  const holderOf = () => Object.assign(create(hub, topic, nameError("room", name)), { topic })
+  return useHolder(hub, JSON.stringify([topic, isWrong(name) && String(name), key]), holderOf, latest)
 }
 
 const linkHolder = (read) => () => ({ topic: LINK, read })
 
 export const PresenceProvider = ({ url, children, ...options }) => {
-  const hub = useMemo(() => new Hub(url, options), [textOf(url), keyOf(options.token)])
-  useEffect(() => {
-    hub.options = options
-  })
+  const hub = useMemo(() => new Hub(url, options), [sortedText([url, identityOf(options.token)])])
+  useEffect(() => hub.setOptions(options))
   useHolder(hub, LINK, linkHolder(() => ({})))
   return createElement(Context.Provider, { value: hub }, children)
 }
 
 export const usePresence = () => {
-  const read = ({ client, error }) => ({ client, connected: !!client?.connected, error })
+  const read = ({ client, error, connectionError }) => {
+    const intent = error ? undefined : client?.intent
+    return { client, connected: !!client?.connected, intent, error, connectionError }
+  }
   return useHolder(useHub(), LINK, linkHolder(read))
 }
 
-export const useRoom = (name, { meta, permit } = {}) => {
-  const [hub, topic] = [useHub(), topicOf(name)]
-  const create = () => {
+export const useRoom = (name, options) => {
+  const create = (hub, topic, wrong) => {
     const patch = async (fields) => {
       const room = await hub.room(topic)
       if (room?.meta) return room.patch(fields)
-      throw new PresenceError({ code: "not_joined", message: `not in ${topic}: give useRoom a meta` })
+      throw new PresenceError({ code: "not_joined", message: `not in the room ${name}: give useRoom a meta` })
     }
     const send = (...message) => quietly(hub.room(topic).then((room) => room?.send(...message) ?? false))
     const read = ({ rooms, error: ended }) => {
-      const { users, view, error = ended } = rooms.get(topic) ?? NO_ROOM
+      const { users, view, error = wrong ?? ended } = rooms.get(topic) ?? NO_ROOM
       return { users, view, error, patch, send }
     }
-    return { topic, read }
+    const warn = (paths) =>
+      console.warn(
+        `useRoom("${name}"): ${paths.join(", ")} changes in every render, and each update causes a render. ` +
+          "It is now sent only with other changes. Keep the value in state, or set it with patch.",
+      )
+    return { read, meta: new SteadyMeta(() => hub.syncSoon(topic), warn) }
   }
-  return useHolder(hub, topic, create, { meta, permit })
+  return useRoomHolder(name, create, options)
 }
 
-export const useStatuses = (names, { permit } = {}) => {
+export const useStatuses = (given, options) => {
+  const names = [given].flat().filter(isGiven)
   const create = () => {
-    const unknown = names.map((user) => ({ user, status: "unknown", certain: false }))
-    const holder = {
-      topic: USERS,
-      users: names.map((user) => user.normalize()),
-      fetchPermit: () => holder.permit(),
-      read: ({ watch, error }) => {
-        const statusOf = (index) => watch?.statuses.get(holder.users[index]) ?? unknown[index]
-        const statuses = new Map(unknown.map(({ user }, index) => [user, statusOf(index)]))
-        return { statuses, error: error ?? holder.error }
-      },
-    }
-    return holder
+    const wrong = nameError("user", names.find(isWrong))
+    const rows = names.map((user) => [user.normalize?.(), { user, status: "unknown", certain: false }])
+    const users = rows.flatMap(([user]) => user ?? [])
+    const read = ({ watch, error }) => ({
+      statuses: new Map(rows.map(([user, unknown]) => [unknown.user, watch?.statuses.get(user) ?? unknown])),
+      error: wrong ?? error ?? watch?.errors.get(users.find((user) => watch.errors.has(user))),
+    })
+    return { topic: USERS, users, read }
   }
-  return useHolder(useHub(), JSON.stringify([names, keyOf(permit)]), create, { permit })
+  const key = JSON.stringify(names.map((name) => (isWrong(name) ? [String(name)] : name)))
+  return useHolder(useHub(), key, create, options)
 }
 
-export const useTyping = (name, { permit } = {}) => {
-  const [hub, topic] = [useHub(), topicOf(name)]
-  const create = () => {
+export const useTyping = (name, options) => {
+  const create = (hub, topic, wrong) => {
     let refusal
     const say = (method) => async () => {
       try {
@@ -382,26 +526,23 @@ export const useTyping = (name, { permit } = {}) => {
       const shared = rooms.get(topic)
       const users = shared?.room.typing.users
       const typists = users?.length ? users : NO_TYPISTS
-      return { typists, error: error ?? shared?.error ?? refusal, ...calls }
+      return { typists, error: wrong ?? error ?? shared?.error ?? refusal, ...calls }
     }
-    return { topic, read, attach: (room) => room.typing.onChange(() => hub.notify(topic)) }
+    return { read, attach: (room) => room.typing.onChange(() => hub.notify(topic)) }
   }
-  return useHolder(hub, topic, create, { permit })
+  return useRoomHolder(name, create, options)
 }
 
-export const useMessage = (name, event, handler, { permit } = {}) => {
-  const topic = topicOf(name)
-  const create = () => {
+export const useMessage = (name, event, handler, options) => {
+  const create = (_hub, _topic, wrong) => {
     // A holder that lingers has no `onChange`, and its component is gone.
-    const attach = (room) => room.onMessage(event, (one) => holder.onChange && holder.handler(one))
-    const holder = { topic, attach, read: () => ({}) }
+    const attach = (room) => room.onMessage(event, (one) => holder.onChange && holder.handler?.(one))
+    const holder = { attach, read: () => ({ wrong }) }
     return holder
   }
-  useHolder(useHub(), JSON.stringify([topic, event]), create, { handler, permit })
-}
-
-/** Return a promise whose rejection may be ignored, because `client.onRefused` has reported it. */
-const quietly = (promise) => {
-  promise.catch(() => {})
-  return promise
+  const { wrong } = useRoomHolder(name, create, { ...options, handler }, event)
+  // This hook has no result that could carry the error.
+  useEffect(() => {
+    if (wrong) console.warn(`useMessage: ${wrong.message}`)
+  }, [wrong])
 }

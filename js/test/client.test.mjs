@@ -20,7 +20,7 @@ test("hello names the token, and the room is joined and watched after the welcom
   assert.equal(peer.socket.protocol, "presence.v1.json")
   assert.deepEqual(await peer.open(), {
     type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
-    caps: ["doubt", "statuses"],
+    caps: ["doubt", "statuses", "own"],
   })
   await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)
@@ -222,11 +222,37 @@ test("a frame that is too big is refused, and not resent", async () => {
   const room = peer.client.join("lobby", { a: 1 })
   const [set] = await peer.stand()
   await peer.tell({ type: "ok", id: set.id })
-  const refused = assert.rejects(room.set({ picture: "A".repeat(70_000) }), { code: "too_big" })
-  await peer.lose(1009, "a frame may have at most 65536 bytes")
+  const refused = assert.rejects(room.set({ picture: "A".repeat(60_000) }), { code: "too_big" })
+  await peer.lose(1009, "a proxy has a lower limit")
   await refused
   await peer.pass(1000)
   assert.deepEqual((await peer.stand())[0].meta, { a: 1 })
+})
+
+test("an oversized frame is refused locally, by its bytes, and fails no other request", async () => {
+  const peer = new Peer()
+  const room = peer.client.observe("lobby")
+  const merged = Promise.allSettled(["a", "b"].map((key) => room.patch({ [key]: "x".repeat(40_000) })))
+  const restated = await peer.stand({ caps: ["messages"] })
+  const single = Promise.allSettled([room.send("a", "x".repeat(70_000)), room.set({ a: "€".repeat(22_000) })])
+  room.send("a", "%".repeat(65_000))
+  peer.client.setIntent({ status: "dnd" })
+  assert.deepEqual([...restated, ...peer.said()].map(({ type }) => type), ["sub", "say", "intent"])
+  for (const { reason } of [...(await merged), ...(await single)]) assert.equal(reason.code, "too_big")
+})
+
+test("only changes count towards the 1,000 requests that may wait", async () => {
+  const peer = new Peer()
+  for (let index = 0; index < 1_200; index += 1) peer.client.watch(`u${index}`)
+  for (let index = 0; index < 1_000; index += 1) peer.client.setStatus("away").catch(() => {})
+  await assert.rejects(peer.client.setStatus("dnd"), { code: "too_many" })
+  assert.equal((await peer.stand()).length, 2_200)
+})
+
+test("a number in place of a name is named in the error", () => {
+  const { client } = new Peer()
+  assert.throws(() => client.join(7), /the room 7 is a number/)
+  assert.throws(() => client.watch([7]), /the user 7 is a number/)
 })
 
 test("a refused join is reported, even for a room that is already observed", async () => {

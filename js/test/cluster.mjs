@@ -1,6 +1,7 @@
 // Two nodes of `presence serve`, and clients of them.
 
 import { spawn } from "node:child_process"
+import { createHmac } from "node:crypto"
 import { once } from "node:events"
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs"
 import { tmpdir } from "node:os"
@@ -15,14 +16,25 @@ import { connect } from "../presence.js"
 const ROOT = fileURLToPath(new URL("../..", import.meta.url))
 const PYTHON = process.env.PRESENCE_PYTHON ?? ".venv/bin/python"
 const KNOBS = ["heartbeat=1s", "client_lease=3s", "grace_connection=3s", "grace_gateway=4s", "reconnect_jitter=500ms", "reconnect_max=2s"]
+export const KEY = "thirty-two bytes that guard none"
+
+export const sign = (sub, claims) => {
+  const iat = Math.floor(Date.now() / 1000)
+  const parts = [{ alg: "HS256" }, { sub, aud: "presence", iat, exp: iat + 600, ...claims }]
+  const text = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".")
+  return `${text}.${createHmac("sha256", KEY).update(text).digest("base64url")}`
+}
+
+export const signPermit = (sub, claims, seconds = 600) =>
+  sign(sub, { aud: "presence-permit", exp: Math.floor(Date.now() / 1000) + seconds, ...claims })
 
 export class Cluster {
   #clients = []
 
   /** Start the gateways. With a key they accept only tokens that it has signed. */
-  static async start(key) {
+  static async start(key, knobs = KNOBS) {
     const cluster = new Cluster()
-    const flags = ["--port=0", "--nodes=2", "--json", "--stdin", "--log-level=error", ...KNOBS.map((one) => `--knob=${one}`)]
+    const flags = ["--port=0", "--nodes=2", "--json", "--stdin", "--log-level=error", ...knobs.map((one) => `--knob=${one}`)]
     const folder = mkdtempSync(join(tmpdir(), "presence-"))
     if (key) {
       writeFileSync(join(folder, "key"), key, { mode: 0o600 })

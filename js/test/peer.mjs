@@ -15,7 +15,7 @@ export const entry = (name, more = {}) => ({
 
 /** Run pending promise callbacks without advancing any timer. */
 export const settled = async () => {
-  for (let turn = 0; turn < 30; turn += 1) await null
+  for (let turn = 0; turn < 30; turn += 1) await Promise.resolve()
 }
 
 /** A client with fake sockets. `sockets` lists all that it has opened, newest last. */

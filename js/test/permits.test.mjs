@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
 
-import { Peer, entry, settled, told } from "./peer.mjs"
+import { Peer, WELCOME, entry, settled, told } from "./peer.mjs"
 
 const TEAM = "room:team"
 /** No ping falls due during a test. */
@@ -171,4 +171,125 @@ test("a removed user is unsubscribed unless another watch has it", async () => {
   assert.deepEqual(peer.said(), [{ type: "unsub", users: ["zoë"] }])
   assert.deepEqual([[...watch.users], [...watch.statuses.keys()]], [["bob"], ["bob"]])
   assert.deepEqual((await peer.returns(QUIET))[0].users, ["bob", "carol"])
+})
+
+const refuse = (peer, frames = peer.said()) =>
+  peer.tell(...frames.map(({ id, topic, topics, users }) =>
+    forbidden(topic ?? topics?.[0] ?? `user:${users[0]}`, topic ? "join" : "watch", id)))
+const down = () => new Response("", { status: 503 })
+
+test("a room whose permit has expired during an outage returns, after growing waits", async () => {
+  const { peer, room, permit, refusals } = await joined()
+  permit.mock.mockImplementation(down)
+  const [expired] = await peer.returns({ ...QUIET, server_ms: 2_000_000 })
+  await peer.tell({ type: "err", code: "forbidden", message: "expired", id: expired.id })
+  await refuse(peer)
+  assert.deepEqual([room.view.quality, room.entries.size], ["starting", 0])
+  assert.deepEqual(refusals.map(({ retrying }) => retrying), [true, true])
+  for (const [index, wait] of [1_250, 1_500, 2_000, 3_000].entries()) {
+    if (index === 3) permit.mock.mockImplementation(() => permitFor(2_000))
+    await peer.pass(wait - 1)
+    assert.deepEqual([permit.mock.callCount(), peer.said()], [2 + index, []])
+    await peer.pass(1)
+  }
+  assert.deepEqual([types(await accept(peer)), types(await accept(peer))], [["permit"], ["set", "sub"]])
+  await peer.tell({ type: "snap", topic: TEAM, state: [entry("bob")] })
+  assert.deepEqual([room.view.quality, room.entries.size], ["complete", 1])
+})
+
+test("a first call is kept after a failure only with retry, and only until it is undone", async () => {
+  const peer = new Peer()
+  await peer.stand(QUIET)
+  const permit = mock.fn(down)
+  const [, left] = [["plain"], ["left", true], ["kept", true]].map(([name, retry]) => peer.client.join(name, {}, { permit, retry }))
+  const watch = peer.client.watch(["bob", "carol", "dave"], { permit, retry: true })
+  await settled()
+  await refuse(peer)
+  assert.deepEqual(peer.said(), [], "the other users are not tried one by one")
+  left.leave()
+  watch.remove("carol")
+  await accept(peer, peer.said().filter(({ id }) => id))
+  permit.mock.mockImplementation(() => permitFor(100))
+  await peer.pass(1_250)
+  await accept(peer)
+  const asked = peer.said().flatMap(({ topic, topics, users }) => topic ?? topics ?? users)
+  assert.deepEqual(asked, ["bob", "dave", "room:kept", "room:kept"])
+})
+
+test("with retry, a refusal is final once a permit from a later second has not helped", async () => {
+  const peer = new Peer()
+  const permit = mock.fn(() => permitFor(1_000))
+  const room = peer.client.observe("team", { permit, retry: true })
+  await accept(peer, await peer.stand(QUIET))
+  await refuse(peer)
+  await peer.pass(1_000)
+  await accept(peer)
+  await refuse(peer)
+  await assert.rejects(room.ready, { code: "forbidden", retrying: false })
+  await peer.pass(1_000_000)
+  assert.deepEqual([permit.mock.callCount(), peer.said()], [2, []])
+})
+
+test("after a reconnect, a room that the last permit opens does not wait for the backend", async () => {
+  const { peer, permit } = await joined()
+  permit.mock.mockImplementation(() => new Promise(() => {}))
+  peer.client.observe("other", { permit })
+  await accept(peer, await peer.returns(QUIET))
+  assert.deepEqual(peer.said().map(({ topic, topics }) => topic ?? topics[0]), [TEAM, TEAM])
+})
+
+test("a token that is replaced during the greeting is shown after it, until a gateway takes it", async () => {
+  const peer = new Peer()
+  await peer.open()
+  peer.client.setToken("second")
+  await peer.tell({ ...WELCOME, ...QUIET }, { type: "err", code: "unavailable" })
+  await peer.pass(1_000)
+  assert.deepEqual(peer.said().map(({ token }) => token), ["second", "second"])
+  await peer.lose(4401)
+  await peer.pass(1_250)
+  assert.equal((await peer.open()).token, "second")
+  await peer.lose(4401)
+  assert.equal(peer.client.ended.code, 4401)
+})
+
+test("a replaced permit stays in use until the new function has answered", async () => {
+  const { peer } = await joined()
+  const [first, permit] = [permitFor(100), mock.fn(down)]
+  const shown = async () => (await accept(peer, await peer.returns(QUIET))).map((frame) => frame.permit)
+  peer.client.observe("team", { permit })
+  await settled()
+  assert.deepEqual(await shown(), [first])
+  const second = permitFor(200)
+  permit.mock.mockImplementation(() => second)
+  await peer.pass(2_000)
+  await accept(peer)
+  assert.deepEqual(await shown(), [second])
+})
+
+test("a watch that takes a status from another shows no mark for a quick reconnect either", async () => {
+  const [peer, heard] = [new Peer(), []]
+  const status = { type: "status", user: "bob", status: "online" }
+  peer.client.watch("bob")
+  await accept(peer, await peer.stand({ ...QUIET, lease_ms: 60_000 }))
+  await peer.tell(status)
+  await peer.lose()
+  peer.client.watch("bob", { retry: true }).onStatus(({ certain }) => heard.push(certain))
+  await peer.pass(1_000)
+  await peer.stand(QUIET)
+  await peer.tell(status)
+  assert.deepEqual(heard, [true])
+})
+
+test("a permit that expires on its way, or before the request that needs it, is no refusal", async () => {
+  const peer = new Peer()
+  const lifetimes = [-1, 0.1, 0.1, 100]
+  peer.client.watch("bob", { permit: () => permitFor(lifetimes.shift()), retry: true })
+  const [late] = await peer.stand(QUIET)
+  await peer.tell({ type: "err", code: "forbidden", message: "expired", id: late.id })
+  while (lifetimes.length) {
+    await refuse(peer)
+    await peer.pass(1_250)
+    assert.deepEqual(types(await accept(peer)), ["permit"])
+  }
+  assert.deepEqual(peer.said()[0].users, ["bob"])
 })

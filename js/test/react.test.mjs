@@ -3,7 +3,6 @@
 import "global-jsdom/register"
 
 import assert from "node:assert/strict"
-import { createHmac } from "node:crypto"
 import { after, afterEach, before, beforeEach, mock, test } from "node:test"
 
 import { cleanup, fireEvent, render, screen, waitFor } from "@testing-library/react"
@@ -12,10 +11,9 @@ import { renderToString } from "react-dom/server"
 import WebSocket from "ws"
 
 import { PresenceProvider, useMessage, usePresence, useRoom, useStatuses, useTyping } from "../react.js"
-import { Cluster } from "./cluster.mjs"
+import { Cluster, KEY, sign, signPermit } from "./cluster.mjs"
 import { told } from "./peer.mjs"
 
-const KEY = "thirty-two bytes that guard none"
 let cluster, sockets, said, complaints
 
 class Tapped extends WebSocket {
@@ -32,13 +30,6 @@ class Tapped extends WebSocket {
   }
 }
 
-const sign = (sub, claims) => {
-  const iat = Math.floor(Date.now() / 1000)
-  const parts = [{ alg: "HS256" }, { sub, aud: "presence", iat, exp: iat + 600, ...claims }]
-  const text = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".")
-  return `${text}.${createHmac("sha256", KEY).update(text).digest("base64url")}`
-}
-
 /** Alice's app at the first gateway. Its token function is new in each render. */
 const app = (...children) => appWith({ token: () => sign("alice") }, ...children)
 const appWith = (props, ...children) =>
@@ -49,6 +40,11 @@ const other = (user) => cluster.connect(user, cluster.urls[1], { token: sign(use
 const eventually = (check) => waitFor(check, { timeout: 15_000, interval: 10 })
 const shows = (id, text) => eventually(() => assert.equal(screen.getByTestId(id).textContent, text))
 const sent = () => said.splice(0).map(({ type }) => type)
+const takeWarnings = () => {
+  const texts = console.warn.mock.calls.map((call) => call.arguments[0])
+  console.warn.mock.resetCalls()
+  return texts
+}
 /** Wait until unmounted hooks no longer count. Timers of one length fire in order. */
 const lingered = () => eventually(() => new Promise((resolve) => setTimeout(resolve, 300)))
 
@@ -243,7 +239,7 @@ test("a refusal is an error of its own hooks, until a permit opens the room", as
     await shows("secret", "complete: alice")
     await shows("friends", "spy offline,nobody offline")
   }
-  assert.equal(permit.mock.callCount(), 2)
+  assert.equal(permit.mock.callCount(), 1)
 })
 
 test("the session follows a token string, and its end is an error", async () => {
@@ -261,11 +257,196 @@ test("the session follows a token string, and its end is an error", async () => 
   await shows("login", "4401")
 })
 
+test("a renewed token string causes no event, and opens what the last one did not", async () => {
+  const [sees, shown] = [await witness("renewed"), new Set()]
+  const page = (claims) =>
+    appWith(
+      { token: sign("rita", claims) },
+      h(Members, { room: "renewed", meta: {}, onRender: ({ users }) => shown.add(users.size) }),
+      h(Members, { room: "wider" }),
+      h(Friends, { users: ["nobody"] }),
+    )
+  const { rerender } = render(page({ rooms: { join: ["renewed"] } }))
+  await shows("renewed", "complete: rita")
+  await shows("wider", "forbidden")
+  shown.clear()
+  rerender(page({}))
+  await shows("wider", "complete: ")
+  await shows("friends", "nobody offline")
+  assert.deepEqual([sockets.length, shown], [1, new Set([1])])
+  await sees("+rita")
+  rerender(page({ ns: "elsewhere" }))
+  await sees("+rita", "-rita left")
+})
+
+test("a token that only the gateway knows to be another user's starts a new session", async () => {
+  const [first, second] = ["1", "2"].map((jti) => sign("una", { jti }))
+  // As if the gateway took the user from another claim than `sub`.
+  class Swapping extends Tapped {
+    send = (text) => super.send(text.replace(second, sign("vera")))
+  }
+  const page = (token) => appWith({ token, WebSocket: Swapping }, h(Members, { room: "swap", meta: {} }))
+  const { rerender } = render(page(first))
+  await shows("swap", "complete: una")
+  rerender(page(second))
+  await shows("swap", "complete: vera")
+})
+
+test("a new token string starts a session after the last one has ended", async () => {
+  const page = (claims) => appWith({ token: sign("erik", claims) }, h(Members, { room: "late", meta: {} }))
+  const { rerender } = render(page({ exp: 1 }))
+  await shows("late", "4401")
+  rerender(page({}))
+  await shows("late", "complete: erik")
+})
+
+test("a permit route that fails is asked again, and one that refuses is not", async () => {
+  const permit = mock.fn(() => new Response(signPermit("alice", { rooms: { join: ["shaky"] }, users: ["nobody"] })))
+  permit.mock.mockImplementationOnce(() => new Response("", { status: 503 }))
+  const refusing = mock.fn(() => new Response("", { status: 403 }))
+  render(appWith(
+    { token: sign("alice", { users: [] }), random: () => 0 },
+    h(Members, { room: "private", meta: {}, permit: refusing }),
+    h(Members, { room: "shaky", meta: {}, permit }),
+    h(Friends, { users: ["nobody"], permit }),
+  ))
+  await shows("shaky", "forbidden")
+  await shows("shaky", "complete: alice")
+  await shows("friends", "nobody offline")
+  await shows("private", "forbidden")
+  assert.deepEqual([permit.mock.callCount(), refusing.mock.callCount()], [2, 1])
+})
+
+test("a former friend returns to the member list after the revoked second", async () => {
+  let friends = ["ben"]
+  // Until then the backend's clock stands still, so an early permit always falls into that second.
+  let [iat, stillUntil] = [Math.floor(Date.now() / 1000), Infinity]
+  const permitFor = (users) => signPermit("anna", { users, ...(Date.now() < stillUntil && { iat }) })
+  render(appWith(
+    { token: sign("anna", { users: [] }) },
+    h(Friends, { users: ["ben"], permit: () => permitFor(["ben"]), id: "members" }),
+    h(Friends, { users: ["ben"], permit: () => permitFor(friends) }),
+  ))
+  await shows("members", "ben offline")
+  ;[friends, stillUntil] = [[], Date.now() + 1_000]
+  const revoked = fetch(`${cluster.urls[0].replace("ws", "http")}/v1/revocations`, {
+    method: "POST",
+    headers: { Authorization: `Bearer ${sign("backend", { scope: "presence:revoke" })}`, "Content-Type": "application/json" },
+    body: JSON.stringify({ user: "anna", users: ["ben"], issued_before: iat }),
+  })
+  await shows("members", "forbidden: ben unknown")
+  await shows("members", "ben offline")
+  assert.ok((await revoked).ok)
+})
+
+test("2,000 rows with a hook each load with one fetch of the permit, and go together", async () => {
+  const users = Array.from({ length: 2_000 }, (_, index) => `u${index}`)
+  const [token, permit, loaded] = [sign("alice", { users: [] }), mock.fn(() => signPermit("alice", { users })), new Set()]
+  const Row = ({ id }) => void (useStatuses([id], { permit }).statuses.get(id).status === "offline" && loaded.add(id))
+  const { rerender } = render(appWith({ token }, users.map((id) => h(Row, { id, key: id }))))
+  await eventually(() => assert.deepEqual([loaded.size, permit.mock.callCount()], [2_000, 1]))
+  assert.deepEqual(sent(), ["hello", "permit", ...Array(40).fill("sub")])
+  rerender(appWith({ token }))
+  await eventually(() => assert.equal(said.flatMap((frame) => frame.users).length, 2_000))
+  assert.equal(said.length, 40)
+})
+
+test("rooms share a permit function that each render replaces, until they get different ones", async () => {
+  const [token, fetches] = [sign("alice", { users: [] }), []]
+  const permitOf = (...watch) => () => fetches.push(watch.join()) && signPermit("alice", { rooms: { watch } })
+  const page = (one, two = one) => appWith({ token }, h(Members, { room: "a", permit: one }), h(Members, { room: "b", permit: two }))
+  const { rerender } = render(page(permitOf("a", "b")))
+  await shows("b", "complete: ")
+  rerender(page(permitOf("a", "b")))
+  await shows("a", "complete: ")
+  assert.deepEqual(fetches, ["a,b"])
+  rerender(page(permitOf("a"), permitOf("b")))
+  await eventually(() => assert.deepEqual(fetches, ["a,b", "b"]))
+})
+
+test("a forbidden or invalid user harms no other row of the same request", async () => {
+  const [token, long] = [sign("alice", { users: ["x*"] }), "x".repeat(200)]
+  render(appWith({ token }, ["x1", "spy", long, "x2"].map((id) => h(Friends, { users: [id], id, key: id }))))
+  await shows("spy", "forbidden: spy unknown")
+  await shows(long, `too_long: ${long} unknown`)
+  for (const id of ["x1", "x2"]) await shows(id, `${id} offline`)
+})
+
+test("a name that has not loaded is skipped, and a number is an error that names it", async () => {
+  function All({ name }) {
+    useMessage(name, "wave", undefined, null)
+    const states = [useRoom(name, { meta: {} }), useTyping(name, null), useStatuses(name && [name]), useStatuses([name])]
+    states[0].users.get(undefined)
+    return h("p", { "data-testid": "all" }, states[0].view.quality, new Set(states.map(({ error }) => error?.message)))
+  }
+  const { rerender } = render(app(h(All, { name: null }), h(Friends, { users: [undefined, "nobody"] })))
+  await shows("friends", "nobody offline")
+  assert.deepEqual(sent(), ["hello", "sub"])
+  rerender(app(h(All, { name: 42 })))
+  await shows("all", `starting${["room", "user"].map((kind) => `the ${kind} 42 is a number; pass the string "42"`).join("")}`)
+  assert.match(takeWarnings()[0], /^useMessage: the room 42/)
+  rerender(app(h(All, { name: "42" })))
+  await shows("all", "complete")
+})
+
+test("a meta that changes in every render comes to rest with a warning, and its other fields go on", async () => {
+  const room = other("witness").observe("restless")
+  let renders = 0
+  const Page = ({ page }) => void useRoom("restless", { meta: { place: { page, at: renders++ } } })
+  const { rerender } = render(app(h(Page, { page: 1 })))
+  await eventually(() => assert.match(takeWarnings().join(), /meta\.place\.at changes in every render/))
+  assert.ok(sent().length < 12)
+  rerender(app(h(Page, { page: 2 })))
+  await eventually(() => assert.equal(room.who().get("alice")[0].meta.place.page, 2))
+  await lingered()
+  assert.deepEqual(sent(), ["set"])
+})
+
+test("a page whose origin is refused learns why it has no connection", async () => {
+  class Foreign extends Tapped {
+    constructor(url, protocol) {
+      super(url, protocol, { origin: location.origin })
+    }
+  }
+  const Link = () => usePresence().connectionError?.message
+  const { container } = render(appWith({ token: sign("alice"), WebSocket: Foreign }, h(Link)))
+  await eventually(() => assert.match(container.textContent, /cannot connect to ws:.*403.*--origin http:..localhost:3000$/))
+})
+
+test("a second device reads that its user is invisible, and a new text does not reveal her", async () => {
+  const first = other("ida")
+  await first.setIntent({ status: "invisible" })
+  const sees = await witness("hidden")
+  function Menu() {
+    const { client, intent } = usePresence()
+    useRoom("hidden", { meta: {} })
+    useEffect(() => void client?.updateIntent({ text: "lunch" }), [client])
+    return h("p", { "data-testid": "menu" }, intent && `${intent.status}: ${intent.text}`)
+  }
+  render(appWith({ token: sign("ida") }, h(Menu)))
+  await shows("menu", "invisible: lunch")
+  await eventually(() => assert.equal(first.intent.text, "lunch"))
+  await sees()
+  first.setIntent({ ...first.intent, status: "dnd" })
+  await shows("menu", "dnd: lunch")
+  await sees("+ida")
+})
+
+test("the messages of two tabs name their entries", async () => {
+  const refs = []
+  const room = other("witness").observe("tabs")
+  room.onMessage("cursor", ({ ref }) => refs.push(ref))
+  const tabs = [1, 2].map((tab) => other("tom").join("tabs", { tab }))
+  await eventually(() => assert.equal(room.entries.size, 2))
+  for (const tab of tabs) await tab.send("cursor")
+  await eventually(() => assert.deepEqual(refs.map((ref) => room.entries.get(ref)?.meta.tab), [1, 2]))
+})
+
 test("server rendering opens no socket, and neither it nor hydration warns", async () => {
   const page = app(h(Members, { room: "ssr", meta: {} }), h(Friends, { users: ["nobody"] }), h(Composer, { room: "ssr" }))
   const container = document.body.appendChild(document.createElement("div"))
   container.innerHTML = renderToString(page)
-  await null
+  await Promise.resolve()
   assert.deepEqual([container.textContent, sockets.length], ["starting: nobody unknown", 0])
   render(page, { container, hydrate: true, onRecoverableError: console.error })
   await shows("ssr", "complete: alice")

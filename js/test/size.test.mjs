@@ -7,16 +7,20 @@ import { gzipSync } from "node:zlib"
 
 import { minify } from "terser"
 
-const sourceOf = (name) => readFile(new URL(`../${name}`, import.meta.url), "utf8")
-
-for (const [name, bytesMax] of [["presence.js", 9_100], ["react.js", 2_750]]) {
-  test(`${name} is under ${bytesMax} bytes, minified and gzipped`, async () => {
-    const { code } = await minify(await sourceOf(name), { module: true, ecma: 2022 })
-    const bytes = gzipSync(code, { level: 9 }).length
-    assert.ok(bytes < bytesMax, `${bytes} bytes, minified and gzipped`)
-  })
+/** Return the minified code of a module and of its imports, without those in `known`. */
+const codeOf = async (url, known) => {
+  if (known.has(url.href)) return ""
+  known.add(url.href)
+  const source = await readFile(url, "utf8")
+  let { code } = await minify(source, { module: true, ecma: 2022 })
+  for (const [, path] of source.matchAll(/^import .* from "(\..+)"$/gm)) code += await codeOf(new URL(path, url), known)
+  return code
 }
 
-test("the client imports nothing", async () => {
-  assert.doesNotMatch(await sourceOf("presence.js"), /\bimport\b/)
+test("the client, and what the hooks add to it, stay small when minified and gzipped", async () => {
+  const known = new Set()
+  for (const [name, bytesMax] of [["presence.js", 12_500], ["react.js", 4_200]]) {
+    const bytes = gzipSync(await codeOf(new URL(`../${name}`, import.meta.url), known), { level: 9 }).length
+    assert.ok(bytes < bytesMax, `${name}: ${bytes} bytes`)
+  }
 })

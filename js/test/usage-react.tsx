@@ -27,3 +27,19 @@ function Page() {
     </main>
   )
 }
+
+interface Cursor {
+  x: number
+}
+
+export function Typed({ id, cursor }: { id?: string; cursor: Cursor }) {
+  useRoom(null, { meta: cursor }).send("cursor", cursor)
+  useRoom(id, { meta: { one: 1 } }).patch({ other: 2 })
+  useStatuses([id])
+  useMessage<Cursor>(id, "cursor", ({ payload }) => payload?.x.toFixed())
+  // @ts-expect-error a typed room checks its fields
+  useRoom<Cursor>(id, { meta: { x: "1" } })
+  // @ts-expect-error an id is a string
+  useStatuses([42])
+  return useRoom<Cursor>(id, { meta: cursor }).users.get("bob")?.[0].meta.x.toFixed()
+}

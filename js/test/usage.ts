@@ -1,5 +1,5 @@
 // Checks the types of typical application code. Compiled, but never run.
-import { connect, LoggedOut, PresenceError, type Entry, type Status } from "presence-actors"
+import { connect, LoggedOut, PresenceError, type Entry, type Meta, type Status } from "presence-actors"
 
 const client = connect(["wss://one.example", "wss://two.example"], {
   token: async () => "a token",
@@ -55,3 +55,26 @@ room.send("cursor", new Date())
 watch.remove(["carol"])
 connect("wss://one.example", { token: () => fetch("/token"), lifecycle: false })
 connect("wss://one.example", { token: () => Promise.reject(new LoggedOut()) })
+
+interface Seat {
+  row: number
+  place?: { x: number; y: number }
+  tags: readonly string[]
+}
+declare const seat: Seat
+client.join("hall", seat).patch({ other: 1 })
+await Promise.all([room.set(seat), room.patch(seat), room.send("seat", seat), room.send("seats", { all: [seat] })])
+const typed = client.join<Seat>("hall", seat, { permit: "a permit", retry: true })
+typed.onJoin(({ entry }) => entry.meta.row.toFixed())
+typed.onMessage<Seat>("seat", ({ payload, ref }) => console.log(payload?.row.toFixed(), ref?.length))
+typed.patch({ place: { x: 1 }, tags: null })
+// @ts-expect-error a typed room checks its fields
+typed.patch({ row: "one" })
+// @ts-expect-error a typed room needs its fields
+typed.set({ row: 1 })
+// @ts-expect-error a meta is an object
+room.set("calm")
+export const wrapper = <T extends Meta>(meta: T) => [client.join("hall", meta), room.patch(meta), room.send("a", meta)]
+
+client.onIntent(({ status, text }) => console.log(status === "invisible", text.length))
+await client.updateIntent({ text: client.intent?.emoji })

@@ -206,7 +206,7 @@ def _alerts():
 
 def _javascript():
     """Read the declarations. The members of an export are indented by two spaces."""
-    start = re.compile(r"^(?:export \w+ (\w+)|  (?:readonly )?(\w+)(\??)(?=[:(]))", re.MULTILINE)
+    start = re.compile(r"^(?:export \w+ (\w+)|  (?:readonly )?(\w+)(\??)(?=[:(<]))", re.MULTILINE)
     for path in (ROOT / "js").glob("*.d.ts"):
         text, end = re.sub(r"/\*.*?\*/", "", text_of(path), flags=re.DOTALL), 0
         while found := start.search(text, end):
@@ -221,6 +221,8 @@ def _javascript():
 
 def _javascript_arguments(text, start):
     """Return the arguments that begin at `start`, if any, and where they end."""
+    if generics := re.compile(r"<[^(\n]*>(?=\()").match(text, start):
+        start = generics.end()
     if text[start] != "(":
         return "", start
     depth, outermost, end = 1, "", start + 1

@@ -1,13 +1,17 @@
 """Serves the web page at ``/``, and the JavaScript client for pages of any origin.
 
-The client is the project's `js/presence.js`, symlinked into the package.
+The client is the project's `js/presence.js` with the modules that it imports, symlinked into the
+package. It is served as one file, so that a copy of it, or a proxy for this one path, is enough.
 """
 
 from __future__ import annotations
 
 import hashlib
+import posixpath
+import re
 from collections.abc import Callable
 from importlib.resources import files
+from importlib.resources.abc import Traversable
 from typing import Final
 
 from aiohttp import web
@@ -38,6 +42,21 @@ _CLIENT_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "X-Content-Type-Options": "nosniff",
 }
+_IMPORT: Final = re.compile(r'^import \{[\w, ]+\} from "(.+)"\n', re.MULTILINE)
+_EXPORT: Final = re.compile(r"^export ", re.MULTILINE)
+
+
+def _with_imports(folder: Traversable, name: str, included: set[str]) -> str:
+    """Return a module with the text of each module that it imports in place of the first import."""
+
+    def include(statement: re.Match[str]) -> str:
+        path = posixpath.normpath(posixpath.join(posixpath.dirname(name), statement[1]))
+        if path in included:
+            return ""
+        included.add(path)
+        return _EXPORT.sub("", _with_imports(folder, path, included)) + "\n"
+
+    return _IMPORT.sub(include, (folder / name).read_text(encoding="utf-8"))
 
 
 class Pages:
@@ -51,6 +70,7 @@ class Pages:
         self._gateway_origins = gateway_origins
         folder = files("presence_actors.edge") / "page"
         self._bodies = {name: (folder / name).read_bytes() for name in _TYPES | _CLIENT}
+        self._bodies["presence.js"] = _with_imports(folder, "presence.js", set()).encode()
         self._tags = {name: hashlib.sha256(self._bodies[name]).hexdigest()[:16] for name in _CLIENT}
 
     async def page_file(self, request: web.Request) -> web.Response:

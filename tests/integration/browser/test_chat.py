@@ -53,6 +53,11 @@ class Chat:
     async def click(self, selector: str) -> None:
         await self._browser.look(f"{self._find(selector)}.click()")
 
+    async def choose(self, selector: str, value: str) -> None:
+        await self.has(f"{selector}:enabled")
+        field = f"Object.assign({self._find(selector)}, {{ value: {json.dumps(value)} }})"
+        await self._browser.look(f"{field}.dispatchEvent(new Event('change'))")
+
     async def write(self, text: str) -> None:
         await self.has("form:not([inert])")
         await self._browser.look(f"{self._find('#text')}.focus()")
@@ -120,6 +125,10 @@ async def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: 
         await bob.reads("#here", "Here: alice, bob")
         await bob.send("welcome back")
         await bob.reads("#messages", "bobwelcome backalice<b>hello</b>")
+
+        await alice.choose("#status", "dnd")
+        await alice.choose("#note", "lunch")
+        await bob.reads("#friend-alice small", "dnd · lunch")
         # The backend refused carol's permit, and the empty page has no icon.
         expected = re.compile(r"/permit\?as=carol|/favicon\.ico")
         assert [one for one in browser.complaints if not expected.search(one)] == []

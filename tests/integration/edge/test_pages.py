@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import zipfile
@@ -25,7 +26,7 @@ async def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(pla
             assert answer.status == 200
             assert answer.headers["Access-Control-Allow-Origin"] == "*"
             assert answer.headers["Content-Type"] == "text/javascript; charset=utf-8"
-            assert await answer.read() == (ROOT / "js" / "presence.js").read_bytes()
+            assert "export const connect" in await answer.text()
             known = {**headers, "If-None-Match": answer.headers["ETag"]}
         async with gateway.http.get(url, headers=known) as answer:
             assert (answer.status, await answer.read()) == (304, b"")
@@ -52,6 +53,7 @@ def test_the_client_is_in_the_wheel(tmp_path: Path) -> None:
     subprocess.run([*build, str(tmp_path)], cwd=ROOT, check=True, capture_output=True)
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
-        for name in ("presence.js", "presence.d.ts"):
+        modules = re.findall(r'from "\./(.+)"', (ROOT / "js/presence.js").read_text())
+        for name in ("presence.js", "presence.d.ts", *modules):
             packed = archive.read(f"presence_actors/edge/page/{name}")
             assert packed == (ROOT / "js" / name).read_bytes()

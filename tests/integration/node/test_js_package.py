@@ -1,33 +1,108 @@
-"""Runs the JavaScript client's own tests, and checks its type declarations."""
+"""Runs the JavaScript client's own tests, and the examples of its manual."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
+from pathlib import Path
+from urllib.request import urlretrieve
 
 import pytest
 
+from presence_actors.embedded import Server
 from tests.integration.client.test_reactions import check_table
-from tests.integration.node.conftest import JS_FOLDER
+from tests.integration.node.conftest import JS_FOLDER, TOKEN_KEY
+from tests.integration.node.stock_client import FOLDER
+from tests.long_runs import fresh_seeds
+from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
 
-def _run(*command: str) -> None:
-    """Run a command, and fail with its output unless it succeeds."""
-    environment = {**os.environ, "PRESENCE_PYTHON": sys.executable}
+#: What the manual's examples take from the application, or from an earlier example.
+_GIVEN = """
+type Draw = (...what: unknown[]) => void
+declare const draw: Draw, banner: Draw, show: Draw, badge: Draw, x: number, y: number
+declare const input: HTMLInputElement, form: HTMLFormElement, iframe: HTMLIFrameElement
+declare const client: import("presence-actors").Client, room: import("presence-actors").Room
+"""
+
+
+def _run(*command: str | Path, folder: Path = JS_FOLDER, **variables: str) -> str:
+    """Return the output of a command, and fail with it unless the command succeeds."""
+    environment = {**os.environ, "PRESENCE_PYTHON": sys.executable, **variables}
     done = subprocess.run(
-        command, cwd=JS_FOLDER, env=environment, capture_output=True, text=True, check=False
+        command, cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-4_000:]
+    return done.stdout
 
 
-def test_application_code_matches_the_type_declarations(js_package: None) -> None:
-    """The type declarations match the usage in docs/clients/javascript.md."""
-    _run("node", "node_modules/typescript/bin/tsc", "--project", "test")
+@pytest.fixture
+def manual(js_package: None, node: None, tmp_path: Path) -> Path:
+    """Return a project with each example of the manual, in the file that its first line names."""
+    (modules := tmp_path / "node_modules").mkdir()
+    (modules / "presence-actors").symlink_to(JS_FOLDER)
+    (modules / "vitest").symlink_to(FOLDER / "node_modules/vitest")
+    for name in ("@testing-library", "@types", "global-jsdom", "react", "react-dom"):
+        (modules / name).symlink_to(JS_FOLDER / "node_modules" / name)
+    pages = "".join(text_of(ROOT / f"docs/clients/{name}.md") for name in ("javascript", "react"))
+    for index, block in enumerate(re.findall(r"(?s)```[jt]sx?\n(.*?)```", pages)):
+        named = re.match(r"// (\S+\.tsx)\n", block)
+        (tmp_path / (named[1] if named else f"{index}.tsx")).write_text(block)
+    return tmp_path
+
+
+def test_each_example_of_the_manual_compiles_in_strict_typescript(manual: Path) -> None:
+    (manual / "given.d.ts").write_text(_GIVEN)
+    options = {"module": "preserve", "moduleDetection": "force", "skipLibCheck": True}
+    project = {"extends": f"{JS_FOLDER}/tsconfig.json", "compilerOptions": options}
+    (manual / "tsconfig.json").write_text(json.dumps({**project, "include": ["*"]}))
+    _run("node", JS_FOLDER / "node_modules/typescript/bin/tsc", folder=manual)
+
+
+def test_the_documented_test_of_a_component_passes_in_vitest(manual: Path) -> None:
+    # Vitest's own environment would look for jsdom in the folder where Vitest is installed.
+    (manual / "dom.mjs").write_text('import "global-jsdom/register"')
+    (manual / "vitest.config.mjs").write_text('export default { test: { setupFiles: "dom.mjs" } }')
+    output = _run("node", "node_modules/vitest/vitest.mjs", "run", folder=manual, NO_COLOR="1")
+    assert "Tests  2 passed (2)" in output
+
+
+@pytest.mark.long
+def test_random_use_of_the_hooks_makes_the_service_tell_no_lie(js_package: None) -> None:
+    seeds = [0, 1, 18961818, 18961820, *fresh_seeds(12)]
+    for first in range(0, len(seeds), 16):
+        together = " ".join(map(str, seeds[first : first + 16]))
+        _run("node", "--test-reporter=spec", "test/long/random.test.mjs", SEEDS=together)
+
+
+def _play(client: Path, url: str) -> str:
+    return _run("node", "test/two-users.mjs", client, url).strip()
+
+
+def test_a_copy_of_the_served_client_needs_no_other_file(js_package: None, tmp_path: Path) -> None:
+    with Server(token_key=TOKEN_KEY) as server:
+        urlretrieve(f"{server.http_url}/v1/presence.js", tmp_path / "copy.mjs")  # noqa: S310
+        assert _play(tmp_path / "copy.mjs", server.url) == "ok"
+
+
+@pytest.mark.long
+def test_client_and_gateway_work_with_the_last_release(js_package: None, tmp_path: Path) -> None:
+    _run("git", "archive", "-o", tmp_path / "old.tar", "4975b3ee", folder=ROOT)
+    _run("tar", "xf", "old.tar", folder=tmp_path)
+    with Server(token_key=TOKEN_KEY) as server:
+        assert _play(tmp_path / "js/presence.js", server.url) == "ok"
+    # That release has no `presence serve`. These gateways run until their input closes.
+    command = [sys.executable, "-m", "tests.integration.small_cluster", TOKEN_KEY]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
+        error = _play(JS_FOLDER / "presence.js", json.loads(old.stdout.readline())[0])
+    assert error == "this gateway's release does not tell a user's own intent; upgrade it"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,35 @@
+// The names of users and rooms, and their topics.
+
+/**
+ * Return what is wrong with a name that is no string.
+ * @param {"user" | "room"} kind
+ * @param {unknown} name
+ */
+export const wrongName = (kind, name) =>
+  typeof name === "number" || typeof name === "bigint"
+    ? `the ${kind} ${name} is a number; pass the string "${name}"`
+    : `a ${kind} must be a string, not ${name ? `of the type ${typeof name}` : name}`
+
+/**
+ * @param {"user" | "room"} kind
+ * @param {unknown} name
+ */
+const normalized = (kind, name) => {
+  if (typeof name !== "string") throw new TypeError(wrongName(kind, name))
+  return name.normalize()
+}
+
+/** @param {string | string[]} users */
+export const userNames = (users) => [users].flat().map((user) => normalized("user", user))
+
+/** @param {string} name */
+export const roomTopic = (name) => `room:${normalized("room", name).replace(/^room:/, "")}`
+
+/** @param {string} user */
+export const userTopic = (user) => `user:${user}`
+
+/**
+ * Return the user of a topic, or undefined for a room.
+ * @param {string} [topic]
+ */
+export const userOf = (topic) => (topic?.startsWith("user:") ? topic.slice("user:".length) : undefined)

@@ -1,0 +1,283 @@
+// Requests on their way to a gateway: their limits, their order and their answers.
+
+import { PresenceError, isTemporary, quietly } from "./errors.js"
+import { userOf } from "./names.js"
+import { now, resendMs } from "./time.js"
+
+/** @import { Refusal } from "./errors.js" */
+
+/**
+ * @typedef {object} Frame
+ * @property {string} type
+ * @property {number} [id]
+ * @property {number} [at] When the user made this change. It is sent as an age.
+ * @property {string} [topic]
+ * @property {string[]} [topics]
+ * @property {string[]} [users]
+ */
+
+/**
+ * An unanswered frame. One without `waiting` callbacks is *standing*: it restates desired state.
+ * @typedef {object} Flight
+ * @property {Frame} frame
+ * @property {((error?: PresenceError) => void)[]} waiting
+ * @property {Frame} [instead] The last accepted state, which is sent after a refusal.
+ */
+
+/** @typedef {Refusal & { type?: string }} Answer */
+
+/** A gateway closes the connection after a longer frame, which fails all other requests too. */
+const FRAME_BYTES_MAX = 65_536
+const NAMES_PER_FRAME = 50
+const CHANGES_MAX = 1_000
+/** Each of a connection's 2,000 subscriptions may have a `sub` and a permit of its own. */
+const FLIGHTS_MAX = CHANGES_MAX + 2 * 2_000
+const OVERSIZED = { code: "too_big", message: `a frame may have at most ${FRAME_BYTES_MAX} bytes` }
+const TOO_MANY = { code: "too_many", message: "too many requests wait for an answer" }
+/** A lane is a sequence of frames that must keep their order: one per room, and these two. */
+const USERS = "users"
+export const AMEND = "amend"
+
+/** @param {Frame} frame */
+const laneOf = ({ type, topic, topics, users }) => (type === AMEND ? AMEND : users ? USERS : (topic ?? topics?.[0]))
+
+/**
+ * Add the age of a request, so that an old one counts neither as recent nor as device activity.
+ * @param {Frame} frame
+ */
+export const aged = ({ at = NaN, ...frame }) => ({ ...frame, age_ms: now() - at || undefined })
+
+/**
+ * Serialise a frame. Replace lone surrogates (half an emoji), which a gateway refuses.
+ * @param {object} frame
+ */
+export const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellFormed?.() ?? value)
+
+/** @param {string[]} names */
+export const inParts = (names, size = NAMES_PER_FRAME) =>
+  Array.from({ length: Math.ceil(names.length / size) }, (_, part) =>
+    names.slice(part * size, (part + 1) * size),
+  )
+
+/**
+ * Count the bytes of UTF-8 without `TextEncoder`, which React Native may lack.
+ * @param {string} text
+ */
+const isOversized = (text) =>
+  text.length * 3 > FRAME_BYTES_MAX && encodeURI(text).replace(/%../g, "-").length > FRAME_BYTES_MAX
+
+/**
+ * Throw if a frame must not be sent.
+ * @param {Frame} frame
+ */
+const checkFrame = (frame) => {
+  const text = JSON.stringify(frame, (_, value) => {
+    if (typeof value !== "number" || Number.isFinite(value)) return value
+    // JSON would turn it into null, which removes a field.
+    throw new PresenceError({ code: "bad_frame", message: "a number is NaN or infinite" })
+  })
+  if (isOversized(text)) throw new PresenceError(OVERSIZED)
+}
+
+export class Requests {
+  #client
+  #ids = 0
+  /** @type {Map<number, Flight>} In the order of the requests. */
+  #flights = new Map()
+  /** @type {Map<number, (answer?: Answer) => void>} The frames that no later connection repeats. */
+  #once = new Map()
+  /** @type {Map<string | undefined, (Frame | { isOpen: boolean })[]>} Frames behind their gates. */
+  #lanes = new Map()
+  /** @type {Refusal | undefined} */
+  #ended
+
+  /**
+   * @param {object} client
+   * @param {() => boolean} client.isOpen Whether there is a connection.
+   * @param {(text: string, frame: Frame) => void} client.write
+   * @param {(flight: Flight, answer: Answer) => void} client.onAnswer Takes each final answer.
+   */
+  constructor(client) {
+    this.#client = client
+  }
+
+  get flights() {
+    return [...this.#flights.values()]
+  }
+
+  /** @param {number} id */
+  has(id) {
+    return this.#flights.has(id)
+  }
+
+  /** @param {string} type */
+  findLast(type) {
+    return [...this.#flights].findLast(([, { frame }]) => frame.type === type)
+  }
+
+  /**
+   * Send a frame, and settle with its answer.
+   * @param {Frame} frame
+   */
+  ask(frame) {
+    /** @type {Promise<void>} */
+    const answer = new Promise((resolve, reject) => {
+      checkFrame(frame)
+      if (this.#isFull(frame)) throw new PresenceError(TOO_MANY)
+      /** @param {PresenceError} [error] */
+      const done = (error) => {
+        // `onLink` reports the end of the session, so avoid an unhandled rejection here.
+        if (typeof error?.code === "number") queueMicrotask(() => quietly(answer))
+        if (error) reject(error)
+        else resolve()
+      }
+      this.enqueue(frame, [done])
+    })
+    return answer
+  }
+
+  /** @param {Frame} frame */
+  #isFull(frame) {
+    const { size } = this.#flights
+    if (size >= FLIGHTS_MAX) return true
+    if (size < CHANGES_MAX || !("at" in frame)) return false
+    return this.flights.filter((flight) => "at" in flight.frame).length >= CHANGES_MAX
+  }
+
+  /**
+   * Send a frame on this connection or never. Resolve with its answer, if one comes.
+   * @param {Frame} frame
+   * @returns {Promise<Answer | undefined>}
+   */
+  askOnce(frame) {
+    return new Promise((resolve) => {
+      checkFrame(frame)
+      if (!this.#client.isOpen()) return resolve(undefined)
+      this.#once.set(++this.#ids, resolve)
+      this.send({ ...frame, id: this.#ids })
+    })
+  }
+
+  /**
+   * Send a frame, and keep it until it is answered. Return its id.
+   * @param {Frame} frame
+   * @param {Flight["waiting"]} waiting
+   * @param {Frame} [instead]
+   */
+  enqueue(frame, waiting = [], instead) {
+    const id = ++this.#ids
+    this.#flights.set(id, { frame, waiting, instead })
+    if (this.#ended) this.answer(id, this.#ended)
+    else this.send({ ...frame, id })
+    return id
+  }
+
+  /**
+   * Ignore the answer to a standing frame.
+   * @param {number} id
+   */
+  cancel(id) {
+    this.#flights.delete(id)
+  }
+
+  /**
+   * Send a frame, even to an unresponsive gateway, which may only be slow.
+   * @param {Frame} frame
+   */
+  send(frame) {
+    const queue = this.#lanes.get(laneOf(frame))
+    if (queue) queue.push(frame)
+    else this.#write(frame)
+  }
+
+  /** @param {Frame} frame */
+  #write(frame) {
+    const { id } = frame
+    const isSettled = id && !this.#flights.has(id) && !this.#once.has(id)
+    if (isSettled || !this.#client.isOpen()) return
+    const text = textOf(aged(frame))
+    // A frame can grow after `checkFrame`: by its id, or when patches are merged.
+    if (!isOversized(text)) this.#client.write(text, frame)
+    else if (id) queueMicrotask(() => this.answer(id, OVERSIZED))
+  }
+
+  /**
+   * Hold further frames in the lanes of these topics until a promise resolves.
+   * @param {string[]} topics
+   * @param {Promise<unknown>} until
+   */
+  async hold(topics, until) {
+    const gate = { isOpen: false }
+    const lanes = new Set(topics.map((topic) => (userOf(topic) === undefined ? topic : USERS)))
+    for (const lane of lanes) {
+      const queue = this.#lanes.get(lane) ?? []
+      queue.push(gate)
+      this.#lanes.set(lane, queue)
+    }
+    await until
+    gate.isOpen = true
+    for (const lane of lanes) {
+      const queue = this.#lanes.get(lane) ?? []
+      const closed = queue.findIndex((one) => "isOpen" in one && !one.isOpen)
+      if (closed < 0) this.#lanes.delete(lane)
+      for (const one of closed < 0 ? queue : queue.splice(0, closed)) if ("type" in one) this.#write(one)
+    }
+  }
+
+  /**
+   * @param {number} id
+   * @param {Answer} answer
+   */
+  answer(id, answer) {
+    this.#once.get(id)?.(answer)
+    this.#once.delete(id)
+    const flight = this.#flights.get(id)
+    if (!flight) return
+    const { frame, waiting } = flight
+    if (isTemporary(answer) && (!waiting.length || ["sub", "permit"].includes(frame.type))) {
+      // After a reconnect the id is gone, because the frame was restated under a new one.
+      setTimeout(() => this.send({ ...frame, id }), resendMs(answer.retry_after_ms))
+    } else {
+      this.#flights.delete(id)
+      this.#client.onAnswer(flight, answer)
+    }
+  }
+
+  /**
+   * Drop what belongs to a connection that has ended.
+   * @param {Refusal} [refusal] Also fails the requests that the next connection would repeat.
+   */
+  disconnect(refusal) {
+    this.#lanes.clear()
+    if (refusal) this.answerAll(refusal)
+    for (const done of this.#once.values()) done(refusal)
+    this.#once.clear()
+  }
+
+  /** Remove and return all flights, for a new connection to restate. */
+  takeFlights() {
+    const { flights } = this
+    this.#flights.clear()
+    return flights
+  }
+
+  /**
+   * Fail all present and future requests.
+   * @param {Refusal} cause
+   */
+  end(cause) {
+    this.answerAll(cause)
+    this.#ended = cause
+  }
+
+  /**
+   * Give all pending requests the same answer, or those of one type.
+   * @param {Answer} answer
+   * @param {string} [type]
+   */
+  answerAll(answer, type) {
+    for (const [id, { frame, waiting }] of this.#flights) {
+      if (waiting.length && frame.type === (type ?? frame.type)) this.answer(id, answer)
+    }
+  }
+}

@@ -1,0 +1,95 @@
+// A gateway in memory, for the tests of an application. The real client and hooks talk to it.
+
+import { roomTopic } from "./lib/names.js"
+
+/** No heartbeat falls due during a test. */
+const DAY_MS = 86_400_000
+
+export class FakeGateway {
+  #user
+  #sockets = new Set()
+  /** The frames that a subscriber gets: {user: its status}, and {topic: its view and snapshot}. */
+  #statuses = new Map()
+  #rooms = new Map()
+  #own = { type: "own" }
+  received = []
+
+  constructor(user = "me") {
+    this.#user = user
+    const [sockets, receive] = [this.#sockets, this.#receive]
+    class WebSocket {
+      readyState = 1
+
+      constructor() {
+        queueMicrotask(() => this.onopen())
+      }
+
+      send(text) {
+        receive(JSON.parse(text), this)
+      }
+
+      close() {
+        sockets.delete(this)
+      }
+    }
+    this.options = { url: "ws://fake.invalid", token: `dev:${user}`, WebSocket, lifecycle: false }
+  }
+
+  setStatus(name, status, fields) {
+    const user = name.normalize()
+    const as_of = status === "unreachable" ? Date.now() : undefined
+    this.#statuses.set(user, { type: "status", user, status, as_of, ...fields })
+    this.#tell([this.#statuses.get(user)])
+  }
+
+  setRoom(name, metas, { unreachable = [] } = {}) {
+    const topic = roomTopic(name)
+    this.#rooms.set(topic, roomFrames(topic, metas, unreachable))
+    this.#tell(this.#rooms.get(topic))
+  }
+
+  setIntent({ status, text, emoji, until } = {}) {
+    this.#own = { type: "own", status: status === "online" ? "" : status, text, emoji, until }
+    this.#tell([this.#own])
+  }
+
+  send(room, user, event, payload) {
+    this.#tell([{ type: "message", topic: roomTopic(room), event, payload, user, ref: user }])
+  }
+
+  #receive = (frame, socket) => {
+    const { type, id, users = [], topics = [] } = frame
+    const answer = (...frames) => this.#tell(frames, [socket])
+    this.received.push(frame)
+    if (id) answer({ type: "ok", id })
+    if (type === "hello") {
+      this.#sockets.add(socket)
+      const times = { server_ms: Date.now(), heartbeat_ms: DAY_MS, lease_ms: DAY_MS }
+      const session = { session: "fake", gateway: "fake", user: this.#user }
+      answer({ type: "welcome", ...session, ...times, caps: ["messages", "own"] }, this.#own)
+    } else if (type === "sub") {
+      answer(...users.map((user) => this.#statuses.get(user) ?? { type: "status", user, status: "offline" }))
+      answer(...topics.flatMap((topic) => this.#rooms.get(topic) ?? roomFrames(topic, {}, [])))
+    } else if (type === "intent") this.setIntent(frame)
+    else if (type === "amend") this.setIntent({ ...this.#own, ...frame })
+    else if (type === "ping") answer({ type: "pong" })
+  }
+
+  /** A client ignores the rooms and users that it does not watch, so all clients get all frames. */
+  #tell(frames, sockets = this.#sockets) {
+    for (const socket of sockets) {
+      for (const frame of frames) queueMicrotask(() => socket.onmessage({ data: JSON.stringify(frame) }))
+    }
+  }
+}
+
+const roomFrames = (topic, metas, unreachable) => {
+  const entryOf = ([key, meta]) => ({ ref: key, key, status: "online", device: "web", since: 1, meta })
+  const view = unreachable.length
+    ? { quality: "partial", silent: ["fake"], as_of: Date.now(), unreachable }
+    : { quality: "complete" }
+  return [
+    { type: "view", scope: topic, ...view },
+    { type: "snap", topic, state: Object.entries(metas).map(entryOf) },
+  ]
+}
