@@ -25,6 +25,7 @@ test("two clients see each other join, change and leave", async () => {
   const bob = cluster.connect("bob", two, { device: "mobile" }).join("lobby")
   await until("bob is seen", () => heard.includes("+bob"))
   await bob.ready
+  await until("alice is seen", () => bob.who().has("alice"))
   assert.deepEqual(bob.who().get("alice")[0].meta, { mood: "curious" })
   assert.equal(alice.who().get("bob")[0].device, "mobile")
   await bob.patch({ task: { ticket: 42 } })
