@@ -234,7 +234,7 @@ def _watched(scene: Scene) -> dict[str, list[tuple[Device, StatusFrame]]]:
 
 
 def i8_last_seen_matches_departure(scene: Scene) -> Iterator[str]:
-    """Check that `last_seen` lies between a user's departure and its detection."""
+    """Check that `last_seen` lies between a user's last contact and the departure's detection."""
     knobs = scene.plan.knobs
     began = scene.world.now.wall - scene.now_ms
     spread_ms = STEP_MS + knobs.drift_ms_max
@@ -253,11 +253,18 @@ def i8_last_seen_matches_departure(scene: Scene) -> Iterator[str]:
             continue  # Invisible users leave no record, and faults delay the record.
         if any(device.gone is Gone.ENDED or is_outside_core(scene, device) for device in devices):
             continue  # The time is unknown if kicked while asleep or permanently partitioned.
+        heard_ms = max(_heard_ms(one, knobs.heartbeat_ms) for one in devices if _stayed(one))
         for watcher, frame in watchers:
             if frame.last_seen is not None and not frame.devices:
                 after_ms = frame.last_seen - began - departed_ms
-                if not noted_ms - departed_ms - spread_ms <= after_ms <= late_ms:
+                if not heard_ms - departed_ms - spread_ms <= after_ms <= late_ms:
                     yield f"{watcher.name} has {frame}, but the user left {after_ms} ms earlier"
+
+
+def _heard_ms(device: Device, heartbeat_ms: int) -> int:
+    """Return the earliest time of a departed device's last frame: its `bye`, or a heartbeat."""
+    has_said_bye = device.gone is Gone.BYE and device.gone_ms == device.down_since_ms
+    return (device.down_since_ms or -1) - (0 if has_said_bye else heartbeat_ms)
 
 
 def _stayed(device: Device) -> bool:
