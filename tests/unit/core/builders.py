@@ -19,7 +19,7 @@ from crdt import (
 from crdt.hlc import pack_stamp
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import entry_epoch
-from presence_actors.core.ids import NodeId, NodeName, SessionId, ShardId, Topic, UserId
+from presence_actors.core.ids import NodeId, SessionId, ShardId, Topic, UserId, name_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -82,9 +82,7 @@ G0: Final = incarnation("a/g0")
 G1: Final = incarnation("a/g1")
 
 
-def name(node: NodeId) -> NodeName:
-    """Return the name of a node, without its incarnation."""
-    return NodeName(node.rpartition("/")[0])
+name = name_of
 
 
 def at(instant: int, *, wall: int | None = None) -> Now:

@@ -20,6 +20,7 @@ from crdt import (
     pack_epoch,
     pack_stamp,
 )
+from tests.unit.crdt.test_version_vector import vector
 
 A, B, C = Origin("a"), Origin("b"), Origin("c")
 KEY: Key = ("room:lobby", "alice", "s1")
@@ -31,11 +32,6 @@ NOTHING = VersionVector()
 def new_map() -> LWWMap:
     """Return an empty map that accepts every stamp used here."""
     return LWWMap(drift_ms_max=1000)
-
-
-def vector(**components: int) -> VersionVector:
-    """Build a vector from keyword arguments."""
-    return VersionVector({Origin(name): Stamp(stamp) for name, stamp in components.items()})
 
 
 def write(

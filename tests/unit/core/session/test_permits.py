@@ -13,8 +13,6 @@ from presence_actors.core.session.interface import (
     PermitOffered,
     RefusalHappened,
     Resolve,
-    Say,
-    SessionEffect,
     Tell,
 )
 from presence_actors.core.vocabulary import (
@@ -29,14 +27,11 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 from tests.unit.core.session.test_machine import SINCE, Harness
+from tests.unit.core.session.test_machine import sent as said
 
 TEAM = "room:team"
 OFFER = RequestId(1)
 EXPIRES = WallMs(SINCE + 10_000)
-
-
-def said(effects: list[SessionEffect]) -> list:
-    return [effect.message for effect in effects if isinstance(effect, Say)]
 
 
 def forbidden(topic: str | None, action: Action | None, request: int | str | None = None) -> Err:
