@@ -6,7 +6,8 @@
 import { LoggedOut } from "./errors.js"
 import { RETRY_MS_MAX, now } from "./time.js"
 
-/** @import { Credential, PermitOption } from "../presence.js" */
+/** @typedef {import("../presence.js").Credential} Credential */
+/** @typedef {import("../presence.js").PermitOption} PermitOption */
 /** @typedef {string | (() => Credential | Promise<Credential>)} Source */
 /** @typedef {ReturnType<typeof setTimeout> | undefined} Timer */
 

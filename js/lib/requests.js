@@ -4,7 +4,7 @@ import { PresenceError, isTemporary, quietly } from "./errors.js"
 import { userOf } from "./names.js"
 import { now, resendMs } from "./time.js"
 
-/** @import { Refusal } from "./errors.js" */
+/** @typedef {import("./errors.js").Refusal} Refusal */
 
 /**
  * @typedef {object} Frame

@@ -5,18 +5,19 @@ here: unless it is on the zone's Ray already, a child process runs this module a
 """
 
 import os
-import pickle
 import subprocess
 import sys
 import threading
 from concurrent.futures import Future, wait
 from typing import Any, Final
 
+import msgspec
 import ray
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import SUPERVISOR
 from presence_actors.actors.local.state_folder import StateFolder, states_folder
+from presence_actors.actors.portable import Portable
 from presence_actors.actors.ray import actor_factory, connection
 from presence_actors.actors.settings import Settings
 from presence_actors.config import check_zone
@@ -32,6 +33,14 @@ _CONNECT_S: Final = 30.0
 _ANSWER_S: Final = 10.0
 #: By process id and zone, the search whose result no caller has taken yet.
 _searches: Final[dict[tuple[int, str], Future[_Found]]] = {}
+
+
+class _Answer(Portable, frozen=True):
+    """What the child has found, or the reason and remedy of a `UsageError`, or another error."""
+
+    found: _Found | None = None
+    misuse: tuple[str, str] | None = None
+    failure: str = ""
 
 
 def discover(zone: str, timeout_s: float) -> _Found:
@@ -114,10 +123,12 @@ def _ask_in_child(zone: str, address: str, timeout_s: float) -> _Found:
     if not child.stdout:
         last_line = child.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise Unavailable(what=f"no answer ({last_line})", where=where)
-    found: _Found | PresenceError = pickle.loads(child.stdout)  # noqa: S301  # from `_answer_parent`
-    if isinstance(found, PresenceError):
-        raise found
-    return found
+    answer = _Answer.from_bytes(child.stdout)
+    if answer.found is not None:
+        return answer.found
+    if answer.misuse is not None:
+        raise UsageError(*answer.misuse)
+    raise Unavailable(what=answer.failure, where="")
 
 
 def _answer_parent(zone: str, address: str, timeout_s: str) -> None:
@@ -127,9 +138,12 @@ def _answer_parent(zone: str, address: str, timeout_s: str) -> None:
         address = "auto" if "://" in address else address
         try:
             Cluster.attach(zone, state_dir=states_folder() / zone, address=address or None)
-            pickle.dump(_ask(zone, float(timeout_s)), parent)
+            answer = _Answer(found=_ask(zone, float(timeout_s)))
+        except UsageError as error:
+            answer = _Answer(misuse=(error.reason, error.remedy))
         except PresenceError as error:
-            pickle.dump(error, parent)
+            answer = _Answer(failure=str(error))
+        parent.write(msgspec.msgpack.encode(answer))
 
 
 if __name__ == "__main__":

@@ -21,24 +21,35 @@ class _Batch(Generic[Item]):
 
 
 class Batches(Generic[Item]):
-    """The first caller of a batch waits one turn for others, and then does the work of all."""
+    """The first caller of a batch waits one turn for others, and then does the work of all.
 
-    def __init__(self, items_max: int) -> None:
-        self._items_max = items_max
+    All get its error, unless that may be `of_one_item`: then each caller tries again alone.
+    """
+
+    def __init__(self, items_max: int, *, of_one_item: tuple[type[Exception], ...] = ()) -> None:
+        self._items_max, self._of_one_item = items_max, of_one_item
         self._open: list[_Batch[Item]] = []
 
     async def run(
         self, work: Callable[[list[Item]], Awaitable[None]], items: list[Item], key: object = None
     ) -> None:
-        """Do `work` for these items and those of calls with an equal key. All get its error."""
+        """Do `work` for these items and those of calls with an equal key."""
         while batch := self._with_space(key, len(items)):
             batch.items += items
             await batch.done.wait()
-            if batch.error is None:
-                return
             if not isinstance(batch.error, asyncio.CancelledError):
-                raise batch.error
-        batch = _Batch(key, list(items))
+                break
+        else:
+            batch = _Batch(key, list(items))
+            await self._lead(work, batch)
+        if isinstance(batch.error, self._of_one_item) and batch.items != items:
+            await work(items)
+        elif batch.error is not None:
+            raise batch.error
+
+    async def _lead(
+        self, work: Callable[[list[Item]], Awaitable[None]], batch: _Batch[Item]
+    ) -> None:
         self._open.append(batch)
         try:
             try:
@@ -46,9 +57,8 @@ class Batches(Generic[Item]):
             finally:
                 self._open.remove(batch)
             await work(batch.items)
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001  # raised by `run`
             batch.error = error
-            raise
         finally:
             batch.done.set()
 

@@ -218,7 +218,7 @@ class PresenceClient:
         self._watches_of: dict[str, list[Watch]] = {}
         #: Of (topic, owner) and of users.
         self._offers: Batches[tuple[str, int]] = Batches(SUBSCRIPTIONS_PER_CONNECTION_MAX)
-        self._subs: Batches[str] = Batches(NAMES_PER_SUB_MAX)
+        self._subs: Batches[str] = Batches(NAMES_PER_SUB_MAX, of_one_item=(UsageError,))
         self._streams: weakref.WeakSet[EventStream[Event]] = weakref.WeakSet()
         self._intent_streams: weakref.WeakSet[EventStream[OwnIntent]] = weakref.WeakSet()
         self._error: Exception | None = None
@@ -531,10 +531,7 @@ class PresenceClient:
             self._watches_of.setdefault(name, []).append(watch)
         try:
             for part in in_parts(names):
-                try:
-                    await self._subs.run(self._subscribe, part)
-                except UsageError:
-                    await self._subscribe(part)  # The refused user may be another call's.
+                await self._subs.run(self._subscribe, part)
             await self._until(
                 lambda: all(map(self.machine.status, filter(watch.has, names))),
                 self._request_timeout_s,

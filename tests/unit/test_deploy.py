@@ -37,7 +37,7 @@ def test_the_image_has_the_files_that_the_package_links_to() -> None:
     copied = [ROOT / name for line in copies for name in line.split()]
     assert all(path.exists() for path in copied)
     links = [path for path in (ROOT / "presence_actors").rglob("*") if path.is_symlink()]
-    assert {path.resolve() for path in links} <= set(copied)
+    assert all(any(map(path.resolve().is_relative_to, copied)) for path in links)
 
 
 def test_the_manifest_names_the_locked_ray_and_this_release() -> None:

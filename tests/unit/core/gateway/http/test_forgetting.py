@@ -106,3 +106,9 @@ def test_an_issuer_s_time_far_in_the_future_is_refused(command):
     stage = Stage()
     (result,) = results(stage, command)
     assert (result.refusal.code, stage.replica.chosen) == (ErrorCode.BAD_FRAME, [])
+
+
+def test_a_stored_marker_with_the_issuer_s_time_opens_for_ever():
+    stored = bytes.fromhex("94cf0000019ab697ebe8c0c406736563726574cf0000019ab697fb88")
+    row = marker_row("default", "alice", Marker(WALL, b""), kept_ms=1)._replace(value=stored)
+    assert rules.marker_in(row) == Marker(WALL, b"secret", 1_764_000_005_000)
