@@ -306,7 +306,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 #: The product breaks the promise in these; see "Not promised" in docs/semantics.md.
 KNOWN = {24: PAUSED, 86: "needless doubt"}
-MENDED = (5, 12, 19, 41, 43, 46, 90, 141, 263, 316, 1427, 1487)
+MENDED = (5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 1427, 1487)
 
 
 @pytest.mark.slow

@@ -71,7 +71,7 @@ def test_every_checker_has_cases_to_evaluate() -> None:
     For example, if `bye` were recorded as `Gone.ENDED`, I5 would never check a departed device.
     """
     evaluated: dict[str, int] = {}
-    for seed in (132, 110):
+    for seed in (132, 110, 105):
         swarm = Swarm(draw_plan(seed, Options(app=True)))
         assert Run(swarm).execute().violation is None
         evaluated |= swarm.checkers.by_checker
