@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from presence_actors.core.entries import Device, Meta
+from presence_actors.core.entries import Activities, Device, Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
@@ -18,6 +18,7 @@ __all__ = [
     "AmendIntent",
     "CheckAccess",
     "Choose",
+    "ClearActivity",
     "Command",
     "Explain",
     "FindSources",
@@ -31,6 +32,7 @@ __all__ = [
     "ReadPrivacy",
     "Revoke",
     "RevokeToken",
+    "SetActivity",
     "ShareLastSeen",
     "Withdraw",
     "http_session_id",
@@ -87,6 +89,24 @@ class ReadIntent(msgspec.Struct, frozen=True, tag=True):
     user: UserId
 
 
+class SetActivity(msgspec.Struct, frozen=True, tag=True):
+    """Show what a user is doing until a time, in place of any activity with the same name."""
+
+    user: UserId
+    name: str
+    data: Meta
+    until: WallMs
+    #: Whether it also shows while the user is `offline`.
+    offline: bool = False
+
+
+class ClearActivity(msgspec.Struct, frozen=True, tag=True):
+    """End what `SetActivity` has set."""
+
+    user: UserId
+    name: str
+
+
 class Publish(msgspec.Struct, frozen=True, tag=True):
     """Keep a device without a socket present in exactly these rooms until its lease expires."""
 
@@ -97,6 +117,9 @@ class Publish(msgspec.Struct, frozen=True, tag=True):
     #: {topic without namespace: meta}
     rooms: dict[str, Meta]
     lease_ms: int
+    #: Counts only from an app server. A user's own request has the profile of its token.
+    profile: Meta | None = None
+    activities: Activities = {}
 
     def topics(self, namespace: str) -> dict[Topic, Meta]:
         """Return the rooms, keyed by topic with namespace."""
@@ -193,6 +216,15 @@ class FindSources(msgspec.Struct, frozen=True, tag=True):
     after: UserId | None = None
 
 
-AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
+AccessCommand = (
+    Hide
+    | ShareLastSeen
+    | ReadPrivacy
+    | Revoke
+    | RevokeToken
+    | CheckAccess
+    | SetActivity
+    | ClearActivity
+)
 IntentCommand = Choose | AmendIntent | ReadIntent
 Command = Kick | IntentCommand | Publish | Withdraw | Forget | Explain | FindSources | AccessCommand

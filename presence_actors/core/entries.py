@@ -13,6 +13,8 @@ from typing import Final
 import msgspec
 
 __all__ = [
+    "PROFILE_FIELD",
+    "Activities",
     "Device",
     "EntryStatus",
     "IntentStatus",
@@ -25,6 +27,10 @@ __all__ = [
 
 Meta = dict[str, object]
 Device = str
+#: {name: data}: what a user is doing.
+Activities = dict[str, Meta]
+#: The claim with a profile, and the field of a meta in which stock clients get it.
+PROFILE_FIELD: Final = "presence_profile"
 
 
 class EntryStatus(enum.IntEnum):

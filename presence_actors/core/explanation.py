@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.entries import entry_ref
+from presence_actors.core.entries import Activities, Meta, entry_ref
 from presence_actors.core.ids import NodeId, NodeName, UserId, name_of, user_topic, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TRANSITIONS_SHOWN_MAX
@@ -22,6 +22,7 @@ from presence_actors.core.vocabulary import StatusFrame, UserStatus
 __all__ = [
     "Cause",
     "EntryState",
+    "ExplainedActivity",
     "ExplainedEntry",
     "ExplainedIntent",
     "Explanation",
@@ -178,6 +179,17 @@ class ExplainedIntent(msgspec.Struct, frozen=True):
     is_expired: bool
 
 
+class ExplainedActivity(msgspec.Struct, frozen=True):
+    """A running activity that an app server has set."""
+
+    name: str
+    data: Meta
+    until: WallMs
+    #: Whether it also shows while the user is `offline`.
+    offline: bool
+    is_shown: bool
+
+
 class Restrictions(msgspec.Struct, frozen=True):
     """The stored rules about a user."""
 
@@ -200,6 +212,7 @@ class StoredEntry(msgspec.Struct, frozen=True):
     unreachable_since: WallMs | None
     #: Whether the status comes from this entry.
     decides: bool
+    activities: Activities = {}
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
@@ -216,6 +229,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     restrictions: Restrictions
     silent: list[str]
     awaits_clients_until: WallMs | None = None
+    activities: list[ExplainedActivity] = []
 
 
 class HeldSession(msgspec.Struct, frozen=True, kw_only=True):
@@ -231,6 +245,8 @@ class HeldSession(msgspec.Struct, frozen=True, kw_only=True):
     ends: WallMs | None
     is_idle: bool
     rooms: list[str]
+    profile: Meta = {}
+    room_profiles: dict[str, Meta] = {}
 
 
 class SeatReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -265,6 +281,10 @@ class ExplainedEntry(msgspec.Struct, frozen=True, kw_only=True):
     ends: WallMs | None = None
     is_idle: bool | None = None
     rooms: list[str] | None = None
+    activities: Activities = {}
+    #: The token's profile, and that in each room where a permit changes it. Both from the gateway.
+    profile: Meta = {}
+    room_profiles: dict[str, Meta] = {}
 
 
 class Transition(msgspec.Struct, frozen=True, kw_only=True):
@@ -317,6 +337,8 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     unanswered: list[NodeName]
     #: Until when the clients from before a restart of the cluster may return; null afterwards.
     awaits_clients_until: WallMs | None = None
+    #: From app servers. Those of devices are in `entries`.
+    activities: list[ExplainedActivity] = []
 
 
 # --- assembling it --------------------------------------------------------------------------------
@@ -374,6 +396,7 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
         rings=[SeatHistory(name, one.since, one.is_full) for name, one in answered.items()],
         unanswered=sorted(name for name in reports if name not in answered),
         awaits_clients_until=standing.awaits_clients_until,
+        activities=standing.activities,
     )
 
 
@@ -418,6 +441,7 @@ def _stored_entry(standing: Standing, stored: StoredEntry, reports: Reports) -> 
         state=state,
         decides=stored.decides,
         unreachable_since=stored.unreachable_since,
+        activities=stored.activities,
     )
     for held in report.sessions if report is not None and report.node == stored.holder else ():
         if held.session == stored.session:
@@ -452,6 +476,8 @@ def _with_details(entry: ExplainedEntry, held: HeldSession) -> ExplainedEntry:
         ends=held.ends,
         is_idle=held.is_idle,
         rooms=held.rooms,
+        profile=held.profile,
+        room_profiles=held.room_profiles,
     )
 
 

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.entries import Meta
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
 
@@ -136,3 +137,5 @@ class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     grants: Grants
     #: The claim `jti`, by which the permit can be revoked.
     token_id: str = ""
+    #: Overrides keys of the token's profile, in the rooms that the permit lets the user join.
+    profile: Meta | None = None

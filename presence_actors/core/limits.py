@@ -5,6 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 __all__ = [
+    "ACTIVITIES_PER_SESSION_MAX",
+    "ACTIVITIES_PER_USER_MAX",
+    "ACTIVITY_BYTES_MAX",
+    "ACTIVITY_CHANGES_MAX",
+    "ACTIVITY_CHANGES_MS",
+    "ACTIVITY_MS_MAX",
+    "ACTIVITY_NAME_CHARACTERS_MAX",
     "BAD_FRAMES_MAX",
     "BLOCKS_PER_COMMAND_MAX",
     "BLOCKS_PER_USER_MAX",
@@ -18,6 +25,7 @@ __all__ = [
     "CLIENT_FRAME_BYTES_MAX",
     "COMMANDS_PENDING_MAX",
     "DEAD_NOTIFICATIONS_MAX",
+    "DETAILS_DEPTH_MAX",
     "DEVICE_CHARACTERS_MAX",
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
@@ -53,6 +61,7 @@ __all__ = [
     "PERMISSION_MS_MAX",
     "PERMITS_PER_TOPIC_MAX",
     "PERMITTED_TOPICS_MAX",
+    "PROFILE_BYTES_MAX",
     "QUERY_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
     "RECONNECTS_PER_SECOND",
@@ -114,6 +123,21 @@ EMOJI_CHARACTERS_MAX: Final = 16
 META_BYTES_MAX: Final = 4 * 1024
 #: Nesting of one meta. Beyond: `bad_frame`.
 META_DEPTH_MAX: Final = 8
+#: The profile in one token, permit or command, as JSON. Beyond: that is refused.
+PROFILE_BYTES_MAX: Final = 512
+#: The data of one activity as JSON, its name, and how far ahead it ends. Beyond: `too_long`.
+ACTIVITY_BYTES_MAX: Final = 512
+ACTIVITY_NAME_CHARACTERS_MAX: Final = 32
+ACTIVITY_MS_MAX: Final = 30 * 24 * 3_600_000
+#: Nesting of a profile or an activity. Both must fit into a meta. Beyond: `bad_frame`.
+DETAILS_DEPTH_MAX: Final = 4
+#: Activities of one session, and running activities that app servers have set for one user.
+#: Beyond: `too_many`.
+ACTIVITIES_PER_SESSION_MAX: Final = 4
+ACTIVITIES_PER_USER_MAX: Final = 8
+#: Changes of a session's activities within that time, without clearing. Beyond: `rate_limited`.
+ACTIVITY_CHANGES_MAX: Final = 5
+ACTIVITY_CHANGES_MS: Final = 20_000
 #: Joins and leaves of a room in one tick. Beyond: the room's next tick is delayed by the time
 #: below. A burst of joins tends to continue, and each frame goes to all subscribers.
 BURST_ENTRIES: Final = 10

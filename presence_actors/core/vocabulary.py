@@ -14,7 +14,7 @@ from typing import Final, cast
 
 import msgspec
 
-from presence_actors.core.entries import Meta
+from presence_actors.core.entries import Activities, Meta
 from presence_actors.core.grants import Action, Grants, Scope
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
@@ -26,6 +26,7 @@ __all__ = [
     "OWN_CAP",
     "STATUSES_CAP",
     "TYPING",
+    "Activity",
     "Amend",
     "Broadcast",
     "Bye",
@@ -101,6 +102,8 @@ class Identity(msgspec.Struct, frozen=True):
     token_id: str = ""
     #: Whether the user leaves no record: no last-seen time and no intent.
     ephemeral: bool = False
+    #: What the issuer says about the user, for the entries in rooms.
+    profile: Meta | None = None
 
 
 class ErrorCode(enum.StrEnum):
@@ -178,6 +181,8 @@ class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_default
     idle_ms: int = 0
     intent: Intent | None = None
     caps: list[str] = []
+    #: All activities of the device, so that a resume does not interrupt them.
+    activities: Activities = {}
 
 
 class KeyRange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -299,6 +304,14 @@ class Amend(msgspec.Struct, frozen=True, tag="amend", kw_only=True, omit_default
         return {name: value for name, value in fields.items() if value is not None}
 
 
+class Activity(msgspec.Struct, frozen=True, tag="activity", kw_only=True, omit_defaults=True):
+    """Show what this device is doing, until its session ends. Without `data`, stop showing it."""
+
+    id: int | str | None = None
+    name: str
+    data: Meta | None = None
+
+
 class Ping(msgspec.Struct, frozen=True, tag="ping", kw_only=True, omit_defaults=True):
     """A heartbeat. The pong echoes `t`; a quiet ping gets no pong."""
 
@@ -370,6 +383,7 @@ ClientMessage = (
     | Unset
     | Intent
     | Amend
+    | Activity
     | ShowPermit
     | Listen
     | Unlisten
@@ -398,6 +412,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     since: WallMs
     meta: Meta
     intent: str = ""
+    #: What the backend has signed about the user. Unlike `meta`, no client can write it.
+    profile: Meta = {}
 
     @property
     def shown(self) -> str:
@@ -511,6 +527,9 @@ class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_
     as_of: WallMs | None = None
     last_seen: WallMs | None = None
     reason: str | None = None
+    #: Those of `devices` that are away, if another one is not.
+    idle_devices: list[str] = []
+    activities: Activities = {}
 
     @property
     def certain(self) -> bool:

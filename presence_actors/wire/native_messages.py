@@ -27,6 +27,7 @@ from presence_actors.core.limits import (
     TEXT_CHARACTERS_MAX,
 )
 from presence_actors.core.vocabulary import (
+    Activity,
     Amend,
     Bye,
     ClientMessage,
@@ -49,8 +50,12 @@ from presence_actors.core.vocabulary import (
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.validation import (
     FrameRefused,
+    activity_name,
+    check_activity,
     check_event,
     check_exact,
+    check_json,
+    checked_activities,
     identifier,
     is_representable,
     plain_text,
@@ -271,19 +276,22 @@ def _checked(message: ClientMessage) -> ClientMessage:  # noqa: C901, PLR0911  #
         case Set():
             return _checked_set(message)
         case Patch():
-            _check_json(message.meta, META_BYTES_MAX, "meta")
+            check_json(message.meta, META_BYTES_MAX, "meta")
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Unset() | Listen() | Unlisten():
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Speak():
             check_event(message.event)
             check_exact(message.payload)
-            _check_json(message.payload, CLIENT_FRAME_BYTES_MAX, "payload")
+            check_json(message.payload, CLIENT_FRAME_BYTES_MAX, "payload")
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Intent():
             return _checked_intent(message)
         case Amend():
             return _checked_texts(message)
+        case Activity():
+            check_activity(message.data or {})
+            return msgspec.structs.replace(message, name=activity_name(message.name))
         case Ping() | Bye() | ShowPermit():
             return message
 
@@ -329,7 +337,12 @@ def _checked_hello(hello: Hello) -> Hello:
         age_ms = _span(intent.age_ms, "intent.age_ms")
         intent = _checked_intent(msgspec.structs.replace(intent, age_ms=age_ms))
     return msgspec.structs.replace(
-        hello, session=session, device=device, idle_ms=idle_ms, intent=intent
+        hello,
+        session=session,
+        device=device,
+        idle_ms=idle_ms,
+        intent=intent,
+        activities=checked_activities(hello.activities),
     )
 
 
@@ -344,7 +357,7 @@ def _checked_set(message: Set) -> Set:
             raise FrameRefused(ErrorCode.BAD_FRAME, "set: give a topic to join, a status, or both")
         return message
     if message.meta is not None:
-        _check_json(message.meta, META_BYTES_MAX, "meta")
+        check_json(message.meta, META_BYTES_MAX, "meta")
     return msgspec.structs.replace(message, topic=room_topic(message.topic))
 
 
@@ -397,15 +410,6 @@ def _check_until(until: int | None) -> None:
         ErrorCode.BAD_FRAME,
         f"until is {until}; give milliseconds since 1 January 1970, and not {other}",
     )
-
-
-def _check_json(value: object, bytes_max: int, what: str) -> None:
-    # Measured as JSON in either encoding, so that all clients of a room have the same limit.
-    size = len(msgspec.json.encode(value))
-    if size > bytes_max:
-        raise FrameRefused(
-            ErrorCode.TOO_LONG, f"{what} has {size} bytes; at most {bytes_max} are allowed"
-        )
 
 
 def _at_most(text: str | None, characters_max: int, what: str) -> None:

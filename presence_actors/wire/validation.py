@@ -13,7 +13,18 @@ import math
 import unicodedata
 from typing import Final
 
-from presence_actors.core.limits import BROADCAST_EVENT_BYTES_MAX, ID_CHARACTERS_MAX
+import msgspec
+
+from presence_actors.core.entries import PROFILE_FIELD, Activities, Meta
+from presence_actors.core.limits import (
+    ACTIVITIES_PER_SESSION_MAX,
+    ACTIVITY_BYTES_MAX,
+    ACTIVITY_NAME_CHARACTERS_MAX,
+    BROADCAST_EVENT_BYTES_MAX,
+    DETAILS_DEPTH_MAX,
+    ID_CHARACTERS_MAX,
+    PROFILE_BYTES_MAX,
+)
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.errors import PresenceError
 
@@ -22,8 +33,13 @@ __all__ = [
     "ROOM",
     "USER",
     "FrameRefused",
+    "activity_name",
+    "check_activity",
     "check_event",
     "check_exact",
+    "check_json",
+    "check_profile",
+    "checked_activities",
     "identifier",
     "is_representable",
     "json_error_reason",
@@ -95,7 +111,7 @@ USER: Final = "user:"
 _FORBIDDEN: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 
 
-def identifier(text: str, *, what: str) -> str:
+def identifier(text: str, *, what: str, characters_max: int = ID_CHARACTERS_MAX) -> str:
     """Validate an id and return its normalised form.
 
     >>> identifier("Zoe\u0308", what="user") == "Zo\u00eb"
@@ -106,7 +122,7 @@ def identifier(text: str, *, what: str) -> str:
     """
     if not text:
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"{what} is empty; give 1 to {ID_CHARACTERS_MAX} characters"
+            ErrorCode.BAD_FRAME, f"{what} is empty; give 1 to {characters_max} characters"
         )
     if text.isascii():
         # Fast path: ASCII needs no normalisation, and `isprintable` is exact for it.
@@ -114,10 +130,10 @@ def identifier(text: str, *, what: str) -> str:
     else:
         normal = unicodedata.normalize("NFC", text)
         clean = _is_clean(normal)
-    if len(normal) > ID_CHARACTERS_MAX:
+    if len(normal) > characters_max:
         raise FrameRefused(
             ErrorCode.TOO_LONG,
-            f"{what} has {len(normal)} characters; at most {ID_CHARACTERS_MAX} are allowed",
+            f"{what} has {len(normal)} characters; at most {characters_max} are allowed",
         )
     if not clean:
         raise FrameRefused(
@@ -233,3 +249,57 @@ def check_exact(value: object, request: int | str | None = None) -> None:
             "send it as a string",
             request,
         )
+
+
+# --- JSON values ----------------------------------------------------------------------------------
+
+
+def check_json(value: object, bytes_max: int, what: str) -> None:
+    """Raise `FrameRefused` if a value is too long. It is measured as JSON in every encoding."""
+    size = len(msgspec.json.encode(value))
+    if size > bytes_max:
+        raise FrameRefused(
+            ErrorCode.TOO_LONG, f"{what} has {size} bytes; at most {bytes_max} are allowed"
+        )
+
+
+def check_profile(profile: Meta, what: str = PROFILE_FIELD) -> None:
+    """Raise `FrameRefused` if a profile is too large, or if some client could not read it."""
+    _check_details(profile, what)
+    check_json(profile, PROFILE_BYTES_MAX, what)
+
+
+def check_activity(data: Meta) -> None:
+    """Like `check_profile`, for the data of an activity."""
+    _check_details(data, "the activity")
+    check_json(data, ACTIVITY_BYTES_MAX, "the activity")
+
+
+def activity_name(name: str) -> str:
+    """Return the normalised name of an activity, or raise `FrameRefused`."""
+    return identifier(name, what="the activity's name", characters_max=ACTIVITY_NAME_CHARACTERS_MAX)
+
+
+def checked_activities(activities: Activities) -> Activities:
+    """Return all activities of a session with normalised names, or raise `FrameRefused`."""
+    if len(activities) > ACTIVITIES_PER_SESSION_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"a session may have {ACTIVITIES_PER_SESSION_MAX} activities"
+        )
+    for data in activities.values():
+        check_activity(data)
+    return {activity_name(name): data for name, data in activities.items()}
+
+
+def _check_details(value: object, what: str, depth: int = 1) -> None:
+    if not isinstance(value, dict | list | tuple):
+        check_exact(value)
+        if not is_representable(value):
+            raise FrameRefused(ErrorCode.BAD_FRAME, f"{what} has a number that is NaN or infinite")
+    elif depth > DETAILS_DEPTH_MAX:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"{what} is nested more than {DETAILS_DEPTH_MAX} levels deep"
+        )
+    else:
+        for member in value.values() if isinstance(value, dict) else value:
+            _check_details(member, what, depth + 1)
