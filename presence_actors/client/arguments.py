@@ -15,7 +15,7 @@ import msgspec
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import BROADCAST_DEPTH_MAX, META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
-from presence_actors.core.vocabulary import ClientMessage, Hello, ShowPermit, Speak
+from presence_actors.core.vocabulary import Activity, ClientMessage, Hello, ShowPermit, Speak
 from presence_actors.errors import LoggedOut, Unavailable, UsageError
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import check_values
@@ -42,6 +42,8 @@ def checked(message: ClientMessage) -> ClientMessage:
     """Return the message as a gateway will decode it. Raise `UsageError` if it is invalid."""
     is_speak = isinstance(message, Speak)
     what, depth_max = ("payload", BROADCAST_DEPTH_MAX) if is_speak else ("meta", META_DEPTH_MAX)
+    if isinstance(message, Activity):
+        what = "the activity"
     try:
         # Check before encoding: JSON encodes NaN as `null`, which would remove the field.
         check_values(msgspec.to_builtins(message, str_keys=True))
@@ -125,6 +127,10 @@ class PermitRenewals:
         number = next((number for other, number in kept.values() if other == source), offer)
         self._sources = {**kept, offer: (source, number)}
         return number
+
+    def functions_of(self, offers: Iterable[RequestId]) -> list[PermitSource]:
+        """Return the sources of these offers that can give a newer permit."""
+        return [source for source, _ in map(self._sources.__getitem__, offers) if callable(source)]
 
     def fetch(self, offer: RequestId) -> None:
         """Call the function of an offer in the background."""

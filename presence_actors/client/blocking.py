@@ -358,6 +358,18 @@ class PresenceClient:
         """Disconnect silently, like a killed process; the device leaves after the grace period."""
         self._end(self._client.abandon)
 
+    def suspend(self) -> None:
+        """Disconnect until `resume`; the device leaves after the grace period."""
+        self._loop.run(self._client.suspend())
+
+    def resume(self) -> None:
+        """Begin to reconnect after `suspend`, with all rooms, watches and activities."""
+        self._loop.run(self._client.resume())
+
+    def refresh(self) -> None:
+        """Call the token and permit functions now, and wait until the gateway has their results."""
+        self._loop.run(self._client.refresh())
+
     def _end(self, end: Callable[[], Coroutine[Any, Any, None]]) -> None:
         loop = self._opened
         if loop is None:
@@ -381,7 +393,7 @@ class PresenceClient:
 
     @property
     def connected(self) -> bool:
-        """Whether the session is established. If not, the client is reconnecting."""
+        """Whether the session is established. If not, the client is reconnecting or suspended."""
         return self._loop.call(lambda: self._client.connected)
 
     @property
@@ -444,6 +456,10 @@ class PresenceClient:
     def set_status(self, status: str) -> None:
         """Set this device's status in all rooms: ``online``, ``away`` or ``dnd``."""
         self._loop.run(self._client.set_status(status))
+
+    def set_activity(self, name: str, data: Mapping[str, object] | None) -> None:
+        """Show what this device is doing, or clear that; see `presence_actors.PresenceClient`."""
+        self._loop.run(self._client.set_activity(name, data))
 
     def set_intent(
         self,

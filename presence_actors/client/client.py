@@ -56,11 +56,13 @@ from presence_actors.core.session.credentials import NO_OWNER
 from presence_actors.core.session.interface import (
     LISTEN,
     AppAsked,
+    AppMoved,
     CloseConnection,
     FetchPermit,
     OpenConnection,
     PermitOffered,
     PermitsReleased,
+    RefreshAsked,
     Resolve,
     Say,
     SessionEffect,
@@ -71,6 +73,7 @@ from presence_actors.core.session.interface import (
 )
 from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, NO_OWN_INTENT, in_parts
 from presence_actors.core.vocabulary import (
+    Activity,
     Amend,
     Bye,
     ClientMessage,
@@ -109,7 +112,7 @@ _OWN_ENTRY_S: Final = 0.5
 
 _UNAUTHORIZED: Final = 4401
 #: The calls whose errors are not named after their frames.
-_CALLS: Final[dict[type, str]] = {Speak: "send", Amend: "update_intent"}
+_CALLS: Final[dict[type, str]] = {Speak: "send", Amend: "update_intent", Activity: "set_activity"}
 
 
 def connect(  # noqa: PLR0913  # keyword-only options with defaults
@@ -208,6 +211,8 @@ class PresenceClient:
         get_token = token if callable(token) else None
         self._connector = Connector(self._host.post, encoding=encoding, get_token=get_token)
         self._renewals = PermitRenewals(self._host.post)
+        #: Keeps the older permit of a slow refresh from arriving after that of the next one.
+        self._refreshing = asyncio.Lock()
         self._pending: dict[RequestId, asyncio.Future[Ok | Err]] = {}
         self._request_ids = map(RequestId, itertools.count(1))
         #: Futures, each with the condition that resolves it. Checked after every event.
@@ -270,6 +275,41 @@ class PresenceClient:
         """Abort the connection, like a network failure. The client reconnects automatically."""
         await self._connector.drop()
 
+    async def suspend(self) -> None:
+        """Disconnect until `resume`, for a program that is about to stop running.
+
+        Others see this device as `away`, and see it leave after the grace period. The client keeps
+        its rooms, watches and activities, and sends nothing meanwhile.
+        """
+        self._host.post(AppMoved(to_background=True))
+        await self._connector.settle()
+
+    async def resume(self) -> None:
+        """Begin to reconnect after `suspend`. The event `Connected` follows."""
+        self._host.post(AppMoved(to_background=False))
+
+    async def refresh(self) -> None:
+        """Call the token and permit functions now, and wait until the gateway has their results.
+
+        Call it when the user's profile or permissions have changed. If one function fails, the
+        results of the others still apply, and the session goes on.
+
+        Raises:
+            UsageError: The gateway refused the new token or a new permit.
+            Unavailable: The token function failed, or the gateway did not respond in time.
+        """
+        async with self._refreshing:
+            sources = self._renewals.functions_of(self.machine.needed_offers)
+            results = await asyncio.gather(
+                self._request("refresh", RefreshAsked(next(self._request_ids))),
+                # The newest permit of a source takes over the topics of its earlier ones.
+                *(self._show_permit(source, []) for source in sources),
+                return_exceptions=True,
+            )
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+
     async def __aenter__(self) -> Self:
         return await self.open()
 
@@ -285,7 +325,7 @@ class PresenceClient:
 
     @property
     def connected(self) -> bool:
-        """Whether the session is established. If not, the client is reconnecting."""
+        """Whether the session is established. If not, the client is reconnecting or suspended."""
         return self.machine.inspect().phase is Phase.STANDING
 
     @property
@@ -396,6 +436,18 @@ class PresenceClient:
         """Set this device's status in all rooms: ``online``, ``away`` or ``dnd``."""
         await self.ask(Set(status=status))
 
+    async def set_activity(self, name: str, data: Mapping[str, object] | None) -> None:
+        """Show what this device is doing, until its session ends. None clears the activity.
+
+        A gateway takes 5 changes in 20 s. A further call waits for its turn, and only the latest
+        data of each name is sent then.
+
+        Raises:
+            UsageError: The name or the data exceeds a limit, or the device has 4 other activities.
+            RemoteProtocolError: The gateway is too old for this.
+        """
+        await self.ask(Activity(name=name, data=dict(data) if isinstance(data, Mapping) else data))
+
     async def set_intent(
         self,
         status: str = "",
@@ -495,7 +547,7 @@ class PresenceClient:
         )
         await self._request("permit", offer)
 
-    async def _request(self, what: str, event: AppAsked | PermitOffered) -> Ok:
+    async def _request(self, what: str, event: AppAsked | RefreshAsked | PermitOffered) -> Ok:
         if self._host.stopped:
             raise self._error or UsageError(
                 "the client is closed", remedy="use it within `async with connect(...)`"

@@ -24,6 +24,7 @@ from presence_actors.core.session.interface import (
     ConnectionLost,
     ConnectionOpened,
     LogoutReported,
+    RefreshFailed,
     ServerSent,
     SessionEvent,
 )
@@ -323,6 +324,8 @@ class Connector:
                     token, connection.token = connection.token, None
                     self._spare_token = ("", -math.inf)
                     if token is None:
+                        if connection.renewal is not None:
+                            connection.renewal.cancel()  # Its older token could arrive last.
                         renewal = self._renew(connection, message, self._get_token)
                         connection.renewal = asyncio.create_task(renewal)
                         return
@@ -333,9 +336,12 @@ class Connector:
     async def _renew(
         self, connection: _Connection, hello: Hello, get_token: Callable[[], str | Awaitable[str]]
     ) -> None:
-        # If fetching the token fails, the session retries the hello while the old token is valid.
-        with contextlib.suppress(Exception):
+        try:
             hello = msgspec.structs.replace(hello, token=await self._token_of(get_token))
+        except Exception as error:  # noqa: BLE001  # application code may raise anything
+            # The session retries the hello while the old token is valid.
+            connection.report(RefreshFailed(f"no token: {error}"))
+        else:
             connection.outbox.put_nowait(self._encode(hello))
 
     def close(self, code: int, reason: str, *, fallback: bool = False) -> None:

@@ -19,6 +19,7 @@ from typing import Final, Generic, Self, TypeVar, assert_never
 import msgspec
 from msgspec.structs import astuple
 
+from presence_actors.core.entries import Activities
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session.interface import (
     CountHappened,
@@ -82,7 +83,7 @@ class Join(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True):
-    """A device in a room changed its status or meta."""
+    """A device in a room changed its status, meta or profile."""
 
     topic: str
     entry: Entry
@@ -195,6 +196,10 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     #: The previous status, or None for the first one.
     previous: UserStatus | None = None
+    #: Those of `devices` that are away, if another one is not.
+    idle_devices: list[str] = []
+    #: {name: data}, from the user's devices and from the backend. A device can write any name.
+    activities: Activities = {}
 
     @property
     def certain(self) -> bool:
@@ -299,6 +304,8 @@ def status_of(frame: StatusFrame, previous: UserStatus | None = None) -> Status:
         last_seen=frame.last_seen,
         reason=frame.reason,
         previous=previous,
+        idle_devices=frame.idle_devices,
+        activities=frame.activities,
     )
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.contract import Rng
+from presence_actors.core.entries import Activities
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
@@ -106,6 +107,10 @@ class ReconnectPolicy:
     def note_connected(self, url: str) -> None:
         """Record an established connection to this gateway, and reset the backoff."""
         self.url, self.attempts, self.refusals = url, 0, []
+
+    def start_over(self) -> None:
+        """Forget the backoff and the last gateway's warnings, after a pause of any length."""
+        self.attempts, self.goaway, self.error = 0, None, None
 
     def reaction_to(self, code: int, *, can_ask: bool, may_have_moved: bool) -> Reaction:
         """Return the reaction to a close code.
@@ -212,11 +217,18 @@ class Handshake:
         """Whether another hello was sent after the last welcome."""
         return self.resume > self._welcomed_resume
 
-    def hello(self, status: str, intent: Intent | None, used_at: Instant, now: Instant) -> Hello:
+    def hello(
+        self,
+        status: str,
+        intent: Intent | None,
+        activities: Activities,
+        used_at: Instant,
+        now: Instant,
+    ) -> Hello:
         """Count an attempt and return its hello."""
         self._reported = (status, used_at)
         if self.resume >= RESUME_MAX:
-            self.session, self.resume = None, 0
+            self.start_anew()
         if self.session is not None:
             self.resume += 1
         return Hello(
@@ -228,7 +240,12 @@ class Handshake:
             idle_ms=now - used_at,
             intent=intent,
             caps=self._caps,
+            activities=activities,
         )
+
+    def start_anew(self) -> None:
+        """Let the next hello ask for a new session."""
+        self.session, self.resume = None, 0
 
     def token_hello(self) -> Hello:
         """Return the hello in which the driver sends a new token on an open connection."""

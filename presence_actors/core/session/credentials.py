@@ -82,6 +82,26 @@ class TokenRefresh:
         self._expires_at = Instant(0)
         #: When the next refresh is due, if any.
         self.due_at: Instant | None = None
+        #: The application's requests that wait for the next refresh, and for the last one's answer.
+        self._asked: list[RequestId] = []
+        self._sent: list[RequestId] = []
+
+    def ask(self, request: RequestId, now: Instant) -> list[SessionEffect]:
+        """Make a refresh due at once. One that has begun may have fetched its token too early."""
+        if not self._is_possible:
+            return [Resolve(request, Ok(id=0))]
+        self._asked.append(request)
+        self._plan(now)
+        return []
+
+    def answer(self, answer: Ok | Err) -> list[SessionEffect]:
+        """Answer the requests for the refresh that has begun."""
+        requests, self._sent = self._sent, []
+        return [Resolve(request, answer) for request in requests]
+
+    def end(self, error: Err) -> list[SessionEffect]:
+        """Fail all pending requests, because the session has ended."""
+        return [*self.answer(error), *(Resolve(request, error) for request in self._asked)]
 
     def note(self, token_ms: int | None, now: Instant) -> None:
         """Record the token's remaining validity. None means that it never expires."""
@@ -92,13 +112,17 @@ class TokenRefresh:
         """Return whether a refresh is due, and if so schedule the next attempt."""
         if self.due_at is None or now < self.due_at:
             return False
+        self._sent += self._asked
+        self._asked = []
         self._plan(now)
         return True
 
     def _plan(self, now: Instant) -> None:
         remaining_ms = self._expires_at - now
         self.due_at = None
-        if self._is_possible and remaining_ms >= _REMAINING_MS_MIN:
+        if self._asked:
+            self.due_at = now
+        elif self._is_possible and remaining_ms >= _REMAINING_MS_MIN:
             self.due_at = Instant(now + int(remaining_ms * (0.8 + 0.1 * self._rng.random())))
 
 
@@ -158,6 +182,11 @@ class Permits:
     def offers(self) -> list[RequestId]:
         """The offers whose permits are in use or wait for an answer."""
         return list(self._permits)
+
+    @property
+    def needed(self) -> list[RequestId]:
+        """The offers whose topics the session has joined or watches."""
+        return sorted({key for topic, _, key in self._uses() if self._is_in_use(topic)})
 
     @property
     def is_holding(self) -> bool:
@@ -307,8 +336,7 @@ class Permits:
     def _drop_unused(self, offers: list[RequestId]) -> None:
         if not offers:
             return
-        uses = self._uses()
-        needed = {key for topic, _, key in uses if self._is_in_use(topic)}
+        uses, needed = self._uses(), set(self.needed)
         for key in offers:
             if key not in needed and self._permits[key].accepted is not None:
                 del self._permits[key]

@@ -28,6 +28,7 @@ from presence_actors.core.vocabulary import (
 __all__ = [
     "LISTEN",
     "AppAsked",
+    "AppMoved",
     "CloseConnection",
     "ConnectFailed",
     "ConnectionLost",
@@ -46,6 +47,8 @@ __all__ = [
     "PermitsReleased",
     "Phase",
     "Presence",
+    "RefreshAsked",
+    "RefreshFailed",
     "RefusalHappened",
     "Resolve",
     "Say",
@@ -117,6 +120,24 @@ class AppAsked(msgspec.Struct, frozen=True, tag=True):
     throttle_ms: int = 0
 
 
+class AppMoved(msgspec.Struct, frozen=True, tag=True):
+    """The application went into the background, where it may stop running, or came back."""
+
+    to_background: bool
+
+
+class RefreshAsked(msgspec.Struct, frozen=True, tag=True):
+    """The application wants a new token shown. `request` is returned with the gateway's answer."""
+
+    request: RequestId
+
+
+class RefreshFailed(msgspec.Struct, frozen=True, tag=True):
+    """The driver got no token for a `hello` on an established connection."""
+
+    reason: str
+
+
 class PermitOffered(msgspec.Struct, frozen=True, tag=True):
     """The application gave a permit. `request` is returned with the gateway's answer.
 
@@ -159,6 +180,9 @@ SessionEvent = (
     | LogoutReported
     | ServerSent
     | AppAsked
+    | AppMoved
+    | RefreshAsked
+    | RefreshFailed
     | PermitOffered
     | PermitsReleased
     | PermitFetched
@@ -362,6 +386,7 @@ class Phase(enum.StrEnum):
     CONNECTING = "connecting"
     GREETING = "greeting"
     STANDING = "standing"
+    SUSPENDED = "suspended"
     ENDED = "ended"
 
 

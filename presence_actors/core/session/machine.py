@@ -9,6 +9,9 @@ A session outlives its connections::
 A connection to an unresponsive gateway stays open as the *fallback* while another gateway is
 tried. If a frame arrives on the fallback before the next welcome, the session continues there.
 
+From each phase the application can move to `suspended`, in which nothing is sent, and from there
+to `waiting`. The gateway keeps the session for the grace period; after that a new one begins.
+
 Rules:
 
 * Each attempt to resume carries a greater number than the last. If two gateways hold the session,
@@ -31,10 +34,12 @@ from presence_actors.core.contract import DeadlineReached, Rng
 from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now
+from presence_actors.core.session.activities import ACTIVITY_ID, DeviceActivities
 from presence_actors.core.session.connection import Handshake, Heartbeat, Reaction, ReconnectPolicy
 from presence_actors.core.session.credentials import Permits, ServerClock, TokenRefresh
 from presence_actors.core.session.interface import (
     AppAsked,
+    AppMoved,
     CloseConnection,
     ConnectFailed,
     ConnectionLost,
@@ -47,6 +52,8 @@ from presence_actors.core.session.interface import (
     PermitOffered,
     PermitsReleased,
     Phase,
+    RefreshAsked,
+    RefreshFailed,
     Resolve,
     Say,
     ServerSent,
@@ -63,6 +70,7 @@ from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
 from presence_actors.core.vocabulary import (
     OTHER_USER,
     OWN_CAP,
+    Activity,
     Amend,
     Bye,
     CloseCode,
@@ -118,6 +126,8 @@ _CLOSES: Final = {
     ErrorCode.UNAUTHORIZED: 4401,
     ErrorCode.TOKEN_EXPIRED: 4401,
 }
+#: The errors with which a gateway can refuse a newer token.
+_OF_A_TOKEN: Final = (ErrorCode.UNAUTHORIZED, ErrorCode.TOKEN_EXPIRED, ErrorCode.UNAVAILABLE)
 
 
 class SessionMachine:
@@ -155,11 +165,12 @@ class SessionMachine:
         self._permits = Permits(self._clock, knobs, rng, self._is_in_use)
         self._requests = Requests(status, self._presence, self._permits.is_awaited)
         self._messages = Messages(self._permits.is_awaited)
+        self._activities = DeviceActivities()
 
         self._phase = Phase.WAITING
         #: Whether a connection to an unresponsive gateway is still open.
         self._has_fallback = False
-        #: When to dial, or when the current attempt times out.
+        #: When to dial, when the current attempt times out, or when a suspended session ends.
         self._next_at = Instant(0)
         #: When to resend temporarily refused requests.
         self._retry_at: Instant | None = None
@@ -172,7 +183,7 @@ class SessionMachine:
 
     # --- machine interface ------------------------------------------------------------------------
 
-    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:  # noqa: PLR0911  # one for each event
+    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:  # noqa: C901, PLR0911  # one for each event
         """Handle one event and return its effects."""
         if self._phase is Phase.ENDED:
             return self._after_end(event)
@@ -192,22 +203,32 @@ class SessionMachine:
                 return [*before, *self._on_message(message, now)]
             case AppAsked():
                 return self._on_asked(event, now)
+            case AppMoved(to_background=to_background):
+                return self._suspend(now) if to_background else self._resume(now)
+            case RefreshAsked(request=request):
+                return self._token_refresh.ask(request, now.instant)
+            case RefreshFailed(reason=reason):
+                return self._token_refresh.answer(Err(code=ErrorCode.UNAVAILABLE, message=reason))
             case PermitOffered() | PermitsReleased() | PermitFetched():
                 self._permits.take(event, now.instant)
                 return self._advance_permits(now)
             case DeadlineReached():
-                return [*self._advance_messages(now), *self._on_deadline(now)]
+                return [*self._advance_queues(now), *self._on_deadline(now)]
 
     def deadline(self) -> Instant | None:
         """Return when to wake the machine."""
         if self._phase is Phase.ENDED:
             return None
-        due = [self._next_at]
+        due = [] if self._phase is Phase.SUSPENDED else [self._next_at]
         if self._phase is Phase.STANDING:
-            renewals = [self._token_refresh.due_at, self._permits.deadline()]
-            due = [self._heartbeat.deadline(), *filter(None, renewals)]
+            sends = [
+                self._token_refresh.due_at,
+                self._permits.deadline(),
+                self._activities.retry_at,
+            ]
+            due = [self._heartbeat.deadline(), *filter(None, sends)]
         others = (self._retry_at, self._report_stale_at, self._messages.deadline())
-        return min([*due, *filter(None, others)])
+        return min([*due, *filter(None, others)], default=None)
 
     def check(self) -> None:
         """Raise `InvariantBroken` if the state is inconsistent."""
@@ -219,7 +240,7 @@ class SessionMachine:
             raise InvariantBroken(
                 f"{self._requests.pending} requests wait for a session that ended"
             )
-        if self._has_fallback and self._phase in (Phase.STANDING, Phase.ENDED):
+        if self._has_fallback and self._phase in (Phase.STANDING, Phase.SUSPENDED, Phase.ENDED):
             raise InvariantBroken(f"a fallback is open, and the session is {self._phase.value}")
 
     def inspect(self) -> SessionView:
@@ -261,6 +282,11 @@ class SessionMachine:
     def permit_offers(self) -> list[RequestId]:
         """The offers for which the machine may still ask with `FetchPermit`."""
         return self._permits.offers
+
+    @property
+    def needed_offers(self) -> list[RequestId]:
+        """Those of `permit_offers` whose topics are joined or watched."""
+        return self._permits.needed
 
     @property
     def rooms(self) -> list[str]:
@@ -327,7 +353,8 @@ class SessionMachine:
         self._next_at = Instant(now.instant + self._gateways.greeting_ms)
         self._used_at = self._used_at or now.instant
         status, intent = self._requests.status, self._requests.intent(now.instant)
-        return [Say(message=self._handshake.hello(status, intent, self._used_at, now.instant))]
+        activities = self._activities.for_hello()
+        return [Say(self._handshake.hello(status, intent, activities, self._used_at, now.instant))]
 
     def _is_from_fallback(self, event: ConnectionLost | ServerSent) -> bool:
         # Until the new connection opens, only the fallback can produce events.
@@ -398,6 +425,7 @@ class SessionMachine:
         self._mark_stale()
         self._requests.note_disconnected()
         self._presence.note_disconnected()
+        self._activities.requeue()
         return self._messages.note_disconnected()
 
     def _mark_stale(self) -> None:
@@ -445,28 +473,60 @@ class SessionMachine:
             *self._schedule_reconnect(now, reason, refused=refused),
         ]
 
-    def _leave(self, code: int, reason: str, *answers: Resolve) -> list[SessionEffect]:
-        """End the session, and tell the gateway."""
+    def _suspend(self, now: Now) -> list[SessionEffect]:
+        """Disconnect with a `bye` that leaves the grace period for a return."""
+        if self._phase is Phase.SUSPENDED:
+            return []
+        reason, grace_ms = "the client is suspended", self._gateways.grace_ms
+        effects: list[SessionEffect] = []
+        if self._phase is Phase.STANDING:
+            # The device stays visible meanwhile, and must not keep a push from its user.
+            effects += [Say(Set(status="away")), Tell(InterruptionHappened(reason, retry_ms=0))]
+            self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
+        effects += self._bye(linger_ms=grace_ms if self._handshake.session else 0)
+        effects += self._hang_up(Phase.SUSPENDED, _NORMAL, "bye")
+        self._next_at, self._retry_at = Instant(now.instant + grace_ms), None
+        return [*effects, *self._note_disconnected()]
+
+    def _resume(self, now: Now) -> list[SessionEffect]:
+        if self._phase is not Phase.SUSPENDED:
+            return []
+        if now.instant >= self._next_at:
+            self._handshake.start_anew()
+        self._gateways.start_over()
+        self._phase, self._next_at, self._used_at = Phase.WAITING, now.instant, now.instant
+        return []
+
+    def _bye(self, *, linger_ms: int = 0) -> list[SessionEffect]:
         # Also send it before the welcome, since the session may already be visible.
         is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
-        bye: list[SessionEffect] = [Say(message=Bye())] if is_open else []
-        return [*bye, *answers, *self._end(code, reason, close_reason="bye")]
+        return [Say(Bye(linger_ms=linger_ms))] if is_open else []
+
+    def _hang_up(self, phase: Phase, code: int, reason: str) -> list[SessionEffect]:
+        """Close all connections, and enter a phase that has none."""
+        count = (self._phase not in (Phase.WAITING, Phase.SUSPENDED)) + self._has_fallback
+        self._phase, self._has_fallback = phase, False
+        return [CloseConnection(code=code, reason=reason)] * count
+
+    def _leave(self, code: int, reason: str, *answers: Resolve) -> list[SessionEffect]:
+        """End the session, and tell the gateway."""
+        return [*self._bye(), *answers, *self._end(code, reason, close_reason="bye")]
 
     def _end(self, code: int, reason: str, *, close_reason: str = "") -> list[SessionEffect]:
         """End the session: close its connections and fail its pending requests."""
-        count = (self._phase is not Phase.WAITING) + self._has_fallback
-        self._phase, self._has_fallback = Phase.ENDED, False
-        ended = SessionEnded(code=code, reason=reason)
+        error = Err(code=ErrorCode.UNAVAILABLE, message=f"the session has ended: {reason}")
         return [
-            *[CloseConnection(code=code, reason=close_reason or reason)] * count,
-            *self._requests.end(f"the session has ended: {reason}"),
-            *self._messages.end(f"the session has ended: {reason}"),
-            *self._permits.end(ErrorCode.UNAVAILABLE, f"the session has ended: {reason}"),
-            Tell(event=ended),
+            *self._hang_up(Phase.ENDED, code, close_reason or reason),
+            *self._requests.end(error.message),
+            *self._messages.end(error.message),
+            *self._permits.end(error.code, error.message),
+            *self._activities.end(error),
+            *self._token_refresh.end(error),
+            Tell(event=SessionEnded(code=code, reason=reason)),
         ]
 
     def _after_end(self, event: SessionEvent) -> list[SessionEffect]:
-        if not isinstance(event, AppAsked | PermitOffered):
+        if not isinstance(event, AppAsked | RefreshAsked | PermitOffered):
             return []
         error = Err(code=ErrorCode.UNAVAILABLE, message="the session has ended: start a new one")
         return [Resolve(request=event.request, answer=error)]
@@ -512,10 +572,14 @@ class SessionMachine:
             self._requests.awaits_permits = False
             effects += self._requests.send_unsent()
         effects += self._requests.reopen()
-        return [*self._track_sent(effects, now), *self._advance_messages(now)]
+        return [*self._track_sent(effects, now), *self._advance_queues(now)]
 
-    def _advance_messages(self, now: Now) -> list[SessionEffect]:
-        return self._track_sent(self._messages.advance(now.instant, is_ready=self._is_ready), now)
+    def _advance_queues(self, now: Now) -> list[SessionEffect]:
+        """Send what the messages and the activities have queued."""
+        effects = self._messages.advance(now.instant, is_ready=self._is_ready)
+        if self._phase is Phase.STANDING:
+            effects += self._activities.advance(now.instant)
+        return self._track_sent(effects, now)
 
     @property
     def _is_ready(self) -> bool:
@@ -538,7 +602,7 @@ class SessionMachine:
         self._heartbeat.note_received(now.instant)
         match message:
             case Welcome():
-                return self._on_welcome(message, now)
+                return [*self._on_welcome(message, now), *self._token_refresh.answer(Ok(id=0))]
             case Ok():
                 return self._on_answer(message, now)
             case Err():
@@ -615,9 +679,11 @@ class SessionMachine:
         )
         welcomed = Tell(event=WelcomeHappened(gateway=welcome.gateway, resumed=resumed))
         self._messages.note_welcome(welcome)
-        return [*closed, welcomed, *self._track_sent(restated, now), *self._advance_messages(now)]
+        return [*closed, welcomed, *self._track_sent(restated, now), *self._advance_queues(now)]
 
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
+        if answer.id == ACTIVITY_ID:
+            return [*self._activities.answer(answer, now.instant), *self._advance_queues(now)]
         if isinstance(answer.id, str) and answer.id.startswith(ID_PREFIX):
             return self._messages.answer(answer, now.instant)
         if isinstance(answer.id, str):
@@ -646,10 +712,10 @@ class SessionMachine:
         if reaction is Reaction.END:
             return self._end(code, error.message, close_reason=error.code)
         if is_established:
-            return []
+            return self._token_refresh.answer(error) if error.code in _OF_A_TOKEN else []
         return self._give_up(now, error.message, refused=reaction is Reaction.ASK_AGAIN)
 
-    def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:
+    def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:  # one for each request
         is_keystroke = isinstance(asked.message, Speak) and typing_in(asked.message)
         if is_keystroke or isinstance(asked.message, Set | Patch | Unset | Intent | Amend):
             self._used_at = now.instant
@@ -664,10 +730,12 @@ class SessionMachine:
                 )
                 return [Resolve(request=asked.request, answer=error)]
             case Listen(topic=topic):
-                return [*self._messages.listen(asked.request, topic), *self._advance_messages(now)]
+                return [*self._messages.listen(asked.request, topic), *self._advance_queues(now)]
             case Unlisten(topic=topic):
                 effects = self._messages.unlisten(asked.request, topic)
-                return [*effects, *self._advance_messages(now)]
+                return [*effects, *self._advance_queues(now)]
+            case Activity() as activity:
+                return [*self._activities.take(asked.request, activity), *self._advance_queues(now)]
             case Speak() as speak:
                 effects = self._messages.speak(
                     asked.request, speak, asked.throttle_ms, now.instant, is_ready=self._is_ready

@@ -439,7 +439,7 @@ def _status_fields(frame: StatusFrame) -> tuple[object, ...]:
     # Omits the time in `as_of`, which advances without a visible change, and `reason`, which is
     # unknown to a gateway that did not see the user leave.
     shown = (frame.status, frame.devices, frame.text, frame.emoji, frame.since, frame.last_seen)
-    return (*shown, frame.as_of is None)
+    return (*shown, frame.idle_devices, frame.activities, frame.as_of is None)
 
 
 def _view_fields(frame: ViewFrame) -> tuple[object, ...]:

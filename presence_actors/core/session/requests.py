@@ -48,6 +48,7 @@ __all__ = [
     "NAMES_PER_SUB_MAX",
     "NO_OWN_INTENT",
     "REQUESTS_PENDING_MAX",
+    "TOO_MANY_PENDING",
     "Request",
     "Requests",
     "in_parts",
@@ -57,6 +58,10 @@ Request = Set | Patch | Unset | Sub | Unsub | Intent | Amend
 
 #: The maximum number of unanswered requests. Further ones fail at once with `too_many`.
 REQUESTS_PENDING_MAX: Final = 1_000
+TOO_MANY_PENDING: Final = Err(
+    code=ErrorCode.TOO_MANY,
+    message=f"{REQUESTS_PENDING_MAX} requests wait for an answer: wait for some first",
+)
 
 #: Names in one repeated `sub`: with the longest names and cursor it stays below the frame limit.
 NAMES_PER_SUB_MAX: Final = 50
@@ -610,10 +615,7 @@ class Requests:
     def _refusal(self, message: Request) -> Err | None:
         """Return the error for a request that can be refused locally, or None."""
         if self.pending >= REQUESTS_PENDING_MAX:
-            return Err(
-                code=ErrorCode.TOO_MANY,
-                message=f"{REQUESTS_PENDING_MAX} requests wait for an answer: wait for some first",
-            )
+            return TOO_MANY_PENDING
         match message:
             case Set(topic=str(topic)) if (
                 topic not in self._rooms and len(self._rooms) >= ROOMS_PER_SESSION_MAX

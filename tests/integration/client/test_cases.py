@@ -62,7 +62,7 @@ class Gateway(Connector):
 
     def __init__(self, *arguments, **options) -> None:
         super().__init__(*arguments, **options)
-        self.caps, self.down_until = ["messages", "own"], 0
+        self.caps, self.down_until, self.activities = ["messages", "own"], 0, "ok"
         self.sent, self.hellos, self.accepted, self.permitted = [], [], set(), {}
 
     def post(self, event) -> None:
@@ -93,8 +93,11 @@ class Gateway(Connector):
                 return
             self.permitted |= dict.fromkeys(claims["opens"], claims["exp"] * 1_000)
             self.tell(type="ok", id=message.id)
-        elif frame["type"] in ("set", "sub", "listen"):
+        elif frame["type"] in ("set", "sub", "listen") and "id" in frame:
             self._open_topics(frame)
+        elif frame["type"] == "activity" and (code := self.activities) != "ok":
+            if code != "silent":
+                self.tell(type="err", id=message.id, code=code, message="no", retry_after_ms=20_000)
         elif "id" in frame:
             self.tell(type="ok", id=message.id)
 
@@ -163,6 +166,10 @@ class Case:
                     self.backend.mode = mode
                 case {"outage": span_ms}:
                     await self._outage(span_ms, step.get("caps", self.gateway.caps))
+                case {"activities": answer}:
+                    self.gateway.activities = answer
+                case {"background": is_hidden}:
+                    await (self.client.suspend() if is_hidden else self.client.resume())
                 case {"pass": span_ms}:
                     await asyncio.sleep(span_ms / 1_000)
                 case {"tell": frame}:
@@ -188,6 +195,8 @@ class Case:
                 self.watches.append(await self.client.watch(users, **options))
             case ["send", room, length]:
                 await self.rooms[room].send("e", "x" * length)
+            case ["set_activity" | "refresh" as name, *arguments]:
+                await getattr(self.client, name)(*arguments)
             case [name, dict(fields)]:
                 await getattr(self.client, name)(**fields)
             case [name, room]:
