@@ -15,7 +15,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
@@ -193,31 +193,55 @@ class Server:
         """Return a token for a user. Takes the arguments of `Backend.token`."""
         return self.backend.token(user, **claims)
 
-    def connect(self, user: str, *, node: int = 0, **options: Any) -> blocking.PresenceClient:  # noqa: ANN401
+    def connect(
+        self,
+        user: str,
+        *,
+        node: int = 0,
+        profile: Mapping[str, object] | None = None,
+        **options: Any,  # noqa: ANN401  # by option
+    ) -> blocking.PresenceClient:
         """Return a user's blocking client of one node, for a `with` block. It may see everything.
 
         Takes the options of `presence_actors.client.blocking.connect`, such as `device`.
         """
         url = self.urls[self._zone.require_node(node)]
         everything = ["*"] if self._config.closed else None
-        token = partial(self.backend.token, user, join=everything, users=everything)
+        token = partial(
+            self.backend.token, user, join=everything, users=everything, profile=profile
+        )
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})
         self._clients.callback(client.close)
         return client
 
-    def wait_for(self, user: str, status: str, *, timeout_s: float = 10.0) -> Status:
+    def wait_for(
+        self,
+        user: str,
+        status: str,
+        *,
+        activities: Mapping[str, object] | None = None,
+        timeout_s: float = 10.0,
+    ) -> Status:
         """Wait until `backend` reads this status of a user, and return all that it reads.
 
+        With `activities`, also wait until the user shows exactly these.
+
         Raises:
-            TimeoutError: Names the status that the user has instead.
+            TimeoutError: Names what the user has instead.
         """
         deadline = time.monotonic() + timeout_s
-        while (found := self.backend.statuses([user])[user]).status != status:
+        while True:
+            found = self.backend.statuses([user])[user]
+            if found.status != status:
+                instead = f"is {found.status}, not {status}"
+            elif activities is not None and found.activities != activities:
+                instead = f"has the activities {found.activities}"
+            else:
+                return found
             if time.monotonic() > deadline:
-                raise TimeoutError(f"{user} is {found.status}, not {status}, after {timeout_s:g} s")
+                raise TimeoutError(f"{user} {instead}, after {timeout_s:g} s")
             time.sleep(_POLL_SECONDS)
-        return found
 
     def cut(self, node: int | None = None) -> None:
         """Cut a node, by default the last, off from the others until `heal`.

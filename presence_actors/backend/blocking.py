@@ -62,6 +62,8 @@ class Backend(Signer):
     intent = _blocking(AsyncBackend.intent)
     set_intent = _blocking(AsyncBackend.set_intent)
     update_intent = _blocking(AsyncBackend.update_intent)
+    set_activity = _blocking(AsyncBackend.set_activity)
+    clear_activity = _blocking(AsyncBackend.clear_activity)
     send = _blocking(AsyncBackend.send)
     publish = _blocking(AsyncBackend.publish)
     withdraw = _blocking(AsyncBackend.withdraw)

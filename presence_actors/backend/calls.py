@@ -27,11 +27,11 @@ from presence_actors.client.arguments import checked, topic_of, user_of
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_TOPICS_MAX
-from presence_actors.core.vocabulary import OwnIntent, Quality, Set, Speak, UserStatus
+from presence_actors.core.vocabulary import Activity, OwnIntent, Quality, Set, Speak, UserStatus
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
-from presence_actors.signing.tokens import KEY_REMEDY, mint, mint_permit
+from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mint_permit
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["AsyncBackend", "Signer"]
@@ -117,7 +117,7 @@ class Signer:
         """The HTTP URLs of the gateways."""
         return list(self._gateways.access.urls)
 
-    def token(
+    def token(  # noqa: PLR0913  # one for each claim
         self,
         user: str,
         *,
@@ -128,11 +128,13 @@ class Signer:
         ttl_s: int = 3_600,
         token_id: str | None = None,
         ephemeral: bool = False,
+        profile: Mapping[str, object] | None = None,
     ) -> str:
         """Return a login token for a user's clients.
 
         With any of the rooms to `join`, `watch` or `say` something in, or the `users` to watch, the
-        token opens only those. A `*` at the end of a name stands for anything.
+        token opens only those. A `*` at the end of a name stands for anything. The `profile`,
+        such as a name and an avatar, appears in the user's entries in rooms.
         """
         return mint(
             _user(user),
@@ -145,6 +147,7 @@ class Signer:
             users=_claim(users, "users"),
             token_id=token_id,
             ephemeral=ephemeral,
+            profile=profile,
         )
 
     def permit(
@@ -157,8 +160,12 @@ class Signer:
         users: Iterable[str] | None = None,
         ttl_s: int = 3_600,
         token_id: str | None = None,
+        profile: Mapping[str, object] | None = None,
     ) -> str:
-        """Return a permit that adds exactly these rooms and users to a user's token."""
+        """Return a permit that adds exactly these rooms and users to a user's token.
+
+        In the rooms to `join`, the keys of `profile` override those of the token's profile.
+        """
         key = self._gateways.access.key
         if key is None:
             raise UsageError("a permit needs a key", remedy=KEY_REMEDY)
@@ -172,6 +179,7 @@ class Signer:
             say=_claim(say, "say"),
             users=_claim(users, "users"),
             token_id=token_id,
+            profile=profile,
         )
 
     def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
@@ -327,6 +335,31 @@ class AsyncBackend(Signer):
         body = {name: new for name, new in (("text", text), ("emoji", emoji)) if new is not None}
         await self._command("PATCH", f"{_path(user)}/intent", Scope.INTENT, body)
 
+    async def set_activity(
+        self,
+        user: str,
+        name: str,
+        data: Mapping[str, object],
+        *,
+        until: int | dt.datetime | dt.timedelta,
+        offline: bool = False,
+    ) -> None:
+        """Show what a user is doing, without changing the status or the intent.
+
+        `until` is as for `set_intent`, and at most 30 days ahead. The activity shows only while the
+        user is shown as present, or with `offline` always.
+        """
+        if not isinstance(data, Mapping):
+            raise UsageError("data is no dictionary", remedy="give one, or call clear_activity")
+        checked(Activity(name=name, data=dict(data)))
+        body = {"data": dict(data), "until": _wall_ms(until), "offline": offline}
+        await self._command("PUT", f"{_path(user)}/activities/{_quoted(name)}", Scope.INTENT, body)
+
+    async def clear_activity(self, user: str, name: str) -> None:
+        """End an activity of `set_activity` at once."""
+        checked(Activity(name=name))
+        await self._command("DELETE", f"{_path(user)}/activities/{_quoted(name)}", Scope.INTENT)
+
     async def send(self, room: str, event: str, payload: object = None) -> None:
         """Send a message without a user to a room's listeners. A retry may deliver it twice."""
         topic = topic_of(_text(room, "room"))
@@ -344,6 +377,7 @@ class AsyncBackend(Signer):
         status: str = "online",
         device: str = "web",
         lease_s: float | None = None,
+        profile: Mapping[str, object] | None = None,
     ) -> HttpSession:
         """Keep a device without a socket online, in exactly these rooms and with these metas.
 
@@ -355,7 +389,14 @@ class AsyncBackend(Signer):
         for room, meta in metas.items():
             checked(Set(topic=room, meta=meta))
         lease = None if lease_s is None else f"{round(lease_s * 1_000)}ms"
-        body = {"rooms": metas, "status": status, "device": device, "lease": lease}
+        body: dict[str, object] = {
+            "rooms": metas,
+            "status": status,
+            "device": device,
+            "lease": lease,
+        }
+        if profile:  # Earlier releases refuse the field, even if it is null.
+            body["profile"] = checked_profile(profile)
         call = Call("PUT", _session_path(user, session), (Scope.PUBLISH,), body)
         return await self._gateways.ask(call, HttpSession)
 

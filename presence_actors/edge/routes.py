@@ -303,11 +303,27 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         or_own=True,
         handler=commands.clear_intent,
     ),
+    # Activities.
+    ApiRoute(
+        "PUT /v1/users/{user}/activities/{activity}",
+        "Show what a user is doing, until a time. The status and the intent stay as they are.",
+        {200: ("The activity.", commands.UserActivity)} | _USUAL | _errors(413),
+        scope=Scope.INTENT,
+        body=http_bodies.ActivityBody,
+        handler=commands.set_activity,
+    ),
+    ApiRoute(
+        "DELETE /v1/users/{user}/activities/{activity}",
+        "End an activity that an app server has set.",
+        {200: ("The cleared activity.", commands.UserActivity)} | _USUAL,
+        scope=Scope.INTENT,
+        handler=commands.clear_activity,
+    ),
     # HTTP sessions.
     ApiRoute(
         "PUT /v1/users/{user}/presence/{session}",
         "Start or renew an HTTP session for a user's device without a socket.",
-        {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413),
+        {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413, 429),
         scope=Scope.PUBLISH,
         body=http_bodies.PresenceBody,
         permits=True,

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import jwt
+import msgspec
 
+from presence_actors.core.entries import PROFILE_FIELD, Meta
 from presence_actors.core.grants import Scope, known_scopes
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.errors import UsageError
@@ -22,7 +24,7 @@ from presence_actors.signing.claims import (
 )
 from presence_actors.signing.keys import signing_key
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
-from presence_actors.wire.validation import FrameRefused, identifier
+from presence_actors.wire.validation import FrameRefused, check_profile, identifier
 
 __all__ = [
     "KEY_REMEDY",
@@ -30,6 +32,7 @@ __all__ = [
     "OPEN_SERVER_PREFIX",
     "PERMIT_CHARACTERS_MAX",
     "TOKEN_CHARACTERS_MAX",
+    "checked_profile",
     "mint",
     "mint_permit",
 ]
@@ -59,13 +62,14 @@ def mint(  # noqa: PLR0913  # one for each claim
     users: Iterable[str] | None = None,
     token_id: str | None = None,
     ephemeral: bool = False,
+    profile: Mapping[str, object] | None = None,
 ) -> str:
     """Return a token for a user. Without a key, return one for an open gateway.
 
     Scopes make it an app server's token. An open gateway grants such a token every scope.
     With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
     they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
-    leaves no record.
+    leaves no record. The `profile` appears in the user's entries in rooms.
 
     Raises:
         ConfigError: The key is unusable.
@@ -75,7 +79,7 @@ def mint(  # noqa: PLR0913  # one for each claim
         user = identifier(user, what="user")
         permissions = permission_claims(join, watch, say, users)
     granted = known_scopes(scopes)
-    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
     if key is None:
         if namespace != DEFAULT_NAMESPACE:
             raise UsageError(
@@ -89,6 +93,8 @@ def mint(  # noqa: PLR0913  # one for each claim
             )
         if ephemeral:
             raise UsageError("a token for an open gateway cannot be ephemeral", remedy=KEY_REMEDY)
+        if profile:
+            raise UsageError("a token for an open gateway has no profile", remedy=KEY_REMEDY)
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
     if ephemeral:
         claims["ephemeral"] = True
@@ -109,8 +115,11 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     say: Iterable[str] | None = None,
     users: Iterable[str] | None = None,
     token_id: str | None = None,
+    profile: Mapping[str, object] | None = None,
 ) -> str:
     """Return a permit that opens exactly these rooms and users to the sessions of `user`.
+
+    In the rooms to `join`, the keys of `profile` override those of the token's profile.
 
     Raises:
         ConfigError: The key is unusable.
@@ -121,8 +130,21 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
         permissions = permission_claims(join, watch, say, users)
     if not permissions:
         raise UsageError("the permit opens nothing", remedy="name a room or a user")
-    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
+    if profile and join is None:
+        raise UsageError("a permit's profile shows only in its rooms", remedy="name a room to join")
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
     return _signed({**claims, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
+
+
+def checked_profile(profile: Mapping[str, object]) -> Meta:
+    """Return a profile as plain JSON values. Raise `UsageError` if gateways would refuse it."""
+    try:
+        plain: Meta = msgspec.to_builtins({**profile}, str_keys=True)
+        with _as_usage_error():
+            check_profile(plain, "the profile")
+    except (TypeError, UnicodeError, RecursionError) as error:
+        raise UsageError(f"the profile cannot be written as a JSON object: {error}") from error
+    return plain
 
 
 @contextlib.contextmanager
@@ -140,6 +162,7 @@ def _new_claims(
     issuer: str | None,
     token_id: str | None,
     permissions: dict[str, object],
+    profile: Mapping[str, object] | None,
 ) -> dict[str, object]:
     if not is_namespace(namespace):
         raise UsageError(f"namespace {namespace!r}: give {NAMESPACE_RULE}")
@@ -159,6 +182,8 @@ def _new_claims(
         claims["iss"] = issuer
     if token_id is not None:
         claims["jti"] = token_id
+    if profile:
+        claims[PROFILE_FIELD] = checked_profile(profile)
     return claims
 
 

@@ -15,8 +15,15 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from presence_actors.config import parse_duration
-from presence_actors.core.commands import Hide, Publish, Revoke, RevokeToken, http_session_id
-from presence_actors.core.entries import Meta
+from presence_actors.core.commands import (
+    Hide,
+    Publish,
+    Revoke,
+    RevokeToken,
+    SetActivity,
+    http_session_id,
+)
+from presence_actors.core.entries import Activities, Meta
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -34,6 +41,10 @@ from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import DuplicateField, unique_fields
 from presence_actors.wire.validation import (
     FrameRefused,
+    activity_name,
+    check_activity,
+    check_profile,
+    checked_activities,
     identifier,
     json_error_reason,
     plain_text,
@@ -43,6 +54,7 @@ from presence_actors.wire.validation import (
 __all__ = [
     "SECONDS_MAX",
     "TOKEN_ID_CHARACTERS_MAX",
+    "ActivityBody",
     "BlocksBody",
     "HeartbeatBody",
     "IntentBody",
@@ -51,6 +63,7 @@ __all__ = [
     "PresenceBody",
     "PrivacyBody",
     "RevocationBody",
+    "activity_of",
     "blocks_of",
     "change_of",
     "decode_body",
@@ -80,17 +93,23 @@ SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 _UNKNOWN: Final = "Object contains unknown field"
 
 
-class PresenceBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The complete presence of a device without a socket. Omitted fields take their defaults."""
-
+class _DeviceBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     rooms: dict[str, Meta] = {}
     status: str = "online"
     device: str = "web"
     #: How long the presence lasts without renewal, such as `90s`. Default: three heartbeats.
     lease: str | None = None
+    activities: Activities = {}
 
 
-class HeartbeatBody(PresenceBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class PresenceBody(_DeviceBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The complete presence of a device without a socket. Omitted fields take their defaults."""
+
+    #: Only an app server can give one. A device has the profile of its token.
+    profile: Meta | None = None
+
+
+class HeartbeatBody(_DeviceBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The complete presence of a device without a socket, sent by the device itself."""
 
     #: A stable name that distinguishes the device from the user's other devices.
@@ -113,6 +132,16 @@ class IntentChangeBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
 
     text: str | UnsetType = UNSET
     emoji: str | UnsetType = UNSET
+
+
+class ActivityBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """What a user is doing. It needs an end within 30 days: a time (`until`) or a span (`for`)."""
+
+    data: Meta = {}
+    until: int | None = None
+    lasting: str | None = msgspec.field(default=None, name="for")
+    #: Whether it also shows while the user is `offline`.
+    offline: bool = False
 
 
 class BlocksBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -181,7 +210,7 @@ def decode_body(data: bytes, kind: type[Body]) -> Body:
     return body
 
 
-def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int) -> Publish:
+def presence_of(body: _DeviceBody, user: UserId, session: str, *, lease_ms: int) -> Publish:
     """Convert a presence body to a `Publish` command.
 
     Args:
@@ -214,7 +243,13 @@ def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int
                 f"lease is {lease_ms} ms; give {HTTP_LEASE_MS_MIN} to {HTTP_LEASE_MS_MAX} ms",
             )
     session_id = http_session_id(str(checked.session))
-    return Publish(user, session_id, checked.status, checked.device, rooms, lease_ms)
+    profile = body.profile if isinstance(body, PresenceBody) else None
+    if profile:
+        check_profile(profile, "profile")
+    activities = checked_activities(body.activities)
+    return Publish(
+        user, session_id, checked.status, checked.device, rooms, lease_ms, profile, activities
+    )
 
 
 def session_named(name: str) -> SessionId:
@@ -242,13 +277,31 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
     Raises:
         FrameRefused: The body is invalid.
     """
-    until = body.until
-    if body.lasting is not None:
-        if until is not None:
-            raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
-        until = wall + _duration_ms(body.lasting)
+    until = _end_of(body, wall)
     intent = Intent(status=body.status, text=body.text, emoji=body.emoji, until=until)
     return cast("Intent", decode_client(encode_client(intent)))
+
+
+def activity_of(body: ActivityBody, user: UserId, name: str, wall: WallMs) -> SetActivity:
+    """Convert a body to a `SetActivity` command.
+
+    Raises:
+        FrameRefused: The body or the name is invalid.
+    """
+    until = _end_of(body, wall)
+    if until is None:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "an activity needs an end: give until, or for")
+    decode_client(encode_client(Intent(until=until)))  # Refuses a time in another unit.
+    check_activity(body.data)
+    return SetActivity(user, activity_name(name), body.data, WallMs(until), body.offline)
+
+
+def _end_of(body: IntentBody | ActivityBody, wall: WallMs) -> int | None:
+    if body.lasting is None:
+        return body.until
+    if body.until is not None:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
+    return wall + _duration_ms(body.lasting)
 
 
 def change_of(body: IntentChangeBody) -> Amend:

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Grants, Names, Permit, Scope, known_scopes
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
@@ -24,7 +25,7 @@ from presence_actors.signing.claims import (
     is_namespace,
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
-from presence_actors.wire.validation import FrameRefused, identifier
+from presence_actors.wire.validation import FrameRefused, check_profile, identifier
 
 __all__ = ["AUDIENCE", "DEFAULT_NAMESPACE", "Claims", "TokenRefused", "naming_the_claim"]
 
@@ -62,6 +63,8 @@ class Claims(PermissionClaims, frozen=True):
     iss: object = None
     jti: object = None
     ephemeral: bool = False
+    #: Not `profile`, which OpenID's tokens have for another purpose and must stay private.
+    presence_profile: Meta | None = None
 
     def check(
         self,
@@ -90,6 +93,8 @@ class Claims(PermissionClaims, frozen=True):
             raise ValueError(f"iss must be {_either(issuers)}")
         if not is_namespace(self.ns):
             raise ValueError(f"ns must be {NAMESPACE_RULE}")
+        if self.presence_profile:
+            check_profile(self.presence_profile)
 
     def identity(self, *, closed: bool) -> Identity:
         """Return the bearer of a login token. See `TokenVerifier` for `closed`."""
@@ -106,6 +111,7 @@ class Claims(PermissionClaims, frozen=True):
             _wall(self.iat),
             self._token_id(),
             self.ephemeral,
+            self.presence_profile,
         )
 
     def permit(self) -> Permit:
@@ -120,6 +126,7 @@ class Claims(PermissionClaims, frozen=True):
             expires=_wall(self.exp),
             grants=grants,
             token_id=self._token_id(),
+            profile=self.presence_profile,
         )
 
     def _short_lived_grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:

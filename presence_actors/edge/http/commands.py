@@ -16,6 +16,7 @@ from multidict import MultiMapping
 from presence_actors.core.commands import (
     AmendIntent,
     Choose,
+    ClearActivity,
     Forget,
     Hide,
     Kick,
@@ -27,6 +28,7 @@ from presence_actors.core.commands import (
     ShareLastSeen,
     Withdraw,
 )
+from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
@@ -38,6 +40,7 @@ from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.wire.http_bodies import (
+    ActivityBody,
     BlocksBody,
     HeartbeatBody,
     IntentBody,
@@ -46,6 +49,7 @@ from presence_actors.wire.http_bodies import (
     PresenceBody,
     PrivacyBody,
     RevocationBody,
+    activity_of,
     blocks_of,
     change_of,
     heartbeat_of,
@@ -58,7 +62,7 @@ from presence_actors.wire.http_bodies import (
     watcher_of,
 )
 from presence_actors.wire.http_headers import ISSUED_BEFORE_HEADER, time_in
-from presence_actors.wire.validation import FrameRefused
+from presence_actors.wire.validation import FrameRefused, activity_name
 
 #: The rate limit for all devices of one user together. Beyond: 429.
 _BEATS_PER_SECOND: Final = 2
@@ -151,6 +155,34 @@ async def clear_intent(call: Call) -> web.Response:
 async def _choose(call: Call, user: UserId, intent: Intent) -> web.Response:
     await call.run(Choose(user, intent))
     return answer(Chosen(user, intent.status, intent.text, intent.emoji, intent.until))
+
+
+# --- activities ----------------------------------------------------------------------------------
+
+
+class UserActivity(msgspec.Struct, frozen=True):
+    """An activity that an app server has set. Once it is cleared, `data` and `until` are null."""
+
+    user: str
+    name: str
+    data: Meta | None = None
+    until: WallMs | None = None
+    offline: bool = False
+
+
+async def set_activity(call: Call) -> web.Response:
+    """Set one activity of a user."""
+    name, body = call.request.match_info["activity"], await call.body(ActivityBody)
+    command = activity_of(body, call.user(), name, SystemClock().now().wall)
+    await call.run(command)
+    return answer(UserActivity(**msgspec.structs.asdict(command)))
+
+
+async def clear_activity(call: Call) -> web.Response:
+    """End one activity of a user."""
+    user, name = call.user(), activity_name(call.request.match_info["activity"])
+    await call.run(ClearActivity(user, name))
+    return answer(UserActivity(user, name))
 
 
 # --- HTTP sessions -------------------------------------------------------------------------------

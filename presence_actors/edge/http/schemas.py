@@ -32,6 +32,11 @@ def array(items: Schema, count_max: int, *, count_min: int = 1) -> Schema:
     return {"type": "array", "items": items, "minItems": count_min, "maxItems": count_max}
 
 
+def _details(bytes_max: int) -> Schema:
+    levels = limits.DETAILS_DEPTH_MAX
+    return {"description": f"Up to {bytes_max} bytes as compact JSON, and {levels} levels deep."}
+
+
 STRING: Final[Schema] = {"type": "string"}
 FLAG: Final[Schema] = {"type": "boolean"}
 ID: Final = text(limits.ID_CHARACTERS_MAX, length_min=1)
@@ -59,32 +64,39 @@ IN_PATH: Final[dict[str, Schema]] = {
     "ref": REF,
     "event": {**STRING, "minLength": 1, "maxLength": limits.BROADCAST_EVENT_BYTES_MAX},
     "name": ID,
+    "activity": text(limits.ACTIVITY_NAME_CHARACTERS_MAX, length_min=1),
 }
 
 _PRESENCE: Final[dict[str, Schema]] = {
     "rooms": {"propertyNames": ROOM, "maxProperties": limits.ROOMS_PER_SESSION_MAX},
     "status": {"enum": [status.word for status in EntryStatus]},
     "device": text(limits.DEVICE_CHARACTERS_MAX, length_min=1),
+    "activities": {
+        "propertyNames": IN_PATH["activity"],
+        "additionalProperties": {"type": "object", **_details(limits.ACTIVITY_BYTES_MAX)},
+        "maxProperties": limits.ACTIVITIES_PER_SESSION_MAX,
+    },
     "lease": {
         **_SPAN,
         "description": f"From {limits.HTTP_LEASE_MS_MIN}ms to {limits.HTTP_LEASE_MS_MAX}ms.",
     },
 }
+_END: Final[dict[str, Schema]] = {"until": {"anyOf": [MOMENT, {"type": "null"}]}, "for": _SPAN}
 _TEXTS: Final = {"text": TEXT, "emoji": text(limits.EMOJI_CHARACTERS_MAX)}
 _WATCHERS: Final = array(ID, limits.BLOCKS_PER_COMMAND_MAX, count_min=0)
 _CLAIMED_TIME: Final[Schema] = {"exclusiveMinimum": 0, "maximum": http_bodies.SECONDS_MAX}
 
 #: What the fields of a body must meet, beyond their types.
 FIELDS: Final[dict[type, dict[str, Schema]]] = {
-    http_bodies.PresenceBody: _PRESENCE,
+    http_bodies.PresenceBody: {**_PRESENCE, "profile": _details(limits.PROFILE_BYTES_MAX)},
     http_bodies.HeartbeatBody: {**_PRESENCE, "session": ID},
     http_bodies.IntentChangeBody: _TEXTS,
     http_bodies.IntentBody: {
         **_TEXTS,
         "status": {"enum": ["online", *(status.value for status in IntentStatus)]},
-        "until": {"anyOf": [MOMENT, {"type": "null"}]},
-        "for": _SPAN,
+        **_END,
     },
+    http_bodies.ActivityBody: {**_END, "data": _details(limits.ACTIVITY_BYTES_MAX)},
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
     http_bodies.RevocationBody: {
         "user": ID,
@@ -101,6 +113,12 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
 COMBINATIONS: Final[dict[type, Schema]] = {
     http_bodies.IntentBody: {
         "not": {"required": ["until", "for"], "properties": {"until": MOMENT, "for": STRING}}
+    },
+    http_bodies.ActivityBody: {
+        "oneOf": [
+            {"required": ["until"], "properties": {"until": MOMENT}},
+            {"required": ["for"], "properties": {"for": STRING}},
+        ]
     },
     http_bodies.BlocksBody: {
         "not": {"properties": {"add": {"maxItems": 0}, "remove": {"maxItems": 0}}}

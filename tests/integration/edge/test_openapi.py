@@ -64,6 +64,11 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("patch", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", {"text": "lunch"}),
     ("put", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", {"status": "dnd"}),
     ("delete", "/v1/users/{user}/intent"): ("/v1/users/bob/intent", None),
+    ("put", "/v1/users/{user}/activities/{activity}"): (
+        "/v1/users/bob/activities/a",
+        {"for": "1h"},
+    ),
+    ("delete", "/v1/users/{user}/activities/{activity}"): ("/v1/users/bob/activities/a", None),
     ("put", "/v1/users/{user}/presence/{session}"): ("/v1/users/bob/presence/door", {}),
     ("delete", "/v1/users/{user}/presence/{session}"): ("/v1/users/bob/presence/door", None),
     ("put", "/v1/users/{user}/hidden-from/{watcher}"): ("/v1/users/bob/hidden-from/eve", None),
@@ -238,7 +243,7 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ask, machine = asker(gateway), gateway.machine
     url, body, token, headers = _asked(method, path, status)
     machine.refusal = Err(code=ErrorCode.KICKED, message="kicked") if status == 409 else None
-    if status == 429 and path.endswith("/intent"):
+    if status == 429 and path.endswith(("/intent", "{session}")):
         machine.refusal = Err(code=ErrorCode.RATE_LIMITED, message="the quota is used up")
     machine.awaited = ["b/w0"] if status == 202 else []
     if status == 503:

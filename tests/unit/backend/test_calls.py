@@ -148,7 +148,7 @@ def test_a_command_s_deadline_follows_the_clock_of_the_gateway(scripted, ahead_s
 
 def test_each_route_for_app_servers_has_a_call(scripted):
     backend, script = scripted((403, {"message": "no"}))
-    given = {"until": dt.timedelta(1), "users": ["x"], "last_seen": "nobody"}
+    given = {"until": dt.timedelta(1), "users": ["x"], "last_seen": "nobody", "data": {}}
     for name, method in inspect.getmembers(backend, inspect.ismethod):
         needed = inspect.signature(method).parameters.values()
         arguments = {

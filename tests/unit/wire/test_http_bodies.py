@@ -81,7 +81,7 @@ def test_a_presence_body_has_no_session_name() -> None:
         (
             {"sesion": "x"},
             "bad_frame",
-            "`sesion`; expected one of rooms, status, device, lease, session",
+            "`sesion`; expected one of rooms, status, device, lease, activities, session",
         ),
         ({"session": ""}, "bad_frame", "empty"),
         ({"session": "x" * 129}, "too_long", "129"),

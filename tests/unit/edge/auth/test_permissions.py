@@ -147,3 +147,12 @@ def test_permissions_that_a_gateway_would_refuse_are_not_minted():
         mint_permit("alice", key=KEY)
     with pytest.raises(TypeError, match="lists of names"):
         mint("alice", key=KEY, join="team:*")
+
+
+@BOTH
+def test_only_our_own_claim_is_a_profile_and_a_bad_one_is_named(aud, verify):
+    assert verify(signed(aud, users=[], profile={"name": "Al"}, name="Al")).profile is None
+    assert verify(signed(aud, users=[], presence_profile={"name": "Al"})).profile == {"name": "Al"}
+    for profile, words in (("Al", "presence_profile"), ({"a": "x" * 505}, "at most 512")):
+        with pytest.raises(TokenRefused, match=words):
+            verify(signed(aud, users=[], presence_profile=profile))
