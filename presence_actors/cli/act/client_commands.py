@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from presence_actors.cli.act.fields import parse_fields
 from presence_actors.cli.act.gateways import (
     KeyFile,
     LocalZone,
@@ -131,7 +131,7 @@ def join(  # noqa: PLR0913  # each is an option
     duration: For = None,
 ) -> None:
     """Join a room and show its members and changes, until Ctrl-C or --for."""
-    fields = dict(_field(text) for text in meta or [])
+    fields = parse_fields("--meta", meta)
     seconds = _seconds(duration)
     gateways = find_gateways(url, key_file, zone)
     bearer = token or token_factory(me, gateways.key, namespace)
@@ -195,18 +195,6 @@ def who(
             _out.print(f"the view is {answer.quality}{silent}")
 
     _run(run())
-
-
-def _field(text: str) -> tuple[str, object]:
-    name, equals, value = text.partition("=")
-    if not equals or not name:
-        raise UsageError(f"--meta {text!r}", remedy="write key=value, such as mood=curious")
-    try:
-        return name, json.loads(value)
-    except ValueError:
-        return name, value
-    except RecursionError as error:
-        raise UsageError(f"--meta {name} is nested too deeply") from error
 
 
 async def _print_events(

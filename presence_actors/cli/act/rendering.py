@@ -28,7 +28,6 @@ from presence_actors.client import (
     Update,
     View,
 )
-from presence_actors.core.entries import Meta
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
 from presence_actors.core.vocabulary import Entry
@@ -109,14 +108,18 @@ def statuses_table(statuses: Mapping[str, Status]) -> Table:
 def entries_table(entries: Iterable[Entry], unreachable: Iterable[str] = ()) -> Table:
     """Return a table of the devices in a room."""
     unreachable_refs = set(unreachable)
+    entries = sorted(entries, key=lambda entry: (entry.key, entry.since, entry.ref))
     result = _table("user", "status", "device", "since", "meta")
-    for entry in sorted(entries, key=lambda entry: (entry.key, entry.since, entry.ref)):
+    if any(entry.profile for entry in entries):
+        result.add_column("profile", overflow="fold")
+    for entry in entries:
         result.add_row(
             clean(entry.key),
             "unreachable" if entry.ref in unreachable_refs else entry.shown,
             clean(entry.device),
             clock(entry.since),
             clean(_format_meta(entry.meta)),
+            *([clean(_format_meta(entry.profile))] if entry.profile else []),
         )
     return result
 
@@ -128,13 +131,17 @@ def _table(*columns: str) -> Table:
 
 
 def _format_entry(entry: Entry) -> str:
-    return clean(
-        f"{entry.key} ({entry.device}) is {entry.shown}  {_format_meta(entry.meta)}".rstrip()
-    )
+    parts = [f"{entry.key} ({entry.device}) is {entry.shown}", _format_meta(entry.meta)]
+    return clean("  ".join([*filter(None, parts), *_labelled("profile", entry.profile)]))
 
 
-def _format_meta(meta: Meta) -> str:
+def _format_meta(meta: Mapping[str, object]) -> str:
     return json.dumps(msgspec.to_builtins(meta), ensure_ascii=False) if meta else ""
+
+
+def _labelled(label: str, fields: Mapping[str, object]) -> list[str]:
+    """Return the fields as JSON, whose quotes keep a user's text apart from ours; or nothing."""
+    return [f"{label} {_format_meta(fields)}"] if fields else []
 
 
 def _status_parts(status: Status) -> list[str]:
@@ -144,7 +151,9 @@ def _status_parts(status: Status) -> list[str]:
     parts.extend([f"uncertain, as of {clock(status.as_of)}"] if status.as_of is not None else [])
     if status.last_seen is not None and not status.devices:
         parts.append(f"last seen {clock(status.last_seen)}")
-    return parts
+    if status.idle_devices:
+        parts.append(f"idle on {', '.join(status.idle_devices)}")
+    return [*parts, *_labelled("activities", status.activities)]
 
 
 # The explanation of a user's status.
@@ -155,6 +164,7 @@ def explanation_lines(explanation: Explanation) -> list[str]:
     entries, transitions = explanation.entries, explanation.transitions
     lines = [
         *_verdict(explanation),
+        *_activities(explanation),
         "",
         "Sessions:" if entries else "Sessions: none",
         *(line for entry in entries for line in _entry(entry, explanation.at)),
@@ -180,6 +190,8 @@ def _verdict(explanation: Explanation) -> Iterator[str]:
     if shown.last_seen is not None:
         reason = f" ({shown.reason})" if shown.reason else ""
         yield f"Shown as last seen at {clock(shown.last_seen)}{reason}."
+    if shown.idle_devices:
+        yield f"Shown as idle on {', '.join(shown.idle_devices)}."
     if intent is not None and intent.status:
         verb = "expired at" if intent.is_expired else "until"
         end = "without an expiry" if intent.until is None else f"{verb} {clock(intent.until)}"
@@ -197,6 +209,16 @@ def _verdict(explanation: Explanation) -> Iterator[str]:
         yield f"No contact with {', '.join(explanation.silent)}; sessions there may be missing."
 
 
+def _activities(explanation: Explanation) -> Iterator[str]:
+    yield from _labelled("Shown with the activities", explanation.shown.activities)
+    for one in explanation.activities:
+        yield (
+            f"Activity of the backend: {_format_meta({one.name: one.data})} "
+            f"until {clock(one.until)}{', also while offline' if one.offline else ''}; "
+            f"{'shown' if one.is_shown else 'not shown'}."
+        )
+
+
 def _entry(entry: ExplainedEntry, now: int) -> Iterator[str]:
     status = f"{entry.status} (idle)" if entry.is_idle else entry.status
     mark = ", decides" if entry.decides else ""
@@ -212,6 +234,10 @@ def _entry(entry: ExplainedEntry, now: int) -> Iterator[str]:
     yield f"    {'; '.join(facts)}"
     if entry.rooms:
         yield f"    in {', '.join(entry.rooms)}"
+    yield from _labelled("    activities", entry.activities)
+    yield from _labelled("    profile", entry.profile)
+    for room, profile in entry.room_profiles.items():
+        yield from _labelled(f"    profile in {room}", profile)
 
 
 def _state(entry: ExplainedEntry) -> str:

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from presence_actors.cli.act.fields import parse_fields
 from presence_actors.cli.act.gateways import KEY_VARIABLE, KeyFile, LocalZone, Namespace, find_key
 from presence_actors.cli.output import console
 from presence_actors.cli.quantities import parse_or_warn
@@ -18,6 +19,9 @@ Watch = Annotated[list[str] | None, typer.Option(help="A room to watch; repeatab
 Say = Annotated[list[str] | None, typer.Option(help="A room to broadcast in; repeatable.")]
 WatchUser = Annotated[list[str] | None, typer.Option(help="A user to watch; repeatable.")]
 TokenId = Annotated[str | None, typer.Option("--id", help="An id (jti) to revoke it by.")]
+Profile = Annotated[
+    list[str] | None, typer.Option(help="A field of the signed profile, key=value; repeatable.")
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -45,6 +49,7 @@ def token(  # noqa: PLR0913  # each is an option
     ephemeral: Annotated[
         bool, typer.Option("--ephemeral", help="For a guest: store no last seen and no intent.")
     ] = False,
+    profile: Profile = None,
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
@@ -67,6 +72,7 @@ def token(  # noqa: PLR0913  # each is an option
         users=watch_user,
         token_id=token_id,
         ephemeral=ephemeral,
+        profile=parse_fields("--profile", profile),
     )
     if key is None:
         console(stderr=True).print(
@@ -88,6 +94,7 @@ def permit(  # noqa: PLR0913  # each is an option
     say: Say = None,
     watch_user: WatchUser = None,
     token_id: TokenId = None,
+    profile: Profile = None,
 ) -> None:
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
     from presence_actors.signing.tokens import mint_permit
@@ -106,6 +113,7 @@ def permit(  # noqa: PLR0913  # each is an option
         say=say,
         users=watch_user,
         token_id=token_id,
+        profile=parse_fields("--profile", profile),
     )
     print(signed, flush=True)  # noqa: T201  # for `$(...)`
 

@@ -40,3 +40,11 @@ def test_an_offline_with_a_mark_is_shown_as_uncertain(as_of: WallMs | None) -> N
         assert "offline" in text
         assert ("uncertain, as of " in text) is (as_of is not None)
     assert event_fields(bob)["certain"] is (as_of is None)
+
+
+def test_a_change_shows_the_profile_the_idle_devices_and_the_activities() -> None:
+    fields = {"ref": "r1", "key": "bob", "status": "away", "device": "web", "since": 0, "meta": {}}
+    join = Join("room:lobby", Entry(**fields, profile={"name": "\x9b"}))
+    assert line_of(join) == '+ bob (web) is away  profile {"name": "\ufffd"}'
+    bob = Status(user="bob", status=UserStatus.DND, idle_devices=["web"], activities={"\u202e": {}})
+    assert line_of(bob) == '  bob is dnd  idle on web  activities {"\ufffd": {}}'

@@ -90,3 +90,17 @@ def test_the_options_of_up_reach_the_cluster(folder, monkeypatch):
         open=True,
         scopes=["presence:kick"],
     )
+
+
+def test_a_profile_is_signed_only_with_a_key_and_where_it_can_show():
+    options, verifier = (
+        "alice --key-file key --profile name=Al --profile rank=1",
+        TokenVerifier(KEY),
+    )
+    token, permit = run(f"token {options}"), run(f"permit {options} --join a")
+    profile = {"name": "Al", "rank": 1}
+    assert verifier.verify(token).profile == verifier.verify_permit(permit).profile == profile
+    with pytest.raises(UsageError, match="name a room to join"):
+        run(f"permit {options} --watch a")
+    with pytest.raises(UsageError, match="open gateway has no profile"):
+        run("token alice --profile name=Al")
