@@ -27,6 +27,9 @@ _WORKLOAD: Final = typer.Option(help="Measure only the day, or only busy rooms. 
 _USERS: Final = typer.Option(help="Online users of the day. Default: 5000, or 1000 with --quick.")
 _REPEAT: Final = typer.Option(min=1, help="Run the day this many times, and report medians.")
 _NO_CAPS: Final = typer.Option("--no-caps", help="The day's clients announce no capabilities.")
+_PROFILES: Final = typer.Option(
+    "--profiles", help="The day's users each have a profile and an activity. Needs --only ours."
+)
 # A longer run would reach the time after which idle users become away.
 _WATCH: Final = typer.Option(
     min=0, max=180, metavar="SECONDS", help="Watch for at least this long after the day's kill."
@@ -68,6 +71,7 @@ def bench(  # noqa: PLR0913  # one per option
     users: Annotated[int | None, _USERS] = None,
     repeat: Annotated[int | None, _REPEAT] = None,
     no_caps: Annotated[bool, _NO_CAPS] = False,
+    profiles: Annotated[bool, _PROFILES] = False,
     watch: Annotated[int | None, _WATCH] = None,
     clients: Annotated[int | None, _CLIENTS] = None,
     rate: Annotated[list[int] | None, _RATE] = None,
@@ -89,7 +93,8 @@ def bench(  # noqa: PLR0913  # one per option
     from presence_actors.lab.bench.comparison import compare
 
     files, rates = _Files(json_file, markdown), rate or []
-    of_day = _words(users=users, repeat=repeat, watch=watch) + ["--no-caps"] * no_caps
+    of_day = _words(users=users, repeat=repeat, watch=watch)
+    of_day += ["--no-caps"] * no_caps + ["--profiles"] * profiles
     if alternate:
         _refuse(of_day + _words(workload=workload), "--alternate")
         usual = plans.QUICK_ALTERNATING if quick else plans.FULL_ALTERNATING
@@ -104,9 +109,13 @@ def bench(  # noqa: PLR0913  # one per option
     if workload:
         _refuse(of_day if rooms else of_rooms + _words(clients=clients), f"--workload {workload}")
     systems = _systems(only or [], rooms=rooms)
+    if profiles and only != ["ours"]:
+        raise UsageError("--profiles: the other systems have none", remedy="add --only ours")
     day_plan = None
     if workload is not Workload.ROOMS:
-        day_plan = _day_plan(quick=quick, users=users, repeat=repeat, no_caps=no_caps, watch=watch)
+        day_plan = _day_plan(
+            quick=quick, users=users, repeat=repeat, no_caps=no_caps, profiles=profiles, watch=watch
+        )
     plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
     files.require_writable()
     words = ["presence", "bench", *["--quick"] * quick]
@@ -214,7 +223,13 @@ def _systems(names: list[str], *, rooms: bool) -> "list[System]":
 
 
 def _day_plan(
-    *, quick: bool, users: int | None, repeat: int | None, no_caps: bool, watch: int | None
+    *,
+    quick: bool,
+    users: int | None,
+    repeat: int | None,
+    no_caps: bool,
+    profiles: bool,
+    watch: int | None,
 ) -> "DayPlan":
     from presence_actors.lab.bench.plan import FULL_DAY, QUICK_DAY
 
@@ -226,6 +241,7 @@ def _day_plan(
         users=users or usual.users,
         repeats=repeat or usual.repeats,
         caps=() if no_caps else usual.caps,
+        profiles=profiles,
         watch_s=float(watch or usual.watch_s),
     )
 

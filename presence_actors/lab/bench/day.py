@@ -200,8 +200,9 @@ class _Run:
         ):
             running = servers.enter_context(system.run(Path(folder), key.encode()))
             self._outcome.versions = running.versions
-            load.run("prepare", running.ports, key, self._plan.caps, self._schedule.sessions)
-            time.sleep(self._plan.warm_up_s)
+            plan, sessions = self._plan, self._schedule.sessions
+            load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles)
+            time.sleep(plan.warm_up_s)
             return self._measure(running, load)
 
     def _measure(self, running: Running, load: DayLoad) -> DayRun:

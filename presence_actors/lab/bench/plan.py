@@ -100,6 +100,8 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     dropped_share: float = 0.3
     #: What clients announce in `hello`.
     caps: tuple[str, ...] = ("doubt", "statuses")
+    #: Whether each user has a profile and an activity. Only our service has these.
+    profiles: bool = False
     repeats: int = 1
     #: The pause after the start, and the part of the day that is not measured.
     warm_up_s: float = 2.0

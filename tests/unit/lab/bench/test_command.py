@@ -20,6 +20,7 @@ from tests.command_line import run_here
         ("--workload rooms --no-caps", "--no-caps does not apply to --workload rooms"),
         ("--alternate --users 20", "--users does not apply to --alternate"),
         ("--alternate --only ours", "--only ours: no such part"),
+        ("--profiles", "add --only ours"),
         ("--runs 2", "--runs needs --alternate"),
         ("--json {folder}", "cannot be written"),
         ("--markdown {folder}/missing/out.md", "cannot be written"),

@@ -51,13 +51,16 @@ class Beliefs {
     }
   }
 
-  takeStatus({ user: name, status, as_of }) {
+  takeStatus({ user: name, status, as_of, activities }) {
     const user = numberOf(name);
     const at = this.friends.indexOf(user);
     if (at < 0) throw new Error(`a client got the status of ${name}, which it does not watch`);
     const isUpdate = this.codes[at] !== MISSING;
     if (!isUpdate && status === "unknown") return;
     if (!isUpdate) this.missing--;
+    if (this.witness.hasProfiles && status === "online" && !activities) {
+      throw new Error(`the status of ${name} lacks its activity`);
+    }
     const hasMark = as_of !== undefined;
     if (hasMark) this.witness.onMark();
     this.codes[at] = hasMark ? OTHER : (CODES[status] ?? OTHER);
@@ -75,6 +78,9 @@ class Beliefs {
 
   takeSnap({ topic, state, part, last, cursor }) {
     const room = this.room(topic);
+    if (this.witness.hasProfiles && !state.every(({ profile }) => profile)) {
+      throw new Error(`an entry of ${topic} lacks its profile`);
+    }
     if (!part) room.parts = new Map();
     upsert(room.parts, state);
     if (last === false) return;

@@ -61,6 +61,7 @@ class Client {
   onOpen() {
     const hello = { type: "hello", token: this.token, status: this.status };
     if (this.crowd.caps.length > 0) hello.caps = this.crowd.caps;
+    if (this.crowd.hasProfiles) hello.activities = { game: { text: `Playing match ${this.user}` } };
     if (this.session) Object.assign(hello, { session: this.session, resume: ++this.resume });
     this.helloStatus = this.status;
     this.connection.send(hello);

@@ -33,6 +33,8 @@ let probe;
 const crowd = {
   ports: [],
   caps: [],
+  /** Whether each user has a profile and an activity. */
+  hasProfiles: false,
   /** By user: the clients whose session has begun and not ended, connected or not. */
   online: new Map(),
   /** Those of them that lack a connection or a complete list. */
@@ -65,7 +67,12 @@ const crowd = {
 
 function tokenOf(sub) {
   const iat = Math.floor(Date.now() / 1_000);
-  const signed = [{ alg: "HS256", typ: "JWT" }, { sub, aud: "presence", iat, exp: iat + 3_600 }]
+  const claims = { sub, aud: "presence", iat, exp: iat + 3_600 };
+  if (crowd.hasProfiles) {
+    const avatar = `https://cdn.example/avatars/${sub}.png`;
+    claims.presence_profile = { name: `User ${sub}`, avatar, role: "member" };
+  }
+  const signed = [{ alg: "HS256", typ: "JWT" }, claims]
     .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
     .join(".");
   return `${signed}.${createHmac("sha256", tokenKey).update(signed).digest("base64url")}`;
@@ -87,9 +94,9 @@ async function sleepUntil(at) {
 }
 
 const COMMANDS = {
-  prepare(ports, key, caps, sessions) {
+  prepare(ports, key, caps, sessions, hasProfiles) {
     tokenKey = key;
-    Object.assign(crowd, { ports, caps });
+    Object.assign(crowd, { ports, caps, hasProfiles });
     clients = sessions.map((session) => new Client(session, tokenOf(`u${session.user}`), crowd));
     startHeartbeats();
   },
