@@ -7,6 +7,7 @@ from typing import Final
 __all__ = [
     "ACTIVITIES_PER_SESSION_MAX",
     "ACTIVITIES_PER_USER_MAX",
+    "ACTIVITIES_SHOWN_MAX",
     "ACTIVITY_BYTES_MAX",
     "ACTIVITY_CHANGES_MAX",
     "ACTIVITY_CHANGES_MS",
@@ -135,6 +136,8 @@ DETAILS_DEPTH_MAX: Final = 4
 #: Beyond: `too_many`.
 ACTIVITIES_PER_SESSION_MAX: Final = 4
 ACTIVITIES_PER_USER_MAX: Final = 8
+#: Activities in one status. Beyond: those of the oldest sessions are left out.
+ACTIVITIES_SHOWN_MAX: Final = 16
 #: Changes of a session's activities within that time, without clearing. Beyond: `rate_limited`.
 ACTIVITY_CHANGES_MAX: Final = 5
 ACTIVITY_CHANGES_MS: Final = 20_000
@@ -183,7 +186,7 @@ ISSUER_AHEAD_MS_MAX: Final = 10_000
 #: Lifetime of a permit or of a token with permissions: 30 days. The revocation of a room is kept
 #: that long. Beyond: `unauthorized`.
 PERMISSION_MS_MAX: Final = 30 * 24 * 3_600_000
-#: A session's permits for one room or user. Beyond: the one that expires first is dropped.
+#: A session's permits for one room or user. Beyond: the earlier one that expires first is dropped.
 PERMITS_PER_TOPIC_MAX: Final = 4
 #: Rooms and users that the permits of one session name. Beyond: `too_many`.
 PERMITTED_TOPICS_MAX: Final = 5_000

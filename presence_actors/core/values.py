@@ -5,7 +5,7 @@ Value and status byte are opaque to the map in `crdt/`. Only this module interpr
 ========  =======================  =========================================
 key       status byte              value
 ========  =======================  =========================================
-session   `EntryStatus` + flags    `EntryValue` or `OverdueValue`
+session   `EntryStatus` + flags    `EntryValue`
 removed   0                        `EndValue`: why it ended
 intent    1                        `IntentValue` (durable map)
 last seen 1                        `LastSeenValue` (durable map)
@@ -48,6 +48,7 @@ __all__ = [
     "Meta",
     "NotifiedValue",
     "OverdueValue",
+    "TimedActivity",
     "as_overdue",
     "decode_end",
     "decode_entry",
@@ -58,6 +59,7 @@ __all__ = [
     "entry_intent",
     "entry_of",
     "entry_status",
+    "goodbye_fields",
     "is_ephemeral",
     "is_unsure",
     "leave_of",
@@ -101,20 +103,21 @@ class LeaveReason(enum.StrEnum):
 
 
 class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One session in one topic."""
+    """One session in one topic. Unset fields at the end are not encoded."""
 
     since: WallMs
     device: Device
     meta: Meta
-    #: Whether the session leaves no record of its user. Encoded only if set.
+    #: Whether the session leaves no record of its user.
     ephemeral: bool = False
-
-
-class OverdueValue(EntryValue, frozen=True, array_like=True, gc=False):
-    """An entry that is kept past its grace period. It also decodes as an `EntryValue`."""
-
-    #: When the session lost its connection.
+    #: When the session lost its connection, if it is kept past its grace period; otherwise 0.
     lost_at: Annotated[WallMs, msgspec.Meta(ge=0, le=WALL_MS_MAX)] = WallMs(0)
+    #: Only in rooms. Earlier releases skip it.
+    profile: Meta | None = None
+
+
+#: An earlier name, which is released.
+OverdueValue = EntryValue
 
 
 class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -132,6 +135,16 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     heard_at: Annotated[int, msgspec.Meta(ge=0)] | str | None = None
 
 
+class TimedActivity(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An activity that an app server has set."""
+
+    name: str
+    data: Meta
+    until: WallMs
+    #: Whether it also shows while the user is `offline`.
+    offline: bool
+
+
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The details shown for an offline user after a clean disconnect."""
 
@@ -141,6 +154,8 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
     text: str = ""
     emoji: str = ""
     until: WallMs | None = None
+    #: Only in a block: the `offline` activities when it began. Encoded only if set.
+    activities: tuple[TimedActivity, ...] = ()
 
 
 class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -181,9 +196,10 @@ class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _ENTRY: Final = msgspec.msgpack.Decoder(EntryValue)
-_OVERDUE: Final = msgspec.msgpack.Decoder(OverdueValue)
-#: How MessagePack begins an array of that length.
-_OVERDUE_START: Final = bytes([0x90 + len(OverdueValue.__struct_fields__)])
+#: How MessagePack begins the shortest array that has `lost_at`. A longer one compares greater.
+_WITH_LOST_AT: Final = bytes([0x91 + EntryValue.__struct_fields__.index("lost_at")])
+#: Shared by the entries without a profile, and never written.
+_NO_PROFILE: Final[Meta] = {}
 _END: Final = msgspec.msgpack.Decoder(EndValue)
 _INTENT: Final = msgspec.msgpack.Decoder(IntentValue)
 _LAST_SEEN: Final = msgspec.msgpack.Decoder(LastSeenValue)
@@ -194,15 +210,24 @@ def encode_value(
     value: EntryValue | EndValue | IntentValue | LastSeenValue | NotifiedValue,
 ) -> bytes:
     """Encode a value. Equal values give equal bytes."""
-    if isinstance(value, EndValue):
-        fields = msgspec.structs.astuple(value)
-        return _ENCODER.encode(
-            fields if value.heard_at else fields[: -1 if value.ephemeral else -2]
-        )
-    if isinstance(value, (IntentValue, LastSeenValue, OverdueValue)) or value.ephemeral:
-        return _ENCODER.encode(value)
-    unset = 2 if isinstance(value, NotifiedValue) and not value.zones else 1
-    return _ENCODER.encode(msgspec.structs.astuple(value)[:-unset])
+    fields = msgspec.structs.astuple(value)
+    if isinstance(value, EntryValue):
+        fields = fields[: 6 if value.profile else 5 if value.lost_at else 3 + value.ephemeral]
+    elif isinstance(value, EndValue) and not value.heard_at:
+        fields = fields[: -1 if value.ephemeral else -2]
+    elif isinstance(value, NotifiedValue) and not value.ephemeral:
+        fields = fields[: -1 if value.zones else -2]
+    elif isinstance(value, IntentValue):
+        fields = (*fields[:-2], goodbye_fields(value.instead), value.restated)
+    return _ENCODER.encode(fields)
+
+
+def goodbye_fields(goodbye: Goodbye | None) -> tuple[object, ...] | None:
+    """Return what to encode for a goodbye within another value."""
+    if goodbye is None:
+        return None
+    fields = msgspec.structs.astuple(goodbye)
+    return fields if goodbye.activities else fields[:-1]
 
 
 def decode_entry(value: bytes) -> EntryValue:
@@ -210,19 +235,19 @@ def decode_entry(value: bytes) -> EntryValue:
     return _ENTRY.decode(value)
 
 
-def as_overdue(value: EntryValue, lost_at: WallMs) -> OverdueValue:
+def as_overdue(value: EntryValue, lost_at: WallMs) -> EntryValue:
     """Return an entry with the time at which its connection was lost."""
-    return OverdueValue(**msgspec.structs.asdict(value), lost_at=lost_at)
+    return msgspec.structs.replace(value, lost_at=lost_at)
 
 
 def overdue_since(value: bytes) -> WallMs | None:
     """Return when a live entry's connection was lost, if it is kept past its grace period.
 
-    >>> value = encode_value(OverdueValue(WallMs(1), "web", {}, lost_at=WallMs(7)))
-    >>> overdue_since(value), overdue_since(encode_value(decode_entry(value)))
-    (7, None)
+    >>> entry = EntryValue(WallMs(1), "web", {}, profile={"name": "Ann"})
+    >>> [overdue_since(encode_value(one)) for one in (entry, as_overdue(entry, WallMs(7)))]
+    [None, 7]
     """
-    return _OVERDUE.decode(value).lost_at if value[:1] == _OVERDUE_START else None
+    return None if value < _WITH_LOST_AT else decode_entry(value).lost_at or None
 
 
 def decode_end(value: bytes) -> EndValue:
@@ -304,6 +329,7 @@ def entry_of(row: Row, *, ref: str | None) -> Entry:
         since=value.since,
         meta=value.meta,
         intent=entry_intent(row.status),
+        profile=value.profile or _NO_PROFILE,
     )
 
 

@@ -7,10 +7,13 @@ previous release.
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import (
+    Activity,
     Amend,
     Bye,
     ClientMessage,
@@ -100,6 +103,9 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "intent": Intent(id=9, status="dnd", text="in a meeting", emoji="📅", until=1_764_003_600_000),
     "intent-none": Intent(id=10),
     "amend": Amend(id=18, text="lunch", emoji=""),
+    "activity": Activity(id=19, name="game", data={"text": "Playing chess"}),
+    "activity-clear": Activity(id=20, name="game"),
+    "hello-activities": Hello(token="dev:alice", activities={"game": {"text": "Playing chess"}}),
     "listen": Listen(id=16, topic="room:lobby"),
     "unlisten": Unlisten(topic="room:lobby"),
     "say": Speak(topic="room:lobby", event="cursor", payload={"x": 3, "y": 4}),
@@ -205,6 +211,17 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     ),
     "own": OwnIntent(status="invisible", text="lunch", until=WallMs(1_764_003_600_000)),
     "own-none": OwnIntent(),
+    "status-activities": StatusFrame(
+        user=BOB.key,
+        status=UserStatus.ONLINE,
+        devices=["desktop", "mobile"],
+        since=BOB.since,
+        idle_devices=["desktop"],
+        activities={"game": {"text": "Playing chess"}},
+    ),
+    "diff-profile": Diff(
+        topic="room:lobby", updates=[replace(BOB, profile={"name": "Bob", "role": "mod"})]
+    ),
     "message-unnamed": MessageFrame(topic="room:lobby", event="deployed", payload="v2"),
     "pong": Pong(t=1_764_000_060_000, server_ms=WallMs(1_764_000_060_007)),
     "goaway": Goaway(

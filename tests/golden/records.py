@@ -10,6 +10,7 @@ from presence_actors.core.values import (
     IntentValue,
     LastSeenValue,
     NotifiedValue,
+    TimedActivity,
     encode_value,
 )
 
@@ -88,6 +89,22 @@ CHANGES_IN_ZONES = [
         KEY,
         [record("007", "told", 7 << 32 | 1, TOLD_IN_ZONES)],
         VersionVector({W0: (AT << 16) + 1}),
+        Sessions([], {}),
+    )
+]
+#: The same version with an activity, a cleared one, and one in a block.
+PUSH = TimedActivity("push", {"on": "mobile"}, AT + 60_000, offline=True)
+_PUSH, _CALL = (rules.rule_key("default", "alice", f"activity/{one}") for one in ("push", "call"))
+_ACTIVITIES = [
+    rules.activity_row(_PUSH, AT, PUSH.data, PUSH.until, offline=True),
+    rules.activity_row(_CALL, AT),
+    rules.switched_on(_BLOCK.key, AT, Goodbye(AT, "left", activities=(PUSH,))),
+]
+CHANGES_WITH_ACTIVITIES = [
+    ShardChanges(
+        KEY,
+        [row._replace(stamp=(AT << 16) + n, origin=W0) for n, row in enumerate(_ACTIVITIES)],
+        VersionVector({W0: (AT << 16) + 2}),
         Sessions([], {}),
     )
 ]

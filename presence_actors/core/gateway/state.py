@@ -48,4 +48,6 @@ class GatewayState(Context):
         self.quotas = UserQuotas(self, limits)
         #: Handlers look sessions up in this table, and change them through `registry`.
         self.sessions = SessionTable(node, self.agenda)
-        self.registry = SessionRegistry(self, self.sessions, self.upstreams, self.subscriptions)
+        self.registry = SessionRegistry(
+            self, self.sessions, self.upstreams, self.subscriptions, self.revocations
+        )

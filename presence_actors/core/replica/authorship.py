@@ -25,7 +25,7 @@ from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Report
 from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of, zone_of
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import GOSSIP_ROWS_MAX, WORKERS_REPORTED_MAX
 from presence_actors.core.messages import (
     DURABLE,
@@ -46,7 +46,14 @@ from presence_actors.core.messages import (
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.records.erasure import is_receipt, vector_in
 from presence_actors.core.shared.end_requests import end_requests_in
-from presence_actors.core.shared.rules import ends_at, is_marker, is_rule, marker_in
+from presence_actors.core.shared.rules import (
+    activities_in,
+    ends_at,
+    is_activity,
+    is_marker,
+    is_rule,
+    marker_in,
+)
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -57,7 +64,6 @@ from presence_actors.core.values import (
     decode_last_seen,
     decode_notified,
     entry_status,
-    overdue_since,
 )
 
 __all__ = ["Authorship"]
@@ -276,12 +282,13 @@ def is_readable(which: int, row: Row) -> bool:
             end_requests_in([row])
             if row.live:
                 entry_status(row.status)
-                overdue_since(row.value)
             (decode_entry if row.live else decode_end)(row.value)
         elif is_marker(row):
             marker_in(row)
         elif is_receipt(row):
             vector_in(row)
+        elif is_activity(row):
+            activities_in([row], WallMs(0))
         elif is_rule(row):
             ends_at(row)
         else:

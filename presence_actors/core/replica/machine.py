@@ -477,9 +477,10 @@ class ReplicaMachine:
 
     def _expire_records(self) -> None:
         records, reach, now = self._records, self._context.reach, self._context.now
-        # Without limits only webhook records of ephemeral users expire. Any zone may have some.
+        # Webhook records of ephemeral users expire even without limits. Any zone may have some.
         may_have_webhooks = records.notifications is not None or self._reachability.zones
         if not (records.retention.has_limits or may_have_webhooks):
+            records.drop_ended()
             return
         is_in_contact = (
             reach.ready

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import numpy as np
 
 from crdt import LWWMap, Row
@@ -39,7 +40,8 @@ def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs)
         records = () if intent is None else (intent,)
         status = fold_user(user, entries, records, doubt=doubt, is_synced=True, wall=wall)
         if status.status != UserStatus.OFFLINE:
-            users.append(status)
+            # Without the backend's activities, those of devices could be the wrong ones.
+            users.append(msgspec.structs.replace(status, activities={}))
     return Slice(is_synced=True, users=users, next=following, silences=reach.silences())
 
 

@@ -1,4 +1,4 @@
-"""Encodes *rules*: the durable records that restrict who sees whom.
+"""Encodes *rules*: the durable records that restrict who sees whom, and the activities of backends.
 
 The key of a rule is (a user's topic, that user, kind), like that of any durable record.
 
@@ -15,12 +15,17 @@ kind                   in the topic of    meaning
 ``forgotten/HASH``     `ALL`              The *marker* of a forgotten user
 ``erased_by/WORKER``   `ALL`              A worker has erased users
                                           (`core.replica.records.erasure`)
+``activity/NAME``      the user           An app server has set or cleared an activity
 =====================  =================  ==================================================
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
 one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew of.
 
 The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
+
+The epoch of an activity is 2 x its time + 1, so the later one wins. An even epoch would make it a
+switch that is on, which keeps its first value. The record stays for `ACTIVITY_MS_MAX`, however soon
+the activity ends. Otherwise an older and longer one could return from a file.
 
 A marker is a rule in every shard, since any shard may have a block that names the user. It has a
 keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
@@ -32,13 +37,14 @@ marker puts the marker's *generation* into its epoch, and records without it are
 generation also makes the records of a user who signs up again supersede the erased ones. In place
 of a generation, entries have the flag `RETURNED`.
 
-All rules are stored on disk. A change to them needs a new version of the file format.
+All rules are stored on disk. A change that earlier releases cannot skip needs a new file format.
 """
 
 from __future__ import annotations
 
 import heapq
 import sys
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Annotated, Final, NamedTuple
 
@@ -46,9 +52,11 @@ import msgspec
 
 from crdt import Key, Origin, Row, Stamp
 from crdt.rows import epoch_move
+from presence_actors.core.entries import Meta
 from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.ids import UserId, user_topic
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import ACTIVITY_MS_MAX
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
@@ -56,11 +64,14 @@ from presence_actors.core.values import (
     NOTIFIED_KEY,
     RETURNED,
     Goodbye,
+    TimedActivity,
     decode_entry,
     decode_notified,
+    goodbye_fields,
 )
 
 __all__ = [
+    "ACTIVITY",
     "ALL",
     "ERASED_BY",
     "FORGOTTEN",
@@ -74,11 +85,14 @@ __all__ = [
     "STATE_BITS",
     "Marker",
     "Markers",
+    "activities_in",
+    "activity_row",
     "ends_at",
     "generation_of",
     "goodbye_in",
     "has_ended",
     "holder_of",
+    "is_activity",
     "is_marker",
     "is_on",
     "is_revocation",
@@ -103,6 +117,7 @@ REVOKED_WATCH: Final = REVOKED_ROOM + "user:"
 REVOKED_ID: Final = "revoked_id/"
 FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
+ACTIVITY: Final = "activity/"
 #: Stands for all users of a namespace. No user id has a control character.
 ALL: Final = UserId("\x1f")
 
@@ -116,7 +131,7 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
     instead: Goodbye | None = None
 
 
-_ENCODER: Final = msgspec.msgpack.Encoder()
+_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER: Final = msgspec.msgpack.Decoder(_Value)
 
 
@@ -154,7 +169,8 @@ def revocation(key: Key, up_to: WallMs, *, ends: WallMs | None) -> Row:
 
 def switched_on(key: Key, wall: WallMs, instead: Goodbye | None = None) -> Row:
     """Return an unstamped switch that is on. `rule_over` orders it after the stored one."""
-    return Row(key, Stamp(0), Origin(""), 2 * wall, 1, "", _ENCODER.encode(_Value(None, instead)))
+    value = _ENCODER.encode((None, goodbye_fields(instead)))
+    return Row(key, Stamp(0), Origin(""), 2 * wall, 1, "", value)
 
 
 def switched_off(current: Row) -> Row:
@@ -170,7 +186,7 @@ def is_on(switch: Row | None) -> bool:
 
 
 def _switched_at(switch: Row) -> WallMs:
-    """Return when a switch was last switched on."""
+    """Return when a switch was last switched on, or an activity was written."""
     return WallMs(switch.epoch >> 1)
 
 
@@ -185,7 +201,9 @@ def ends_at(rule: Row) -> WallMs | None:
 
 
 def has_ended(record: Row, wall: WallMs) -> bool:
-    """Return whether a durable record is a rule that has ended. Only rules for all gateways do."""
+    """Return whether a durable record has ended. Only activities and rules for all gateways do."""
+    if is_activity(record):
+        return _switched_at(record) + ACTIVITY_MS_MAX <= wall
     end = ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
     return end is not None and end <= wall
 
@@ -202,6 +220,45 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
         return new if new.epoch > current.epoch else None
     value = current.value if is_on(current) else new.value
     return new._replace(epoch=max(new.epoch, (current.epoch | 1) + 1), value=value)
+
+
+# --- activities -----------------------------------------------------------------------------------
+
+
+class _ActivityValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of an activity. Its first fields are those of any rule."""
+
+    until: WallMs
+    instead: None
+    #: None if the activity was cleared.
+    data: Meta | None
+    offline: bool
+
+
+_ACTIVITY_DECODER: Final = msgspec.msgpack.Decoder(_ActivityValue)
+
+
+def is_activity(row: Row) -> bool:
+    """Return whether a durable record sets or clears an activity."""
+    return row.key[2].startswith(ACTIVITY)
+
+
+def activity_row(
+    key: Key, made: WallMs, data: Meta | None = None, until: int = 0, *, offline: bool = False
+) -> Row:
+    """Return an unstamped activity, which never outlasts its record. Without `data`, it clears."""
+    value = _ActivityValue(WallMs(min(until, made + ACTIVITY_MS_MAX)), None, data, offline)
+    return Row(key, Stamp(0), Origin(""), 2 * made + 1, 1, "", _ENCODER.encode(value))
+
+
+def activities_in(records: Iterable[Row], wall: WallMs) -> list[TimedActivity]:
+    """Return the running activities among a user's durable records, sorted by name."""
+    running: list[TimedActivity] = []
+    for row in sorted(filter(is_activity, records)):
+        value, name = _ACTIVITY_DECODER.decode(row.value), row.key[2].removeprefix(ACTIVITY)
+        if value.data is not None and value.until > wall:
+            running.append(TimedActivity(name, value.data, value.until, value.offline))
+    return running
 
 
 # --- markers --------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Folds the live entries of a user's topic and two durable records into the user's status.
+"""Folds the live entries of a user's topic and the durable records into the user's status.
 
 The status is deterministic, computed on read and never stored. The first matching rule applies:
 
@@ -11,20 +11,26 @@ The status is deterministic, computed on read and never stored. The first matchi
 4. Without entries, the status is `offline`, with the last-seen time.
 
 If the replica is not synced, `unknown` replaces `offline`.
+
+Activities decide nothing. A present user shows the backend's, and those of the entries that give
+the status. An `offline` user shows only those that the backend has set for that case.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import islice
+from typing import Final
 
 import msgspec
 
 from crdt import Row
-from presence_actors.core.entries import IntentStatus
+from presence_actors.core.entries import Activities, EntryStatus, IntentStatus, Meta
 from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, is_on
+from presence_actors.core.limits import ACTIVITIES_SHOWN_MAX
+from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, activities_in, is_on
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -33,6 +39,7 @@ from presence_actors.core.values import (
     IntentValue,
     LastSeenValue,
     LeaveReason,
+    TimedActivity,
     decode_entry,
     decode_intent,
     decode_last_seen,
@@ -45,16 +52,20 @@ from presence_actors.core.vocabulary import StatusFrame, UserStatus
 __all__ = [
     "OnRule",
     "as_shared",
+    "device_activities",
     "fold_user",
     "goodbye_of",
-    "intent_expiry",
     "intent_of",
+    "next_expiry",
 ]
 
 #: Receives the rule that decides a status, and the entries from which the status comes.
 OnRule = Callable[[StatusRule, list[Row]], None]
 
 _NO_INTENT = IntentValue("", "", "", None)
+#: Shared by the statuses without these details, and never written.
+_NO_ACTIVITIES: Final[Activities] = {}
+_NO_DEVICES: Final[list[str]] = []
 
 
 def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
@@ -66,10 +77,13 @@ def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
     return _NO_INTENT
 
 
-def intent_expiry(durable: Iterable[Row], wall: WallMs) -> WallMs | None:
-    """Return when the user's intent, or the text shown in its place, next expires."""
+def next_expiry(durable: Collection[Row], wall: WallMs, instead: Goodbye | None) -> WallMs | None:
+    """Return when an intent, a text or an activity next expires, in a user's records or a block."""
     intent = intent_of(durable, wall)
-    ends = [intent.until, None if intent.instead is None else intent.instead.until]
+    ends = [intent.until, *[one.until for one in activities_in(durable, wall)]]
+    for goodbye in (intent.instead, instead):
+        if goodbye is not None:
+            ends += [goodbye.until, *(one.until for one in goodbye.activities)]
     return min((end for end in ends if end is not None and end > wall), default=None)
 
 
@@ -89,15 +103,16 @@ def fold_user(
     Args:
         user: The user's id.
         entries: The rows of the user's topic, which may include tombstones.
-        durable: The user's intent and last-seen records.
+        durable: The user's records.
         doubt: Returns the last contact if a row's origin or holder is unreachable, otherwise None.
         is_synced: Whether a missing entry means that the user is absent.
-        wall: The current time, for the expiry of intents.
+        wall: The current time, for the expiry of intents and activities.
         instead: The goodbye to show, if the user is hidden from the watcher. No record changes it.
         on_rule: Called once, for an explanation of the status.
     """
     records = list(durable)
     intent = intent_of(records, wall)
+    timed = activities_in(records, wall) if instead is None else instead.activities
     is_invisible = instead is not None or intent.status == IntentStatus.INVISIBLE
     live = [row for row in entries if row.status]
     visible = [
@@ -116,12 +131,12 @@ def fold_user(
             on_rule(
                 StatusRule.DEVICE, [one for one in reachable if entry_status(one.status) is best]
             )
-        return _present(user, UserStatus(status), reachable, intent)
+        return _present(user, UserStatus(status), reachable, intent, timed)
     if visible:
         as_of = max(as_of for as_of in doubts if as_of is not None)
         if on_rule is not None:
             on_rule(StatusRule.UNREACHABLE, visible)
-        return _present(user, UserStatus.UNREACHABLE, visible, intent, as_of=as_of)
+        return _present(user, UserStatus.UNREACHABLE, visible, intent, timed, as_of=as_of)
     if not is_synced:
         if on_rule is not None:
             on_rule(StatusRule.NOT_SYNCED, [])
@@ -138,6 +153,8 @@ def fold_user(
         emoji="" if is_expired else goodbye.emoji,
         last_seen=goodbye.last_seen,
         reason=goodbye.reason,
+        idle_devices=_NO_DEVICES,
+        activities=_joined([one for one in timed if one.offline and one.until > wall], ()),
     )
 
 
@@ -173,19 +190,47 @@ def _present(
     status: UserStatus,
     rows: list[Row],
     intent: IntentValue,
+    timed: Sequence[TimedActivity],
     *,
     as_of: WallMs | None = None,
 ) -> StatusFrame:
+    rows = sorted(rows)  # Gateways must agree on which of two equally old sessions wins.
     values: list[EntryValue] = [decode_entry(row.value) for row in rows]
+    devices = sorted(dict.fromkeys(value.device for value in values))
     return StatusFrame(
         user=user,
         status=status,
-        devices=sorted(dict.fromkeys(value.device for value in values)),
+        devices=devices,
         text=intent.text,
         emoji=intent.emoji,
         since=min(value.since for value in values),
         as_of=as_of,
+        idle_devices=_idle_among(devices, rows, values) if len(devices) > 1 else _NO_DEVICES,
+        activities=_joined(timed, [value for value in values if value.meta]),
     )
+
+
+def _idle_among(devices: list[str], rows: list[Row], values: list[EntryValue]) -> list[str]:
+    """Return the kinds of device whose sessions are all away, unless that is every kind."""
+    pairs = zip(rows, values, strict=True)
+    used = {value.device for row, value in pairs if entry_status(row.status) != EntryStatus.AWAY}
+    return [device for device in devices if device not in used] if used else _NO_DEVICES
+
+
+def device_activities(meta: Meta) -> Activities:
+    """Return the activities in the meta of an entry in a user's topic. `VACANT` has none."""
+    return {name: data for name, data in meta.items() if isinstance(data, dict)}
+
+
+def _joined(timed: Sequence[TimedActivity], entries: Sequence[EntryValue]) -> Activities:
+    """Return the activities by name. The backend's wins, and then that of the newest session."""
+    if not (timed or entries):
+        return _NO_ACTIVITIES
+    joined = {one.name: one.data for one in timed}
+    for entry in sorted(entries, key=lambda one: -one.since):
+        for name, data in device_activities(entry.meta).items():
+            joined.setdefault(name, data)
+    return dict(sorted(islice(joined.items(), ACTIVITIES_SHOWN_MAX)))
 
 
 def _last_seen(records: list[Row]) -> LastSeenValue | None:

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.entries import Meta
+from presence_actors.core.entries import PROFILE_FIELD, Meta
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.vocabulary import Diff, Entry, Snap
 from presence_actors.wire.stock.frames import NO_QUIRKS, Quirks, Version, tail
@@ -80,16 +80,26 @@ def presence_key(user: UserId) -> str:
 def cleaned(meta: Meta) -> Meta:
     """Return the meta without the fields that are reserved for the server.
 
-    >>> cleaned({"mood": "fine", "phx_ref": "forged", "phx_ref_prev": "forged"})
+    >>> cleaned({"mood": "fine", "phx_ref": "forged", "presence_profile": {"role": "admin"}})
     {'mood': 'fine'}
     """
-    return {name: value for name, value in meta.items() if not name.startswith(_REF_PREFIX)}
+    return {
+        name: value
+        for name, value in meta.items()
+        if not name.startswith(_REF_PREFIX) and name != PROFILE_FIELD
+    }
+
+
+def _meta_of(entry: Entry) -> Meta:
+    """Return an entry's meta with its profile. A native client's meta has not been `cleaned`."""
+    meta = cleaned(entry.meta)
+    return meta | {PROFILE_FIELD: entry.profile} if entry.profile else meta
 
 
 def phx_ref(entry: Entry) -> str:
     """Return the digest of an entry's ref and visible content."""
     status = [entry.status, entry.intent] if entry.intent else entry.status
-    content = _ENCODER.encode([entry.ref, status, entry.device, cleaned(entry.meta)])
+    content = _ENCODER.encode([entry.ref, status, entry.device, _meta_of(entry)])
     return hashlib.blake2b(content, digest_size=9).hexdigest()
 
 
@@ -114,7 +124,7 @@ def _published(entry: Entry) -> _Published:
     defaults = {"status": entry.status, "device": entry.device}
     if entry.intent:
         defaults["intent"] = entry.intent
-    meta = {**defaults, **cleaned(entry.meta)}
+    meta = {**defaults, **_meta_of(entry)}
     return _Published(presence_key(entry.key), entry.since, phx_ref(entry), meta)
 
 

@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
+from presence_actors.core.shared.rules import activities_in, goodbye_in
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
@@ -24,12 +25,15 @@ from presence_actors.storage.record_file import (
 )
 from presence_actors.storage.tables import write_changes
 from tests.golden.records import (
+    AT,
     CHANGES,
     CHANGES_IN_ZONES,
     CHANGES_V2,
+    CHANGES_WITH_ACTIVITIES,
     G0,
     KEY,
     OTHER_KEY,
+    PUSH,
     RULES,
     TOLD_IN_ZONES,
     VALUES,
@@ -86,6 +90,13 @@ def test_a_file_with_the_deliveries_of_two_zones_opens_for_ever(tmp_path: Path) 
     path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "zones.sqlite", tmp_path))
     (shard,) = as_changes(read_only(path).shards)
     assert ([shard], decode_notified(shard.records[0].value)) == (CHANGES_IN_ZONES, TOLD_IN_ZONES)
+
+
+def test_a_file_with_activities_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "activities.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert [shard] == CHANGES_WITH_ACTIVITIES
+    assert activities_in(shard.records, AT) == [PUSH] == [*goodbye_in(shard.records[2]).activities]
 
 
 def test_s_pii_a_purge_leaves_no_byte_of_dropped_records(tmp_path: Path) -> None:

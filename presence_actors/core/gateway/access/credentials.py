@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Final
 
 from crdt import Key, Row
+from presence_actors.core.entries import Meta
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.grants import Action, Permit
@@ -40,7 +41,7 @@ class Credentials:
     def __init__(self, identity: Identity, wall: WallMs, permits: Iterable[Permit] = ()) -> None:
         self.identity = identity
         self.issued = wall if identity.issued is None else identity.issued
-        #: {topic without namespace: its permits, the one that expires first at the front}.
+        #: {topic without namespace: its permits, in the order in which they were shown}.
         self._permits = _NO_PERMITS
         for permit in permits:
             self.add(permit)
@@ -67,8 +68,9 @@ class Credentials:
             old = permits.get(topic, ())
             if id(old) not in replaced:
                 others = [one for one in old if one != permit]
-                by_expiry = sorted([*others, permit], key=lambda one: one.expires)
-                replaced[id(old)] = old, by_expiry[-PERMITS_PER_TOPIC_MAX:]
+                if len(others) >= PERMITS_PER_TOPIC_MAX:
+                    others.remove(min(others, key=lambda one: one.expires))
+                replaced[id(old)] = old, [*others, permit]
             permits[topic] = replaced[id(old)][1]
         return True
 
@@ -217,11 +219,26 @@ class Revocations:
         rule = self._latest_for(identity, topic)
         is_granted = identity.grants is None or identity.grants.allows(action, topic)
         return (is_granted and not self._covers(rule, credentials.issued)) or any(
+            self._opens(permit, action, topic, rule) for permit in credentials.permits_for(topic)
+        )
+
+    def _opens(self, permit: Permit, action: Action, topic: str, rule: Key) -> bool:
+        return (
             permit.expires > self._context.now.wall
             and permit.grants.allows(action, topic)
             and not (self._covers(rule, permit.issued) or self.is_revoked(permit, permit.issued))
-            for permit in credentials.permits_for(topic)
         )
+
+    def profile_in(self, credentials: Credentials, room: str) -> Meta | None:
+        """Return the token's profile, with the keys of the newest valid permit to join a room."""
+        own, permits = credentials.identity.profile or None, credentials.permits_for(room)
+        if not (permits and any(one.profile for one in permits)):
+            return own
+        rule = self._latest_for(credentials.identity, room)
+        valid = [one for one in permits if self._opens(one, Action.JOIN, room, rule)]
+        # `iat` has whole seconds, so a tie goes to the permit that was shown last.
+        newest = max(reversed(valid), key=lambda one: one.issued, default=None)
+        return (own or {}) | newest.profile if newest and newest.profile else own
 
     def refusal(
         self,

@@ -211,7 +211,9 @@ class FriendLists:
                 for view, status in zip(views, statuses, strict=True)
             ]
         if connection.takes_lists:
-            size = limits.ENTRIES_PER_PART_MAX
+            # An activity can be as long as the rest of a status.
+            counts = [len(one.activities) for one in statuses if isinstance(one, StatusFrame)]
+            size = limits.ENTRIES_PER_PART_MAX // (1 + max(counts, default=0)) or 1
             parts = (slice(start, start + size) for start in range(0, len(views), size))
             frames = [
                 Deliver(to, _list_frame(views[part], (singles or statuses)[part])) for part in parts

@@ -101,6 +101,7 @@ class Permissions:
         new.inherit(old)
         if (session := self._connections.session_of(connection)) is not None:
             self._gateway.registry.note_token(session, token)
+            self._gateway.registry.sign(session, new)
         if new.topic == old.topic:
             connection.credentials = new
         else:
@@ -120,6 +121,7 @@ class Permissions:
             if not connection.credentials.opens_all_of(session.credentials):
                 self.check_soon(session.topic)
             session.credentials = None
+        self._gateway.registry.sign(session, connection.credentials)
 
     def on_permit(self, event: PermitShown) -> None:
         """Keep a permit that a client has shown."""
@@ -136,6 +138,11 @@ class Permissions:
             error = f"the permits of a session may name {PERMITTED_TOPICS_MAX} rooms and users"
         else:
             self._check_by(credentials.topic, permit.expires)
+            if (session := self._connections.session_of(connection)) is not None:
+                rooms = (
+                    one for one in session.rooms() if permit.grants.allows(Action.JOIN, _name(one))
+                )
+                self._gateway.registry.review_profiles(session, rooms)
             self._gateway.accept(event.connection, event.request)
             return
         if event.request is not None:
@@ -236,15 +243,17 @@ class Permissions:
             else:
                 self._check_by(user, credentials.drop_expired(gateway.now.wall))
                 self._leave_forbidden(session, credentials)
+                gateway.registry.review_profiles(session, session.rooms())
 
     def _check_connection(self, connection: Connection) -> None:
         if self._connections.close_if_revoked(connection):
             return
         credentials = connection.credentials
         self._check_by(credentials.topic, credentials.drop_expired(self._gateway.now.wall))
+        if (session := self._connections.session_of(connection)) is not None:
+            self._gateway.registry.review_profiles(session, session.rooms())
         if self._gateway.revocations.opens_all(credentials):
             return
-        session = self._connections.session_of(connection)
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
             self._report(connection.id, Action.JOIN, topic)
         watched = dict.fromkeys([*connection.topics(), *connection.listening])

@@ -33,6 +33,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import (
+    Activity,
     Amend,
     Broadcast,
     Bye,
@@ -61,7 +62,7 @@ _EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set th
 
 
 class ClientRequests:
-    """Handles `set`, `patch`, `unset`, `intent`, `amend` and `bye`, and passes the others on."""
+    """Handles the frames that change presence, and passes the others on."""
 
     def __init__(
         self,
@@ -131,6 +132,8 @@ class ClientRequests:
                 self._on_intent(connection, session, message)
             case Amend():
                 self._on_amend(connection.id, session, message)
+            case Activity():
+                self._on_activity(connection.id, session, message)
             case Listen():
                 self._connections.broadcaster.on_listen(connection, message)
             case Unlisten():
@@ -166,7 +169,7 @@ class ClientRequests:
                 action, topics = Action.SAY, [message.topic]
             case Set() | Patch() | Unset() | Unsub() | Unlisten() | Intent() | Amend() | Bye():
                 return True  # These touch only the own user, or what the client has opened.
-            case Hello() | Ping() | ShowPermit():
+            case Activity() | Hello() | Ping() | ShowPermit():
                 return True
             case _:
                 assert_never(message)
@@ -273,6 +276,17 @@ class ClientRequests:
         else:
             request = gateway.pending_acks.add_request(connection_id, message.id)
             gateway.registry.amend_intent(session.topic, session.user, message, request)
+
+    def _on_activity(
+        self, connection_id: ConnectionId, session: Session, message: Activity
+    ) -> None:
+        activities = {**session.activities, message.name: message.data}
+        if message.data is None:
+            del activities[message.name]
+        if (err := self._gateway.registry.set_activities(session, activities)) is None:
+            self._gateway.accept(connection_id, message.id)
+        else:
+            self._gateway.send(connection_id, msgspec.structs.replace(err, id=message.id))
 
     def _on_bye(self, connection_id: ConnectionId, session: Session, message: Bye) -> None:
         session.linger_ms = min(message.linger_ms, self._gateway.knobs.grace_connection_ms)

@@ -8,7 +8,7 @@ A command that its caller may have abandoned does not begin. The caller has repe
 gateway and gone on, so it would end a later session, or undo a later command.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
-* An `AccessCommand` writes or reads rules (`privacy`).
+* An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
 * `Explain` (`explanations`) and `FindSources` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
@@ -354,19 +354,33 @@ class Commands:
         status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if (session.status, session.device) != (status, command.device):
             registry.set_status(session, status, command.device)
+        refusal = registry.set_activities(session, dict(command.activities))
+        self._note_caller(event, command, session)
         touched = list(session.entries) if registry.changes != before else []
         touched += self._set_rooms(session, command.topics(event.namespace))
         registry.renew_http(session, command.lease_ms)
-        session.credentials = None
-        if event.identity is not None and Scope.PUBLISH not in event.identity.scopes:
-            session.credentials = Credentials(event.identity, self._gateway.now.wall, event.permits)
-            registry.note_token(session, event.identity)
-            if event.permits:
-                self._permissions.check_soon(topic)
+        if refusal is not None:
+            # The rest applies. Otherwise too many activities would change the user's status.
+            self._results.append(CommandResult(event.request, refusal=refusal))
+            return
         if any(written.session == session.key for written in self._written.values()):
             # A repeated post must not be answered before the first one is acknowledged.
             touched = list(session.entries)
         self._confirm(event, session, touched)
+
+    def _note_caller(self, event: ActRequested, command: Publish, session: Session) -> None:
+        """Take a user's credentials, or the profile for which an app server vouches."""
+        registry, wall = self._gateway.registry, self._gateway.now.wall
+        if event.identity is None or Scope.PUBLISH in event.identity.scopes:
+            session.credentials = None
+            user = Identity(event.namespace, command.user, profile=command.profile)
+            registry.sign(session, Credentials(user, wall))
+            return
+        session.credentials = Credentials(event.identity, wall, event.permits)
+        registry.note_token(session, event.identity)
+        registry.sign(session, session.credentials)
+        if event.permits:
+            self._permissions.check_soon(session.topic)
 
     def _set_rooms(self, session: Session, rooms: Mapping[Topic, Meta]) -> list[Topic]:
         """Put a session in these rooms and no others. Return the rooms that this changes."""
@@ -421,7 +435,7 @@ class Commands:
         resume = guest_resume(now.wall, previous=previous)
         status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if session is not None:
-            hello = Hello(resume=resume, device=command.device)
+            hello = Hello(resume=resume, device=command.device, activities=command.activities)
             gateway.registry.resume(session, hello, status)
             return session
         if matched is not None:

@@ -10,6 +10,7 @@ from presence_actors.core.commands import Explain
 from presence_actors.core.epochs import shown_time
 from presence_actors.core.explanation import (
     EntryState,
+    ExplainedActivity,
     ExplainedIntent,
     HeldSession,
     Restrictions,
@@ -25,8 +26,8 @@ from presence_actors.core.gateway.topics.views import NO_BLOCKS, UserView
 from presence_actors.core.ids import Namespace, NodeId, Topic, UserId, name_of, user_topic
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.rules import HIDDEN_FROM, LAST_SEEN_PRIVATE, is_on
-from presence_actors.core.shared.user_status import intent_of
+from presence_actors.core.shared.rules import HIDDEN_FROM, LAST_SEEN_PRIVATE, activities_in, is_on
+from presence_actors.core.shared.user_status import device_activities, intent_of
 from presence_actors.core.values import INTENT_KEY, decode_entry, decode_intent, entry_status
 from presence_actors.core.vocabulary import Identity, StatusFrame, UserStatus
 
@@ -77,6 +78,16 @@ class Explanations:
             restrictions=self._restrictions(namespace, user, view),
             silent=gateway.upstreams.silence.names,
             awaits_clients_until=gateway.upstreams.awaits_clients_until(view.topic),
+            activities=[
+                ExplainedActivity(
+                    one.name,
+                    one.data,
+                    one.until,
+                    one.offline,
+                    is_shown=shown.activities.get(one.name) == one.data,
+                )
+                for one in activities_in(view.rows[DURABLE].values(), now.wall)
+            ],
         )
 
     def report(self, topic: Topic, now: Now) -> SeatReport:
@@ -100,6 +111,7 @@ class Explanations:
             since=value.since,
             unreachable_since=self._gateway.subscriptions.reporter.unreachable_since(view, row),
             decides=decides,
+            activities=device_activities(value.meta),
         )
 
     def _restrictions(self, namespace: str, user: UserId, view: UserView) -> Restrictions:
@@ -115,6 +127,8 @@ class Explanations:
         wall_ahead_ms = now.wall - now.instant
         ends = self._gateway.sessions.ends_at(session)
         last_frame = WallMs(self._connections.last_frame_at(session) + wall_ahead_ms)
+        profile = (session.signed.identity.profile if session.signed else None) or {}
+        rooms = {room.partition("/")[2]: session.entries[room].profile for room in session.rooms()}
         return HeldSession(
             session=session.session,
             device=session.device,
@@ -124,7 +138,9 @@ class Explanations:
             last_heard=session.posted or last_frame,
             ends=None if ends is None else WallMs(ends + wall_ahead_ms),
             is_idle=session.effective_status != session.status,
-            rooms=sorted(room.partition("/")[2] for room in session.rooms()),
+            rooms=sorted(rooms),
+            profile=profile,
+            room_profiles={room: its for room, its in rooms.items() if its and its != profile},
         )
 
 

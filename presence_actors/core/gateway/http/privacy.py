@@ -1,20 +1,24 @@
-"""Executes the commands that hide, revoke and forget."""
+"""Executes the commands that hide, revoke and forget, and those for activities."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+import msgspec
+
 from crdt import Key, Row
 from presence_actors.core.commands import (
     AccessCommand,
     CheckAccess,
+    ClearActivity,
     Forget,
     Hide,
     Privacy,
     ReadPrivacy,
     Revoke,
     RevokeToken,
+    SetActivity,
     ShareLastSeen,
 )
 from presence_actors.core.effects import CommandResult
@@ -23,6 +27,8 @@ from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.ids import RequestId, ShardId, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import (
+    ACTIVITIES_PER_USER_MAX,
+    ACTIVITY_MS_MAX,
     BLOCKS_PER_COMMAND_MAX,
     BLOCKS_PER_USER_MAX,
     ISSUER_AHEAD_MS_MAX,
@@ -31,6 +37,7 @@ from presence_actors.core.limits import (
 from presence_actors.core.messages import DURABLE, PRESENCE, ErasureReport
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.rules import (
+    ACTIVITY,
     ALL,
     HIDDEN_FROM,
     HIDES,
@@ -40,6 +47,9 @@ from presence_actors.core.shared.rules import (
     REVOKED_ROOM,
     REVOKED_WATCH,
     Marker,
+    activities_in,
+    activity_row,
+    is_activity,
     is_on,
     is_revocation,
     made_by,
@@ -51,7 +61,7 @@ from presence_actors.core.shared.rules import (
     switched_on,
 )
 from presence_actors.core.shared.user_status import as_shared, goodbye_of
-from presence_actors.core.values import Goodbye, decode_entry
+from presence_actors.core.values import Goodbye, TimedActivity, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode
 
 __all__ = ["ForgetCommands", "RuleCommands"]
@@ -59,8 +69,12 @@ __all__ = ["ForgetCommands", "RuleCommands"]
 
 #: How long a revocation outlives its tokens, for gateways with a slow clock.
 _MARGIN_MS: Final = 60_000
+_DAY_MS: Final = 24 * 3_600_000
 _RULES_NOT_LOADED: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's rules; try again"
+)
+_RECORDS_NOT_LOADED: Final = Err(
+    code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's records; try again"
 )
 _IN_THE_FUTURE: Final = Err(
     code=ErrorCode.BAD_FRAME,
@@ -77,10 +91,10 @@ class Outcome(NamedTuple):
 
 
 class RuleCommands:
-    """Turns commands for blocks, privacy and revocations into rules (`core.shared.rules`).
+    """Turns commands for blocks, privacy, revocations and activities into `core.shared.rules`.
 
     A command that restricts is written even if its topics have not loaded. One that lifts a
-    restriction needs the current rule, and is refused without it.
+    restriction needs the current rule, and is refused without it. So is one for an activity.
     """
 
     def __init__(self, gateway: GatewayState) -> None:
@@ -88,13 +102,17 @@ class RuleCommands:
 
     def required_topics(self, namespace: str, command: AccessCommand) -> list[Topic]:
         """Return the topics that a command waits for."""
-        if not isinstance(command, Hide | ShareLastSeen | ReadPrivacy):
+        if not isinstance(
+            command, Hide | ShareLastSeen | ReadPrivacy | SetActivity | ClearActivity
+        ):
             return []
         watchers = command.watchers if isinstance(command, Hide) and not command.hidden else []
         users = [command.user, *watchers[:BLOCKS_PER_COMMAND_MAX]]
         return [user_topic(namespace, user) for user in users]
 
-    def execute(self, namespace: str, command: AccessCommand, *, is_loaded: bool) -> Outcome | Err:
+    def execute(  # noqa: PLR0911  # one per command
+        self, namespace: str, command: AccessCommand, *, is_loaded: bool
+    ) -> Outcome | Err:
         """Queue the rules of a command. `is_loaded` says whether its topics have loaded."""
         match command:
             case Hide():
@@ -117,6 +135,36 @@ class RuleCommands:
                 return self._write([revocation(key, expires, ends=WallMs(end))], at=expires)
             case CheckAccess():
                 return Outcome([])
+            case SetActivity() | ClearActivity():
+                return self._activity(namespace, command) if is_loaded else _RECORDS_NOT_LOADED
+
+    def _activity(self, namespace: str, command: SetActivity | ClearActivity) -> Outcome | Err:
+        subscriptions, wall = self._gateway.subscriptions, self._gateway.now.wall
+        key = rule_key(namespace, command.user, ACTIVITY + command.name)
+        # Other gateways have dated the record and the marker, by clocks that may be ahead.
+        current, forgotten_at = self._current(key), subscriptions.markers.latest_of(key) or 0
+        made = WallMs(max(wall, forgotten_at + 1, made_by(current) + 1 if current else 0))
+        if isinstance(command, ClearActivity):
+            # Even without a record here, since the other side of a partition may have one.
+            return self._write([activity_row(key, made)])
+        if command.until > wall + ACTIVITY_MS_MAX + ISSUER_AHEAD_MS_MAX:
+            error = f"an activity may last {ACTIVITY_MS_MAX // _DAY_MS} days; give an earlier end"
+            return Err(code=ErrorCode.TOO_LONG, message=error)
+        names = [one.name for one in self._running(namespace, command.user)]
+        if command.name not in names and len(names) >= ACTIVITIES_PER_USER_MAX:
+            error = f"a backend may set {ACTIVITIES_PER_USER_MAX} activities per user; clear one"
+            return Err(code=ErrorCode.TOO_MANY, message=error)
+        row = activity_row(key, made, command.data, command.until, offline=command.offline)
+        return self._write([row])
+
+    def _running(self, namespace: str, user: UserId) -> list[TimedActivity]:
+        """Return a user's activities, without erased ones that the sweep has yet to reach."""
+        subscriptions = self._gateway.subscriptions
+        records = subscriptions.want(user_topic(namespace, user)).rows[DURABLE].values()
+        kept = (
+            row for row in records if is_activity(row) and not subscriptions.markers.erases(row)
+        )
+        return activities_in(kept, self._gateway.now.wall)
 
     def _hide(self, namespace: str, hide: Hide, *, is_loaded: bool) -> Outcome | Err:
         if len(hide.watchers) > BLOCKS_PER_COMMAND_MAX:
@@ -135,6 +183,8 @@ class RuleCommands:
         entries, records = rows[PRESENCE].values(), rows[DURABLE].values()
         wall = self._gateway.now.wall
         goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
+        frozen = tuple(one for one in self._running(namespace, hide.user) if one.offline)
+        goodbye = msgspec.structs.replace(goodbye, activities=frozen)
         blocks = [switched_on(key, wall, goodbye) for key in applied]
         return self._write([*blocks, *(switched_on(key, wall) for key in listed)])
 
@@ -197,9 +247,6 @@ class RuleCommands:
 _SECRET_BYTES: Final = 16
 #: How long a command waits for the reports. A shard without one is awaited.
 _REPORTS_MS: Final = 500
-_RECORDS_NOT_LOADED: Final = Err(
-    code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's records; try again"
-)
 
 #: The key of a marker, and its time as text.
 _Version = tuple[str, ...]

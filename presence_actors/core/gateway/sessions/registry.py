@@ -7,13 +7,14 @@ greater resume number means that the session has moved, and the gateway drops th
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from crdt import Row, epoch_resume
 from presence_actors.core.entries import Device, EntryStatus, IntentStatus, Meta
 from presence_actors.core.epochs import refuting_epoch
 from presence_actors.core.explanation import Cause, Recorded
+from presence_actors.core.gateway.access.credentials import Credentials, Revocations
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.guest_slots import (
     guest_resume,
@@ -47,7 +48,12 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
+from presence_actors.core.limits import (
+    ACTIVITIES_PER_SESSION_MAX,
+    ACTIVITY_CHANGES_MAX,
+    ACTIVITY_CHANGES_MS,
+    ROOMS_PER_SESSION_MAX,
+)
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import (
     EndRequest,
@@ -58,7 +64,15 @@ from presence_actors.core.shared.end_requests import (
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import Amend, CloseCode, Hello, Identity, Intent
+from presence_actors.core.vocabulary import (
+    Amend,
+    CloseCode,
+    Err,
+    ErrorCode,
+    Hello,
+    Identity,
+    Intent,
+)
 
 __all__ = ["SessionRegistry", "cause_of_close"]
 
@@ -72,6 +86,10 @@ _CLOSES: Final[dict[int, Cause]] = {
     CloseCode.IDLE: Cause.LEASE_EXPIRED,
     CloseCode.DRAIN: Cause.DRAINED,
 }
+_TOO_OFTEN: Final = (
+    f"a device may change its activities {ACTIVITY_CHANGES_MAX} times "
+    f"in {ACTIVITY_CHANGES_MS // 1_000} s; wait, and then send the latest"
+)
 
 
 def cause_of_close(code: int, *, ends_session: bool) -> Cause:
@@ -122,11 +140,13 @@ class SessionRegistry:
         table: SessionTable,
         upstreams: Upstreams,
         subscriptions: Subscriptions,
+        revocations: Revocations,
     ) -> None:
         self._context = context
         self._table = table
         self._upstreams = upstreams
         self._subscriptions = subscriptions
+        self._revocations = revocations
         self.intents = Intents(context, upstreams, subscriptions)
         #: Per shard, the entries of all sessions.
         self._entries: list[dict[tuple[Session, Topic], None]] = [{} for _ in upstreams]
@@ -164,7 +184,7 @@ class SessionRegistry:
         session.forgotten_at = self._forgotten_at(session)
         self._table.add(session)
         view = self._subscriptions.pin(session.topic)
-        self.set_entry(session, session.topic, session.since, {})
+        self.set_entry(session, session.topic, session.since, dict(hello.activities))
         if session.is_parked:
             return session
         self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED)
@@ -269,8 +289,8 @@ class SessionRegistry:
         self._note_hello(session, hello)
         self.history.note(session, Cause.RESUMED)
         missing = session.topic not in session.entries
-        if missing:
-            self.set_entry(session, session.topic, session.since, {})
+        if missing or session.activities != hello.activities:
+            self.set_entry(session, session.topic, session.since, dict(hello.activities))
         changed = before != (hello.resume, session.effective_status, hello.device)
         if missing or was_away or changed:
             self._rewrite(session)
@@ -338,6 +358,7 @@ class SessionRegistry:
             stored_since = since_in(self._subscriptions.get(topic), session)
             since = since if stored_since is None else stored_since
         entry = session.set_entry(topic, attachment=upstream.number, since=since, meta=meta)
+        entry.profile = self._profile(session, topic)
         session.leaving = without(session.leaving, topic)
         self._write(session, topic)
         return entry.since
@@ -407,6 +428,44 @@ class SessionRegistry:
             if topic in session.entries and session.is_written(topic):
                 session.raise_epoch(topic, attachment=number)
                 yield session.row(topic, self._context.node)
+
+    # Profiles and activities.
+
+    def sign(self, session: Session, credentials: Credentials) -> None:
+        """Take the profiles from these credentials, unless a guest has changed its user."""
+        if credentials.identity.user == session.user:
+            session.signed = credentials
+            self.review_profiles(session, session.rooms())
+
+    def review_profiles(self, session: Session, rooms: Iterable[Topic]) -> None:
+        """Write the entries whose profile has changed, as when a permit has come or ended."""
+        for room in rooms:
+            entry, profile = session.entries[room], self._profile(session, room)
+            if entry.profile != profile:
+                entry.profile = profile
+                session.raise_epoch(room, attachment=self._upstreams.of(room).number)
+                self._write(session, room)
+
+    def _profile(self, session: Session, topic: Topic) -> Meta | None:
+        if session.signed is None or topic == session.topic:
+            return None
+        return self._revocations.profile_in(session.signed, topic.partition("/")[2])
+
+    def set_activities(self, session: Session, activities: Meta) -> Err | None:
+        """Replace all activities of a session, or return the error. Clearing always succeeds."""
+        before, now = session.activities, self._context.now.instant
+        if len(activities) > ACTIVITIES_PER_SESSION_MAX:
+            error = f"a session may have {ACTIVITIES_PER_SESSION_MAX} activities; clear one first"
+            return Err(code=ErrorCode.TOO_MANY, message=error)
+        if any(before.get(name) != data for name, data in activities.items()):
+            recent = [at for at in session.activity_changes if now - at < ACTIVITY_CHANGES_MS]
+            if len(recent) >= ACTIVITY_CHANGES_MAX:
+                wait_ms = recent[0] + ACTIVITY_CHANGES_MS - now
+                return Err(code=ErrorCode.RATE_LIMITED, message=_TOO_OFTEN, retry_after_ms=wait_ms)
+            session.activity_changes = (*recent, now)
+        if activities != before:
+            self.set_entry(session, session.topic, session.since, activities)
+        return None
 
     # Intents.
 
@@ -558,7 +617,7 @@ class SessionRegistry:
         )
         moved = self.admit_guest(identity, name, session.family or "", session.device)
         moved.since = session.since
-        moved.status = session.status
+        moved.status, moved.signed = session.status, session.signed
         for topic, entry in rooms.items():
             self.set_entry(moved, topic, entry.since, entry.meta)
         if session.unconfirmed:

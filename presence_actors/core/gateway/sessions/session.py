@@ -179,14 +179,15 @@ def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
 
 
 class SessionEntry:
-    """One entry of a session: in a room, or in the user's own topic."""
+    """A session's entry in a room, or in the user's own topic with its activities as meta."""
 
-    __slots__ = ("epoch", "meta", "since")
+    __slots__ = ("epoch", "meta", "profile", "since")
 
     def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
         self.epoch = epoch
         self.since = since
         self.meta = meta
+        self.profile: Meta | None = None
 
 
 class Session:
@@ -197,6 +198,7 @@ class Session:
     """
 
     __slots__ = (
+        "activity_changes",
         "announcement",
         "connection",
         "credentials",
@@ -218,6 +220,7 @@ class Session:
         "restated",
         "resume",
         "session",
+        "signed",
         "since",
         "state",
         "status",
@@ -263,6 +266,10 @@ class Session:
         self.linger_ms = 0
         #: What the client last showed, while it has no connection. An app server shows nothing.
         self.credentials: Credentials | None = None
+        #: The source of the profiles, with or without a connection.
+        self.signed: Credentials | None = None
+        #: When the activities were last changed, oldest first, for the rate limit.
+        self.activity_changes: tuple[Instant, ...] = ()
         self.entries: dict[Topic, SessionEntry] = {}
         #: The epochs of the most recently ended entries, in case the session rejoins their topics.
         self.ended: Mapping[Topic, int] = NO_TOPICS
@@ -305,6 +312,12 @@ class Session:
     def is_parked(self) -> bool:
         """Whether the session only stands in until its guest has a slot."""
         return self.announcement is Announcement.PARKED
+
+    @property
+    def activities(self) -> Meta:
+        """What the device is doing, by name."""
+        own = self.entries.get(self.topic)
+        return {} if own is None else own.meta
 
     def set_entry(
         self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
@@ -363,7 +376,8 @@ class Session:
         entry = self.entries[topic]
         since = WallMs(max(entry.since, self.forgotten_at + 1))
         is_vacant = self.family is not None and self.state is State.GRACE and topic == self.topic
-        value = EntryValue(since, self.device, VACANT if is_vacant else entry.meta, self.ephemeral)
+        meta = VACANT if is_vacant else entry.meta
+        value = EntryValue(since, self.device, meta, self.ephemeral, profile=entry.profile)
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
         return Row(

@@ -42,7 +42,7 @@ from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.shared.user_status import OnRule, fold_user, intent_expiry
+from presence_actors.core.shared.user_status import OnRule, fold_user, next_expiry
 from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
 
@@ -58,7 +58,7 @@ __all__ = [
 
 
 class IntentExpiry:
-    """Schedules a tick for each watched user's topic when an intent or a last seen expires."""
+    """Schedules a tick for a watched user when an intent, an activity or a last seen expires."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -66,18 +66,15 @@ class IntentExpiry:
         self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
 
     def note(self, view: TopicView, instead: Goodbye | None = None) -> None:
-        """Schedule the topic for the expiry of its current intent, if there is one.
+        """Schedule the topic for the next expiry of its intent or of an activity, if any.
 
         Call this as soon as the intent arrives. Otherwise it may expire before the next tick, and
         the user would stay invisible. Call it again when due, because the wall clock may have been
-        set back. The goodbye that a block shows `instead` may have a text that expires, too.
+        set back. The goodbye that a block shows `instead` may have parts that expire, too.
         """
-        records = view.rows[DURABLE]
-        now = self._context.now
-        own = intent_expiry(records.values(), now.wall) if records else None
-        for until in (own, None if instead is None else instead.until):
-            if until is not None and until > now.wall:
-                self._schedule(view.topic, until)
+        records, wall = view.rows[DURABLE], self._context.now.wall
+        if (records or instead) and (until := next_expiry(records.values(), wall, instead)):
+            self._schedule(view.topic, until)
 
     def aged(self, topic: Topic, status: StatusFrame) -> StatusFrame:
         """Return a status without an expired last seen, or schedule the topic for that expiry.

@@ -23,6 +23,7 @@ from presence_actors.core.replica.records.user_records import (
     intents_to_repeat,
     records_of_last_seen,
 )
+from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import FOR_ALL
 
@@ -129,6 +130,12 @@ class DurableRecords:
         if visited := retention.take_step(now):
             self.erasure.drop([r for r in visited if is_void(r, now) or retention.may_drop(r)])
         return visited
+
+    def drop_ended(self) -> None:
+        """Like `drop_expired`, where only activities expire. They are a month old, so go slowly."""
+        now = self._context.now
+        if visited := self.retention.take_step(now, is_slow=True):
+            self.erasure.drop([row for row in visited if has_ended(row, now.wall)])
 
     def _on_dropped(self, records: list[Row]) -> None:
         self.invisible.drop(records)

@@ -39,6 +39,7 @@ __all__ = ["Retention", "outdated_intents", "records_to_restore"]
 #: The records that one step visits. Steps are spread evenly, at most one in each idle round.
 _STEP_ROWS: Final = 100
 _PASSES_PER_HORIZON: Final = 4
+_SLOW_PASS_MS: Final = 6 * 3_600_000
 _NOTHING_SEEN: Final = VersionVector()
 _EMPTY_INTENT: Final = encode_value(IntentValue("", "", "", None))
 
@@ -63,7 +64,7 @@ class Retention:
         self._settled_at = WallMs(0)
         #: The log position that the current pass has reached, and the last one that it visits.
         self._reached = self._last = 0
-        self._next_step = Instant(0)
+        self._stepped_at: Instant | None = None
 
     def note_contact(self, now: Now, *, is_whole: bool) -> None:
         """Record whether all replicas and gateways are in contact."""
@@ -74,14 +75,15 @@ class Retention:
         elif now.instant - self._contact_since >= self._knobs.lost_grace_ms:
             self._settled_at = now.wall
 
-    def take_step(self, now: Now) -> list[Row]:
+    def take_step(self, now: Now, *, is_slow: bool = False) -> list[Row]:
         """Return the next records to visit, if a step is due."""
-        if now.instant < self._next_step:
+        pass_ms = _SLOW_PASS_MS if is_slow else self._knobs.horizon_ms // _PASSES_PER_HORIZON
+        step_ms = pass_ms // (1 + len(self._durable) // _STEP_ROWS)
+        if self._stepped_at is not None and now.instant - self._stepped_at < step_ms:
             return []
         if self._reached >= self._last:
             self._reached, self._last = 0, self._durable.log_position
-        steps = _PASSES_PER_HORIZON * (1 + len(self._durable) // _STEP_ROWS)
-        self._next_step = Instant(now.instant + self._knobs.horizon_ms // steps)
+        self._stepped_at = now.instant
         rows, self._reached, _ = self._durable.missing(
             _NOTHING_SEEN, after=self._reached, limit=_STEP_ROWS
         )

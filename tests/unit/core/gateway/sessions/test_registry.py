@@ -11,6 +11,7 @@ from presence_actors.core.effects import CloseClient
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.events import DeadlineReached
+from presence_actors.core.gateway.access.credentials import Revocations
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import Deadline, SessionTable, mint_session
@@ -538,7 +539,8 @@ def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
     context = Context(G0, KNOBS, at(0))
     upstreams = Upstreams(context, host="", shards=8, replicas=1)
     subscriptions = Subscriptions(context, upstreams)
-    registry = SessionRegistry(context, SessionTable(G0), upstreams, subscriptions)
+    revocations = Revocations(context, upstreams, subscriptions.markers)
+    registry = SessionRegistry(context, SessionTable(G0), upstreams, subscriptions, revocations)
     identity = Identity(Namespace("default"), UserId("alice"))
     session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE)
     registry.set_entry(session, LOBBY, WallMs(WALL), {})
