@@ -18,6 +18,14 @@ export type GivenMeta<M, G> = [M][M extends unknown ? 0 : never] | (string exten
 /** A JSON merge patch of `M`. */
 export type Patch<M> = string extends keyof M ? M : M extends readonly unknown[] ? M : { [K in keyof M]?: Patch<M[K]> | null }
 
+/**
+ * What your backend has signed about a user. To have its fields typed, declare them once:
+ * `declare module "presence-actors" { interface Profile { name: string } }`.
+ */
+export interface Profile {
+  [field: string]: unknown
+}
+
 /** One device of one user in one room. `ref` is the same at every gateway and across reconnects. */
 export interface Entry<M = Meta> {
   ref: string
@@ -29,6 +37,8 @@ export interface Entry<M = Meta> {
   device: string
   since: number
   meta: M
+  /** From the token and the room's permit. Unlike `meta`, no client can forge it. */
+  profile?: Profile
 }
 
 /** The user ids in [`start`, `end`), in code point order. Either bound may be omitted. */
@@ -70,6 +80,10 @@ export interface Status {
   user: string
   status: "online" | "away" | "dnd" | "offline" | "unreachable" | "unknown"
   devices?: string[]
+  /** The kinds of device that are idle, while another kind is in use. */
+  idle_devices?: string[]
+  /** What the user is doing, by name. Devices can write any name and value. */
+  activities?: { [name: string]: Meta | undefined }
   text?: string
   emoji?: string
   since?: number
@@ -231,6 +245,15 @@ export interface Watch {
   close(): void
 }
 
+/** What this device is doing. Watchers of the user see it until the session ends. */
+export interface Activities {
+  /**
+   * Set an activity, or clear it with null. Resolves when a gateway has this value or a later one.
+   * Beyond 5 changes in 20 s, the client waits and then sends the latest.
+   */
+  set<G = Meta>(name: string, data: GivenMeta<Meta, G> | null): Promise<void>
+}
+
 export interface Options {
   /**
    * Identifies the user. A function is called for each connection, and before a token expires. It
@@ -250,6 +273,11 @@ export interface Options {
     currentState: string | null
     addEventListener(type: "change", handler: (state: string) => void): { remove(): void }
   }
+  /**
+   * With `leave`, the client has no connection in the background, and the device leaves after the
+   * grace period. Without `appState`, a hidden page is in the background. Default: `away`.
+   */
+  background?: "away" | "leave"
   /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
   WebSocket?: unknown
   /** The source of jitter, for tests. */
@@ -265,6 +293,7 @@ export interface Client {
   readonly ended: { code: number; message: string } | null
   /** The user's own intent. Undefined until a gateway has told it, which does not mean "none". */
   readonly intent: Readonly<Intent> | undefined
+  readonly activities: Activities
   /** Join a room and watch it. With `start` or `end`, watch only that range of users. */
   join<M = Meta, G = M>(room: string, meta?: GivenMeta<M, G>, options?: KeyRange & PermitOption): Room<M>
   /**
@@ -280,6 +309,11 @@ export interface Client {
   watch(users: string | string[], options?: PermitOption): Watch
   /** Renew the token without reconnecting. A token of another user ends the client. */
   setToken(token: Options["token"]): void
+  /**
+   * Call the token function and all permit functions now, as after a change of the profile. Resolves
+   * when a gateway has accepted their results. A failure rejects, and the session goes on.
+   */
+  refresh(): Promise<void>
   /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
   /** Report that the user is at this device, which postpones `away`. Sends once a minute at most. */

@@ -7,9 +7,12 @@
 // A gateway serves this file with its imports in place, as one module (`edge/http/pages.py`). So
 // each import has one line and no `as`, and no two files declare the same name.
 
+import { Activities } from "./lib/activities.js"
 import { OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
+import { Device } from "./lib/device.js"
 import { LoggedOut, PresenceError, isTemporary } from "./lib/errors.js"
 import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
+import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts, textOf } from "./lib/requests.js"
 import { RETRY_MS_MAX, now, resendMs } from "./lib/time.js"
 
@@ -25,11 +28,8 @@ const ANSWER_MS = 5_000
 /** How long a session outlasts its page, which may only be reloading. */
 const LINGER_MS = 1_800
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
-const INPUT_EVENTS = ["pointerdown", "pointermove", "keydown", "wheel"]
 /** The minimum time between two reports of activity. */
 const ACTIVITY_MS = 60_000
-/** How long a page is hidden before its device is `away`. */
-const HIDDEN_MS = 60_000
 /** A typist repeats the event this often, and receivers forget the typist after the longer time. */
 const TYPING_MS = 3_000
 const TYPIST_MS = 5_000
@@ -595,73 +595,6 @@ class Watch extends Emitter {
   }
 }
 
-/** Derives the device's status from the one that the application chose, and from its visibility. */
-class Activity {
-  #client
-  #chosen
-  #isHidden = false
-  #hiddenTimer
-  #appState
-
-  constructor(client, { status = "online", activity, appState }) {
-    this.#client = client
-    this.#chosen = status
-    if (activity && globalThis.document) {
-      this.#eachEvent("addEventListener")
-      this.#onVisibility()
-    }
-    if (appState) {
-      // An app's timers stop in the background, so it cannot wait as a page does.
-      const follow = (state) => state !== "inactive" && this.#setHidden(state === "background")
-      this.#appState = appState.addEventListener("change", follow)
-      follow(appState.currentState)
-    }
-  }
-
-  choose(status) {
-    this.#chosen = status
-    return this.#client._request({ type: "set", status: this.#status })
-  }
-
-  note = () => {
-    if (this.#status === "online") this.#client._noteUse(() => this.#report())
-  }
-
-  close() {
-    clearTimeout(this.#hiddenTimer)
-    this.#eachEvent("removeEventListener")
-    this.#appState?.remove()
-  }
-
-  get #status() {
-    return this.#isHidden && this.#chosen === "online" ? "away" : this.#chosen
-  }
-
-  #eachEvent(method) {
-    // Capture, so that the page's own handlers cannot stop the events first.
-    const options = { capture: true, passive: true }
-    for (const type of INPUT_EVENTS) globalThis[method]?.(type, this.note, options)
-    globalThis[method]?.("visibilitychange", this.#onVisibility)
-  }
-
-  #onVisibility = () => {
-    clearTimeout(this.#hiddenTimer)
-    if (document.hidden) this.#hiddenTimer = setTimeout(() => this.#setHidden(true), HIDDEN_MS)
-    else this.#setHidden(false)
-  }
-
-  #setHidden(isHidden) {
-    const before = this.#status
-    this.#isHidden = isHidden
-    if (this.#status === before) this.note()
-    else this.#report()
-  }
-
-  #report() {
-    this.choose(this.#chosen).catch((error) => this.#client._fire("refused", error))
-  }
-}
-
 class Client extends Emitter {
   #given
   #urls
@@ -685,6 +618,8 @@ class Client extends Emitter {
   /** The session to resume. Before the first welcome, that of the previous page. */
   #session
   #resume = 0
+  /** When the session ends in the background. A time of day: the other clock stops while a phone sleeps. */
+  #lingersUntil = Infinity
   /** The attempt that the welcome answered. */
   #welcomedAs = 0
   #since = 0
@@ -706,7 +641,7 @@ class Client extends Emitter {
   #closeHint = {}
   /** The joins that a gateway accepted, or that wait for a permit: {topic: {meta, since}}. */
   #rooms = new Map()
-  #activity
+  #device
   #observed = new Map()
   _watches = new Set()
   #tokens
@@ -730,6 +665,8 @@ class Client extends Emitter {
         : this.#observed.has(topic) || this.#rooms.has(topic),
     reopen: (topics) => this.#reopen(topics),
   })
+  #refreshes = new Refreshes(() => Promise.all([this.#tokens.refresh(), this._permits.refresh()]))
+  activities = new Activities(this.#requests)
   connected = false
   welcome = null
   intent
@@ -753,9 +690,15 @@ class Client extends Emitter {
       show: (token) => this.#requests.send({ type: "hello", token }),
       logOut: (message) => this.#leave(UNAUTHORIZED, message),
     })
+    this.#device = new Device(this.#options, {
+      request: (status) => this._request({ type: "set", status }),
+      onRefused: (error) => this._fire("refused", error),
+      noteUse: (report) => this.#noteUse(report),
+      leave: (status) => this.#enterBackground(status),
+      dial: () => this.#enterForeground(),
+    })
     this.#dial()
     if (globalThis.document && this.#options.lifecycle !== false) this.#followPage()
-    this.#activity = new Activity(this, this.#options)
   }
 
   onLink = this._on("link")
@@ -816,12 +759,16 @@ class Client extends Emitter {
     if (this.#socket) this.#tokens.renew()
   }
 
+  refresh() {
+    return this.#refreshes.ask()
+  }
+
   setStatus(status) {
-    return this.#activity.choose(status)
+    return this.#device.choose(status)
   }
 
   noteActivity() {
-    this.#activity.note()
+    this.#device.note()
   }
 
   setIntent(intent) {
@@ -918,12 +865,14 @@ class Client extends Emitter {
   /** Drop what belongs to a connection that has ended. A refusal fails all pending requests. */
   #disconnect(refusal) {
     this._permits.disconnect()
+    this.#refreshes.disconnect()
+    this.activities._stop()
     this.#requests.disconnect(refusal)
     for (const room of this.#observed.values()) room._messages.cancel()
   }
 
   /** Call `report` unless a recent request has told the gateway of use, or the next hello will. */
-  _noteUse(report) {
+  #noteUse(report) {
     this.#usedAt = now()
     if (!this.#socket) this.#reportedAt = now()
     else if (now() - this.#reportedAt >= ACTIVITY_MS) report()
@@ -1033,7 +982,7 @@ class Client extends Emitter {
     }
   }
 
-  // The page's life cycle.
+  // The life cycle of the page or app.
 
   /** Take over the session of the page that this one replaces, so that a reload goes unnoticed. */
   #followPage() {
@@ -1054,15 +1003,43 @@ class Client extends Emitter {
 
   /** Disconnect until the page is shown again. An open socket would keep it out of the cache. */
   #suspend(isCached) {
-    const [session, url] = [this.#session, this.#url]
+    const session = this.#session
     // A cached page keeps its session for its return. Otherwise two pages would count its resumes.
     if (session && !isCached) {
       swapStored(this.#given[0], { session, resume: this.#resume, at: Date.now() })
     }
-    this.#sayBye(session && LINGER_MS)
+    this.#hangUp(LINGER_MS, "the page was left")
+  }
+
+  /** Disconnect, and leave no timer behind, since the system is about to suspend the app. */
+  #enterBackground(status) {
+    // Otherwise the user would get no push during the grace period. The next hello undoes it.
+    if (status === "away") this.#requests.send({ type: "set", status })
+    if (this.connected) this.#lingersUntil = Date.now() + this.#graceMs
+    this.#hangUp(this.welcome?.grace_ms, "the app is in the background")
+    this.#tokens.stop()
+    clearTimeout(this.#staleTimer)
+    if (this.welcome) this.#publishStale()
+  }
+
+  #enterForeground() {
+    // An ended session is not resumed, or it would seem to have been in its rooms all the time.
+    if (Date.now() > this.#lingersUntil) {
+      this.#session = undefined
+      this.#resume = 0
+      for (const room of this.#rooms.values()) room.since = undefined
+    }
+    this.#lingersUntil = Infinity
+    this.#dial()
+  }
+
+  /** Close the connection and plan no other. The session can be resumed for `lingerMs`. */
+  #hangUp(lingerMs, reason) {
+    const url = this.#url
+    this.#sayBye(this.#session && lingerMs)
     this.#attempt?.close()
     this.#attempt = null
-    if (this.#socket) this.#lost(this.#socket, "the page was left")
+    if (this.#socket) this.#lost(this.#socket, reason)
     this.#url = url
     clearTimeout(this.#timer)
   }
@@ -1086,6 +1063,8 @@ class Client extends Emitter {
   }
 
   #dial() {
+    if (this.#device.hasLeft) return
+    clearTimeout(this.#timer)
     this.#open(this.#url)
     if (!this.#attempts) this.#firstAt = now()
     if (this.#attempts % this.#urls.length === 0) this.#roundAt = now()
@@ -1138,6 +1117,7 @@ class Client extends Emitter {
           resume: session && ++this.#resume,
           caps: ["doubt", "statuses", "own"],
           intent: this.#intentForHello(),
+          activities: this.activities._forHello(),
         }
         socket.send(textOf(hello))
       })()
@@ -1309,10 +1289,12 @@ class Client extends Emitter {
     this.#socket?.close()
     this.#attempt = this.#socket = null
     this.connected = false
-    this.#activity.close()
+    this.#device.close()
     this.#disconnect()
     this.#requests.end({ code, message })
     this.ended = { code, message }
+    this.#refreshes.end(new PresenceError(this.ended))
+    this.activities._end(new PresenceError(this.ended))
     for (const topic of this.#observed.keys()) this.#drop(topic, new PresenceError(this.ended))
     this._fire("link", { state: "ended", code, reason: message })
     this._fire = () => {} // Later refusals would only repeat that the session has ended.
@@ -1353,7 +1335,7 @@ class Client extends Emitter {
       case "welcome":
         // Gateways of earlier releases do not check the user.
         if (this.welcome && frame.user !== this.user) return this.#leave(KICKED, OTHER_USER)
-        if (this.#tokens.takeReplaced(socket === this.#socket)) this._fire("replaced")
+        if (this.#tokens.noteWelcome(socket === this.#socket)) this._fire("replaced")
         if (socket === this.#attempt) this.#welcomed(frame)
         this.#tokens.renewWithin(frame.token_ms)
         break
@@ -1412,7 +1394,7 @@ class Client extends Emitter {
   #hinted(frame, socket) {
     // Of the frames without an id, only the renewal of a token can be forbidden.
     if (frame.code === "forbidden" && socket === this.#socket) return this.#leave(KICKED, OTHER_USER)
-    if (isTemporary(frame) && socket === this.#socket) this.#tokens.repeatIn(resendMs(frame.retry_after_ms))
+    if (isTemporary(frame) && socket === this.#socket) this.#tokens.noteBusy(frame)
     this.#closeHint = frame
     if (socket !== this.#attempt || !INVALID.includes(frame.code)) return
     // Every later hello would be invalid too, unless its pending intent was the cause.
@@ -1442,6 +1424,8 @@ class Client extends Emitter {
     this.#beat()
     this.#requests.hold([AMEND], new Promise((resolve) => (this.#releaseAmends = resolve)))
     this.#restate()
+    this.#refreshes.connect()
+    this.activities._send()
     this.#checkOwn()
     this._fire("link", { state: "live", resumed })
   }

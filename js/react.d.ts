@@ -31,7 +31,7 @@ export interface PresenceProviderProps extends Omit<Options, "token"> {
 export function PresenceProvider(props: PresenceProviderProps): ReactElement
 
 export interface PresenceState {
-  /** For `setStatus`, `updateIntent` and the like. Undefined before the provider has mounted. */
+  /** For `setStatus`, `updateIntent`, `refresh` and the like. Undefined before the provider has mounted. */
   readonly client: Client | undefined
   readonly connected: boolean
   /** The user's own intent. Undefined until it has loaded, which does not mean "none". */
@@ -71,6 +71,14 @@ export interface StatusesState {
 }
 
 export function useStatuses(users: readonly Name[] | null | undefined, options?: PermitOption): StatusesState
+
+export interface ActivityState {
+  /** Why the activity was refused. */
+  readonly error: PresenceError | undefined
+}
+
+/** Show an activity of this device while the component is mounted and has data for it. */
+export function useActivity<G = Meta>(name: string, data: GivenMeta<Meta, G> | null | undefined | false): ActivityState
 
 export interface TypingState {
   /** The other users that are typing, earliest first. */

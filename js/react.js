@@ -1,8 +1,8 @@
 // React hooks for the client in presence.js.
 //
-// Each mounted hook is a *holder* of a room or of some users. The provider's hub derives one desired
-// state from all holders, and sends only the difference. Rendering reads from the hub and changes
-// nothing, so it is safe on a server and in a render that React discards.
+// Each mounted hook is a *holder* of a room, some users or an activity. The provider's hub derives
+// one desired state from all holders, and sends only the difference. Rendering reads from the hub
+// and changes nothing, so it is safe on a server and in a render that React discards.
 
 "use client"
 
@@ -28,6 +28,7 @@ const LINGER_MS = 250
 const LINGERING_USERS_MAX = 1_000
 /** The topics of the holders that have no room. */
 const USERS = "users"
+const ACTIVITIES = "activities"
 const LINK = "link"
 const NO_ROOM = { users: new Map(), view: { quality: "starting" } }
 const NO_TYPISTS = []
@@ -251,6 +252,41 @@ class SharedWatch {
   }
 }
 
+/** The device's activities, on behalf of all their holders. */
+class SharedActivities {
+  #hub
+  /** {name: the text of the data that was set last} */
+  #texts = new Map()
+  errors = new Map()
+
+  constructor(hub) {
+    this.#hub = hub
+  }
+
+  sync(holders) {
+    // A lingering holder could take up the place of a new name.
+    const mounted = holders.filter(({ data, onChange }) => data && onChange)
+    const wanted = new Map(mounted.map(({ name, data }) => [name, data]))
+    const before = this.#texts
+    this.#texts = new Map([...wanted].map(([name, data]) => [name, sortedText(data)]))
+    for (const name of before.keys()) if (!wanted.has(name)) this.#set(name, null)
+    for (const [name, data] of wanted) {
+      if (this.#texts.get(name) !== before.get(name) || this.errors.has(name)) this.#set(name, data)
+    }
+  }
+
+  async #set(name, data) {
+    try {
+      await this.#hub.client.activities.set(name, data)
+      this.errors.delete(name)
+    } catch (error) {
+      // A new error renders the component, whose data may differ in each render and fail again.
+      if (!this.errors.has(name) || error.code !== this.errors.get(name).code) this.errors.set(name, error)
+    }
+    this.#hub.notify(ACTIVITIES)
+  }
+}
+
 /** Return a map from each key to the items that have it. */
 const grouped = (items, keysOf) => {
   const groups = new Map()
@@ -278,6 +314,7 @@ class Hub {
   #changed = new Set()
   rooms = new Map()
   watch
+  activities
   client
   /** Why the session has ended, and why it has no connection until then. */
   error
@@ -352,7 +389,7 @@ class Hub {
   /** Drop the state of the last session. Nothing confirms it any more. */
   #reset(error) {
     this.error = error
-    this.watch = this.connectionError = undefined
+    this.watch = this.activities = this.connectionError = undefined
     this.rooms.clear()
     for (const topic of this.#holders.keys()) {
       this.syncSoon(topic)
@@ -375,6 +412,7 @@ class Hub {
       if (!this.client || this.error || topic === LINK) continue
       const holders = [...(this.#holders.get(topic) ?? [])]
       if (topic === USERS) (this.watch ??= new SharedWatch(this)).sync(holders)
+      else if (topic === ACTIVITIES) (this.activities ??= new SharedActivities(this)).sync(holders)
       else if (holders.length) {
         if (!this.rooms.has(topic)) this.rooms.set(topic, new SharedRoom(this, topic))
         this.rooms.get(topic).sync(holders)
@@ -425,7 +463,7 @@ const useHub = () => {
  * changes. The holder gets `latest` after each render.
  */
 const useHolder = (hub, key, create, latest) => {
-  const { meta, permit, handler } = latest ?? {}
+  const { meta, data, permit, handler } = latest ?? {}
   const [holder, ...store] = useMemo(() => {
     const holder = create()
     const initial = holder.read(IDLE)
@@ -440,6 +478,8 @@ const useHolder = (hub, key, create, latest) => {
   useEffect(() => {
     holder.meta?.note(meta, snapshot)
     holder.handler = handler
+    if (sortedText(holder.data) !== sortedText(data)) hub.syncSoon(ACTIVITIES)
+    holder.data = data
     // This syncs only the topics whose sources change, so an inline function costs little.
     if (holder.permit !== permit) hub.syncSoon(LINK)
     holder.permit = permit
@@ -508,6 +548,11 @@ export const useStatuses = (given, options) => {
   }
   const key = JSON.stringify(names.map((name) => (isWrong(name) ? [String(name)] : name)))
   return useHolder(useHub(), key, create, options)
+}
+
+export const useActivity = (name, data) => {
+  const read = ({ activities, error }) => ({ error: error ?? activities?.errors.get(name) })
+  return useHolder(useHub(), name, () => ({ topic: ACTIVITIES, name, read }), { data })
 }
 
 export const useTyping = (name, options) => {

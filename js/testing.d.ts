@@ -1,4 +1,4 @@
-import type { Intent, Options, Status } from "./presence.js"
+import type { Intent, Options, Profile, Status } from "./presence.js"
 
 /**
  * A gateway in memory, for tests. It accepts every request, and shows only what the test sets:
@@ -14,7 +14,11 @@ export class FakeGateway {
   /** An `as_of` among the fields makes any status uncertain. */
   setStatus(user: string, status: Status["status"], fields?: Partial<Status>): void
   /** Replace the members of a room. Each has one device, whose `ref` is the user's name. */
-  setRoom(room: string, metas: { [user: string]: object }, doubt?: { unreachable?: string[] }): void
+  setRoom(
+    room: string,
+    metas: { [user: string]: object },
+    options?: { unreachable?: string[]; profiles?: { [user: string]: Profile } },
+  ): void
   /** Set the intent of the clients' own user, as another device does. */
   setIntent(intent?: Partial<Intent>): void
   /** Deliver a message from a user. */

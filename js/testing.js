@@ -42,9 +42,9 @@ export class FakeGateway {
     this.#tell([this.#statuses.get(user)])
   }
 
-  setRoom(name, metas, { unreachable = [] } = {}) {
+  setRoom(name, metas, { unreachable = [], profiles } = {}) {
     const topic = roomTopic(name)
-    this.#rooms.set(topic, roomFrames(topic, metas, unreachable))
+    this.#rooms.set(topic, roomFrames(topic, metas, unreachable, profiles))
     this.#tell(this.#rooms.get(topic))
   }
 
@@ -83,8 +83,9 @@ export class FakeGateway {
   }
 }
 
-const roomFrames = (topic, metas, unreachable) => {
-  const entryOf = ([key, meta]) => ({ ref: key, key, status: "online", device: "web", since: 1, meta })
+const roomFrames = (topic, metas, unreachable, profiles) => {
+  const device = { status: "online", device: "web", since: 1 }
+  const entryOf = ([key, meta]) => ({ ref: key, key, ...device, meta, profile: profiles?.[key] })
   const view = unreachable.length
     ? { quality: "partial", silent: ["fake"], as_of: Date.now(), unreachable }
     : { quality: "complete" }

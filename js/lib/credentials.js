@@ -3,8 +3,8 @@
 // A function that throws, hangs or answers with a server's error has *failed*, and is asked again
 // with backoff. A *refusal* is an answer, and asking again would not change it.
 
-import { LoggedOut } from "./errors.js"
-import { RETRY_MS_MAX, now } from "./time.js"
+import { LoggedOut, PresenceError, deferred } from "./errors.js"
+import { RETRY_MS_MAX, now, resendMs } from "./time.js"
 
 /** @typedef {import("../presence.js").Credential} Credential */
 /** @typedef {import("../presence.js").PermitOption} PermitOption */
@@ -19,7 +19,7 @@ const AGAIN_JITTER_MS = 250
 const REFUSALS_MAX = 12
 /** A credential that expires sooner is not renewed. */
 const LIFETIME_MS_MIN = 500
-const PERMIT_FETCH_MS = 10_000
+const FETCH_MS = 10_000
 const TOKEN_LENGTH_MAX = 8_192
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
@@ -42,6 +42,26 @@ const fetchText = async (source) => {
   if (status === 401) throw new LoggedOut()
   const isDenied = status >= 400 && status < 500 && status !== 408 && status !== 429
   throw new (isDenied ? Denied : Error)(`HTTP ${status}`)
+}
+
+/**
+ * Fail a fetch that takes too long, or brings no text.
+ * @param {ReturnType<typeof fetchText>} fetching
+ */
+const inTime = async (fetching) => {
+  /** @type {Timer} */
+  let timer
+  /** @type {Promise<never>} */
+  const timeout = new Promise((_, reject) => {
+    timer = setTimeout(() => reject(new Error("timed out")), FETCH_MS)
+  })
+  try {
+    const text = await Promise.race([fetching, timeout])
+    if (!text) throw new Error("the function returned no string")
+    return text
+  } finally {
+    clearTimeout(timer)
+  }
 }
 
 /**
@@ -83,6 +103,11 @@ export class Tokens {
   #isReplaced = false
   /** Tokens that were refused since the last established connection. */
   #refusals = 0
+  /** The renewals that have begun, and the number of the latest that was shown. */
+  #begun = 0
+  #shown = 0
+  /** @type {import("./errors.js").Deferred[]} The calls of `refresh` that wait for a welcome. */
+  #waiting = []
   /** @type {Timer} */
   #timer
 
@@ -117,10 +142,11 @@ export class Tokens {
   }
 
   /**
-   * Return whether a welcome has accepted a token that the application has put in.
+   * Note a welcome. Return whether it has accepted a token that the application has put in.
    * @param {boolean} isRenewal
    */
-  takeReplaced(isRenewal) {
+  noteWelcome(isRenewal) {
+    for (const call of this.#waiting.splice(0, isRenewal ? 1 : Infinity)) call.resolve()
     const isAccepted = this.#isReplaced && (isRenewal || this.#source === this.#greeted)
     if (isAccepted) this.#isReplaced = false
     return isAccepted
@@ -128,7 +154,34 @@ export class Tokens {
 
   /** Show the present token on the open connection. */
   renew() {
-    this.#fetch().then(this.#client.show, () => {})
+    this.#showLatest(this.#fetch()).catch(() => {})
+  }
+
+  /** Like `renew`, but settle with the outcome. */
+  async refresh() {
+    if (typeof this.#source !== "function") return
+    const call = deferred()
+    await this.#showLatest(inTime(this.#fetch()), call).catch((error) => {
+      throw new PresenceError({ code: "unavailable", message: `no token: ${error?.message}` })
+    })
+    await call.promise
+  }
+
+  /**
+   * Show a token unless a later fetch has overtaken it. It would bring an older profile back.
+   * @param {Promise<unknown>} fetching
+   * @param {import("./errors.js").Deferred} [call]
+   */
+  async #showLatest(fetching, call) {
+    const number = ++this.#begun
+    const token = await fetching
+    if (number < this.#shown) return call?.resolve()
+    this.#shown = number
+    if (call) {
+      this.#isReplaced = true
+      this.#waiting.push(call)
+    }
+    this.#client.show(token)
   }
 
   /** Note an established connection. Its token may have been replaced during the greeting. */
@@ -159,12 +212,13 @@ export class Tokens {
 
   /**
    * Repeat a renewal that the gateway could not take yet. For a function, `renewWithin` does that.
-   * @param {number} ms
+   * @param {import("./errors.js").Refusal} refusal
    */
-  repeatIn(ms) {
+  noteBusy(refusal) {
+    this.#waiting.shift()?.reject(new PresenceError(refusal))
     if (typeof this.#source === "function" || !this.#isReplaced) return
     this.stop()
-    this.#timer = setTimeout(() => this.renew(), ms)
+    this.#timer = setTimeout(() => this.renew(), resendMs(refusal.retry_after_ms))
   }
 
   stop() {
@@ -193,7 +247,7 @@ class Permit {
   text
   /** Its `exp`, in milliseconds of the server's clock. */
   expiry = 0
-  /** The calls that added topics, and those of them that came before the fetch of `text`. */
+  /** The calls that added topics or refreshed, and those of them that came before the fetch of `text`. */
   wanted = 0
   covered = 0
   /** @type {string | undefined} Why the last attempt has failed or was refused. */
@@ -221,20 +275,7 @@ class Permit {
   }
 
   async fetch() {
-    if (typeof this.source !== "function") return this.source
-    /** @type {Timer} */
-    let timer
-    /** @type {Promise<never>} */
-    const timeout = new Promise((_, reject) => {
-      timer = setTimeout(() => reject(new Error("timed out")), PERMIT_FETCH_MS)
-    })
-    try {
-      const text = await Promise.race([fetchText(this.source), timeout])
-      if (!text) throw new Error("the function returned no string")
-      return text
-    } finally {
-      clearTimeout(timer)
-    }
+    return typeof this.source === "function" ? inTime(fetchText(this.source)) : this.source
   }
 }
 
@@ -345,6 +386,16 @@ export class Permits {
     clearTimeout(this.#timer)
   }
 
+  /** Fetch and show the permit of each function that is in use, and settle with the outcome. */
+  async refresh() {
+    this.#prune()
+    const permits = [...this.#bySource.values()].filter(({ isRenewable }) => isRenewable)
+    for (const permit of permits) permit.wanted += 1
+    await Promise.all(permits.map((permit) => this.#attempt(permit)))
+    const failed = permits.find(({ error }) => error)
+    if (failed) throw new PresenceError({ code: failed.failures ? "unavailable" : "forbidden", message: failed.error })
+  }
+
   /**
    * Note that the gateway has accepted a subscription.
    * @param {string} topic
@@ -424,7 +475,8 @@ export class Permits {
     try {
       text ??= await permit.fetch()
       if (connection !== this.#connection) return
-      await this.#client.show(text)
+      // A later fetch covers as much, and this one could bring an older profile back.
+      if (covered >= permit.covered) await this.#client.show(text)
       // An earlier fetch does not make up for a later one that has failed.
       if (covered === permit.wanted) Object.assign(permit, { error: undefined, failures: 0 })
       // Keep the permit whose fetch began last, since only it covers all topics.

@@ -48,3 +48,22 @@ export const quietly = (promise) => {
   promise.catch(() => {})
   return promise
 }
+
+/**
+ * A promise with the functions that settle it.
+ * @typedef {object} Deferred
+ * @property {Promise<void>} promise
+ * @property {() => void} resolve
+ * @property {(error: unknown) => void} reject
+ * @property {(error: unknown) => void} abandon Rejects quietly, since `onLink` reports the session's end.
+ */
+
+export const deferred = () => {
+  const call = /** @type {Deferred} */ ({})
+  call.promise = new Promise((resolve, reject) => Object.assign(call, { resolve, reject }))
+  call.abandon = (error) => {
+    quietly(call.promise)
+    call.reject(error)
+  }
+  return call
+}

@@ -63,14 +63,16 @@ export const inParts = (names, size = NAMES_PER_FRAME) =>
  * Count the bytes of UTF-8 without `TextEncoder`, which React Native may lack.
  * @param {string} text
  */
-const isOversized = (text) =>
-  text.length * 3 > FRAME_BYTES_MAX && encodeURI(text).replace(/%../g, "-").length > FRAME_BYTES_MAX
+export const bytesOf = (text) => encodeURI(text).replace(/%../g, "-").length
+
+/** @param {string} text */
+const isOversized = (text) => text.length * 3 > FRAME_BYTES_MAX && bytesOf(text) > FRAME_BYTES_MAX
 
 /**
  * Throw if a frame must not be sent.
  * @param {Frame} frame
  */
-const checkFrame = (frame) => {
+export const checkFrame = (frame) => {
   const text = JSON.stringify(frame, (_, value) => {
     if (typeof value !== "number" || Number.isFinite(value)) return value
     // JSON would turn it into null, which removes a field.
@@ -99,6 +101,10 @@ export class Requests {
    */
   constructor(client) {
     this.#client = client
+  }
+
+  get isOpen() {
+    return this.#client.isOpen()
   }
 
   get flights() {

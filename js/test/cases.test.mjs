@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs"
 import { test } from "node:test"
 
 import { LoggedOut, connect } from "../presence.js"
-import { WELCOME, entry } from "./peer.mjs"
+import { AppState, WELCOME, entry } from "./peer.mjs"
 
 const { cases } = JSON.parse(readFileSync(new URL("../../tests/client_cases.json", import.meta.url)))
 const CLOSED = ["room:closed", "user:ben"]
@@ -51,6 +51,8 @@ const socketsOf = (gateway) =>
 
     answer({ type, id, permit, topic, topics = [], users = [] }) {
       const refuse = (more) => this.tell({ type: "err", id, code: "forbidden", message: "no", ...more })
+      if (type === "activity" && gateway.activities === "silent") return
+      if (type === "activity" && gateway.activities !== "ok") return refuse({ code: gateway.activities, retry_after_ms: 20_000 })
       const isValid = ({ exp }) => exp * 1000 > Date.now()
       if (permit) this.permits.push(JSON.parse(atob(permit.split(".")[1])))
       if (permit && !isValid(this.permits.at(-1))) return refuse()
@@ -72,8 +74,10 @@ const mapValues = (object, valueOf) =>
 const play = async (steps, mock) => {
   mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_764_000_000_000 })
   mock.method(performance, "now", () => Date.now())
-  const gateway = { caps: ["messages", "own"], sent: [], hellos: [] }
-  const client = connect("ws://one", { token: "dev:alice", WebSocket: socketsOf(gateway), random: () => 0.5 })
+  const gateway = { caps: ["messages", "own"], activities: "ok", sent: [], hellos: [] }
+  const appState = new AppState()
+  const options = { WebSocket: socketsOf(gateway), random: () => 0.5, appState, background: "leave" }
+  const client = connect("ws://one", { token: "dev:alice", ...options })
   const [rooms, watch, outcomes, intents, fetches] = [{}, client.watch([]), [], [], []]
   let backend = BACKENDS.works
   const permit = () => fetches.push(Date.now()) && backend()
@@ -94,6 +98,8 @@ const play = async (steps, mock) => {
     watch: (users, options) => watch.add(users, options),
     set_intent: (fields) => client.setIntent(fields),
     update_intent: (fields) => client.updateIntent(fields),
+    set_activity: (name, data) => client.activities.set(name, data),
+    refresh: () => client.refresh(),
   }
   /** Each gets the expected value, and returns the actual one in that form. */
   const readers = {
@@ -121,12 +127,14 @@ const play = async (steps, mock) => {
       )
     },
     backend: (name) => (backend = BACKENDS[name]),
+    activities: (answer) => (gateway.activities = answer),
     outage: async (ms, { caps = gateway.caps }) => {
       Object.assign(gateway, { isDown: true, caps }).socket.onclose({ code: 1006 })
       await pass(ms)
       gateway.isDown = false
       while (!client.connected && !client.ended) await pass(STEP_MS)
     },
+    background: (isBehind) => appState.turn(isBehind ? "background" : "active"),
     pass,
     tell: (frame) => gateway.socket.tell(frame),
     expect: (expected) => assert.deepEqual(mapValues(expected, (name, value) => readers[name](value)), expected),

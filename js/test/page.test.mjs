@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
 
-import { Peer } from "./peer.mjs"
+import { AppState, Peer } from "./peer.mjs"
 
 let window
 const fire = (type, fields) => window.dispatchEvent(Object.assign(new Event(type), fields))
@@ -157,11 +157,22 @@ test("a page that is hidden for a minute is away, and a chosen status stays", as
   }
 })
 
+test("a page can leave while it is hidden, and the network's return does not bring it back", async () => {
+  const { peer } = await active({ background: "leave", activity: true })
+  show(false)
+  assert.deepEqual(peer.said().at(-1), { type: "bye", linger_ms: 15_000 })
+  fire("online")
+  await peer.pass(10_000)
+  assert.equal(peer.sockets.length, 1)
+  show(true)
+  await peer.pass(0)
+  assert.deepEqual([peer.sockets.length, (await peer.open()).session], [2, "s1"])
+})
+
 test("an app in the background is away at once, until the client is closed", async () => {
-  const handlers = new Set()
-  const addEventListener = (_, handler) => handlers.add(handler) && { remove: () => handlers.delete(handler) }
-  const { peer, sent } = await active({ appState: { currentState: "active", addEventListener } })
-  const turn = (...states) => states.forEach((state) => handlers.forEach((handler) => handler(state)))
+  const appState = new AppState()
+  const { handlers, turn } = appState
+  const { peer, sent } = await active({ appState })
   turn("inactive", "active", "background", "inactive")
   assert.deepEqual(await sent(), ["away"])
   peer.client.setStatus("dnd")

@@ -18,6 +18,22 @@ export const settled = async () => {
   for (let turn = 0; turn < 30; turn += 1) await Promise.resolve()
 }
 
+/** Stands in for React Native's `AppState`. */
+export class AppState {
+  handlers = new Set()
+
+  constructor(currentState = "active") {
+    this.currentState = currentState
+  }
+
+  addEventListener(_, handler) {
+    this.handlers.add(handler)
+    return { remove: () => this.handlers.delete(handler) }
+  }
+
+  turn = (...states) => states.forEach((state) => this.handlers.forEach((handler) => handler(state)))
+}
+
 /** A client with fake sockets. `sockets` lists all that it has opened, newest last. */
 export class Peer {
   sockets = []

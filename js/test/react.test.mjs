@@ -10,7 +10,7 @@ import { StrictMode, createElement as h, useEffect } from "react"
 import { renderToString } from "react-dom/server"
 import WebSocket from "ws"
 
-import { PresenceProvider, useMessage, usePresence, useRoom, useStatuses, useTyping } from "../react.js"
+import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useStatuses, useTyping } from "../react.js"
 import { Cluster, KEY, sign, signPermit } from "./cluster.mjs"
 import { told } from "./peer.mjs"
 
@@ -111,6 +111,25 @@ test("a mount in Strict Mode is one join and no leave, and equal props send noth
   assert.deepEqual([sockets.length, sent()], [1, ["hello", "set", "sub"]])
   unmount()
   await sees("+alice", "-alice left")
+})
+
+test("an activity lasts as long as its component, and equal data send nothing", async () => {
+  const Game = ({ text }) => h("p", { "data-testid": "game" }, useActivity("game", text && { text }).error?.code)
+  const { statuses } = other("witness").watch("alice")
+  const sees = (text) => eventually(() => assert.equal(statuses.get("alice").activities?.game.text, text))
+  const { rerender } = render(app(h(Game, { text: "chess" })))
+  for (const text of ["chess", "chess", undefined, "go"]) {
+    rerender(app(h(Game, { text })))
+    await sees(text)
+  }
+  assert.deepEqual(sent(), ["hello", "activity", "activity", "activity"])
+  rerender(app(h(Game, { text: "x".repeat(512) })))
+  await shows("game", "too_long")
+  rerender(app(h(Game, { text: "poker" })))
+  await shows("game", "")
+  await sees("poker")
+  rerender(app())
+  await sees(undefined)
 })
 
 test("of two components in a room, the first unmount causes no leave", async () => {

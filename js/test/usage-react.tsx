@@ -1,5 +1,5 @@
 // Checks the types of typical React code. Compiled, but never run.
-import { PresenceProvider, useMessage, usePresence, useRoom, useStatuses, useTyping } from "presence-actors/react"
+import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useStatuses, useTyping } from "presence-actors/react"
 
 export const App = ({ token }: { token?: string }) => (
   <PresenceProvider url="wss://one.example" token={token ?? (() => fetch("/token"))} activity>
@@ -36,6 +36,9 @@ export function Typed({ id, cursor }: { id?: string; cursor: Cursor }) {
   useRoom(null, { meta: cursor }).send("cursor", cursor)
   useRoom(id, { meta: { one: 1 } }).patch({ other: 2 })
   useStatuses([id])
+  useActivity("pointing", !!id && cursor)
+  // @ts-expect-error an activity is an object
+  useActivity("game", "chess")
   useMessage<Cursor>(id, "cursor", ({ payload }) => payload?.x.toFixed())
   // @ts-expect-error a typed room checks its fields
   useRoom<Cursor>(id, { meta: { x: "1" } })

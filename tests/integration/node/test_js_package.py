@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+from datetime import timedelta
 from pathlib import Path
 from urllib.request import urlretrieve
 
@@ -50,7 +51,8 @@ def manual(js_package: None, node: None, tmp_path: Path) -> Path:
     (modules / "vitest").symlink_to(FOLDER / "node_modules/vitest")
     for name in ("@testing-library", "@types", "global-jsdom", "react", "react-dom"):
         (modules / name).symlink_to(JS_FOLDER / "node_modules" / name)
-    pages = "".join(text_of(ROOT / f"docs/clients/{name}.md") for name in ("javascript", "react"))
+    names = ("clients/javascript", "clients/react", "people")
+    pages = "".join(text_of(ROOT / f"docs/{name}.md") for name in names)
     for index, block in enumerate(re.findall(r"(?s)```[jt]sx?\n(.*?)```", pages)):
         named = re.match(r"// (\S+\.tsx)\n", block)
         (tmp_path / (named[1] if named else f"{index}.tsx")).write_text(block)
@@ -81,6 +83,11 @@ def test_random_use_of_the_hooks_makes_the_service_tell_no_lie(js_package: None)
         _run("node", "--test-reporter=spec", "test/long/random.test.mjs", SEEDS=together)
 
 
+@pytest.mark.long
+def test_a_friend_sees_a_phone_being_renamed_and_put_away(js_package: None) -> None:
+    _run("node", "--test", "test/long/phone.test.mjs")
+
+
 def _play(client: Path, url: str) -> str:
     return _run("node", "test/two-users.mjs", client, url).strip()
 
@@ -96,13 +103,17 @@ def test_client_and_gateway_work_with_the_last_release(js_package: None, tmp_pat
     _run("git", "archive", "-o", tmp_path / "old.tar", "4975b3ee", folder=ROOT)
     _run("tar", "xf", "old.tar", folder=tmp_path)
     with Server(token_key=TOKEN_KEY) as server:
+        server.backend.set_activity("ann", "push", {}, until=timedelta(hours=1), offline=True)
         assert _play(tmp_path / "js/presence.js", server.url) == "ok"
     # That release has no `presence serve`. These gateways run until their input closes.
     command = [sys.executable, "-m", "tests.integration.small_cluster", TOKEN_KEY]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
-        error = _play(JS_FOLDER / "presence.js", json.loads(old.stdout.readline())[0])
-    assert error == "this gateway's release does not tell a user's own intent; upgrade it"
+        errors = _play(JS_FOLDER / "presence.js", json.loads(old.stdout.readline())[0])
+    assert errors.splitlines() == [
+        "this gateway's release does not tell a user's own intent; upgrade it",
+        "this gateway's release has no activities; upgrade it",
+    ]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,110 @@
+// Derives the device's status from the one that the application chose, and from its visibility.
+
+/** @typedef {"online" | "away" | "dnd"} DeviceStatus */
+
+const INPUT_EVENTS = ["pointerdown", "pointermove", "keydown", "wheel"]
+/** How long a page is hidden before its device is `away`. */
+const HIDDEN_MS = 60_000
+
+export class Device {
+  #client
+  #chosen
+  #leaves
+  #isHidden = false
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #hiddenTimer
+  /** @type {(() => void)[]} Each removes a listener. */
+  #stops = []
+
+  /**
+   * @param {import("../presence.js").Options} options
+   * @param {object} client
+   * @param {(status: DeviceStatus) => Promise<void>} client.request
+   * @param {(error: Error) => void} client.onRefused
+   * @param {(report: () => void) => void} client.noteUse
+   * @param {(status: DeviceStatus) => void} client.leave Disconnects, and shows this status meanwhile.
+   * @param {() => void} client.dial
+   */
+  constructor({ status = "online", activity, appState, background = "away" }, client) {
+    if (!["away", "leave"].includes(background)) throw new TypeError('background must be "away" or "leave"')
+    this.#client = client
+    this.#chosen = status
+    this.#leaves = background === "leave"
+    const isPage = !!globalThis.document
+    if (this.#leaves && !appState && !isPage) throw new TypeError('outside a page, background: "leave" needs appState')
+    if (isPage && activity) for (const type of INPUT_EVENTS) this.#listen(type, this.note)
+    if (isPage && (this.#leaves ? !appState : activity)) {
+      this.#listen("visibilitychange", this.#onVisibility)
+      this.#onVisibility()
+    }
+    if (appState) {
+      const subscription = appState.addEventListener("change", this.#onAppState)
+      this.#stops.push(() => subscription.remove())
+      this.#onAppState(appState.currentState)
+    }
+  }
+
+  /** Whether the client must stay without a connection. */
+  get hasLeft() {
+    return this.#leaves && this.#isHidden
+  }
+
+  /** @param {DeviceStatus} status */
+  choose(status) {
+    this.#chosen = status
+    // After leaving, the request waits for the foreground.
+    return this.#client.request(this.hasLeft ? status : this.#status)
+  }
+
+  note = () => {
+    if (this.#status === "online") this.#client.noteUse(() => this.#report())
+  }
+
+  close() {
+    clearTimeout(this.#hiddenTimer)
+    for (const stop of this.#stops) stop()
+  }
+
+  get #status() {
+    return this.#isHidden && this.#chosen === "online" ? "away" : this.#chosen
+  }
+
+  /**
+   * @param {string} type
+   * @param {() => void} handler
+   */
+  #listen(type, handler) {
+    // Capture, so that the page's own handlers cannot stop the events first.
+    const options = { capture: true, passive: true }
+    globalThis.addEventListener?.(type, handler, options)
+    this.#stops.push(() => globalThis.removeEventListener?.(type, handler, options))
+  }
+
+  #onVisibility = () => {
+    clearTimeout(this.#hiddenTimer)
+    if (document.hidden && !this.#leaves) this.#hiddenTimer = setTimeout(() => this.#setHidden(true), HIDDEN_MS)
+    else this.#setHidden(document.hidden)
+  }
+
+  /**
+   * An app's timers stop in the background, so it cannot wait as a page does.
+   * @param {string | null} state
+   */
+  #onAppState = (state) => {
+    if (state !== "inactive") this.#setHidden(state === "background")
+  }
+
+  /** @param {boolean} isHidden */
+  #setHidden(isHidden) {
+    const [before, hadLeft] = [this.#status, this.hasLeft]
+    this.#isHidden = isHidden
+    if (this.hasLeft) return this.#client.leave(this.#status)
+    if (hadLeft) this.#client.dial()
+    if (hadLeft || this.#status === before) this.note()
+    else this.#report()
+  }
+
+  #report() {
+    this.choose(this.#chosen).catch(this.#client.onRefused)
+  }
+}
