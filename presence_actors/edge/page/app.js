@@ -64,6 +64,21 @@ function setText(element, text) {
   if (element.textContent !== text) element.textContent = text
 }
 
+/** Return the fields of an object as one line. An address stays text: loading it would tell its owner who looks. */
+const fieldsText = (fields) => Object.entries(fields)
+  .map(([name, value]) => `${name}: ${typeof value === "string" ? value : JSON.stringify(value)}`).join(", ")
+
+const activityLines = (activities = {}) =>
+  Object.entries(activities).map(([name, data]) => [name, fieldsText(data)].filter(Boolean).join(" · "))
+
+/** Give an element one child for each user-provided text. Unchanged ones stay, and so does a selection. */
+function setTexts(element, texts, classes) {
+  const key = JSON.stringify(texts)
+  if (element.dataset.texts === key) return
+  element.dataset.texts = key
+  element.replaceChildren(...texts.map((text) => userText("span", text, classes)))
+}
+
 function hue(name) {
   let sum = 7
   for (const letter of name) sum = (sum * 31 + letter.codePointAt(0)) % 360
@@ -149,7 +164,7 @@ function personRow(user) {
   const row = make("tr")
   const [who, shows, devices, where, since] = Array.from({ length: 5 }, () => make("td"))
   const name = make("span", "name")
-  name.append(userText("b", user), userText("i", ""))
+  name.append(userText("b", user), userText("i", ""), make("span", "profiles"), make("span", "activities"))
   const person = make("span", "person")
   const picture = face(user, "")
   // Screen readers already get the name next to it.
@@ -197,18 +212,18 @@ function fillRow(row, person) {
   const [who, shows, devices, where, since] = row.children
   row.dataset.status = person.status
   who.querySelector(".face").dataset.status = person.status
-  const { text = "", emoji = "", as_of: asOf } = person.frame
+  const { text = "", emoji = "", as_of: asOf, idle_devices: idle = [] } = person.frame
   setText(who.querySelector("i"), [emoji, text].filter(Boolean).join(" "))
+  // Each device and room may have its own profile.
+  const profiles = new Set(person.entries.flatMap(({ profile }) => (profile ? fieldsText(profile) : [])))
+  setTexts(who.querySelector(".profiles"), [...profiles].sort())
+  setTexts(who.querySelector(".activities"), activityLines(person.frame.activities))
   const [pill, note] = shows.children
   pill.dataset.status = person.status
   setText(pill, person.status)
   setText(note, asOf ? `as of ${clock(asOf)}` : "")
-  setText(devices, person.shownDevices.join(", "))
-  const names = [...person.rooms].map(roomName).sort()
-  if (where.dataset.names !== names.join()) {
-    where.dataset.names = names.join()
-    where.firstChild.replaceChildren(...names.map((name) => userText("span", name, "chip")))
-  }
+  setText(devices, person.shownDevices.map((one) => (idle.includes(one) ? `${one} (idle)` : one)).join(", "))
+  setTexts(where.firstChild, [...person.rooms].map(roomName).sort(), "chip")
   setText(since, ago(person.since))
 }
 
@@ -216,12 +231,14 @@ function fillRow(row, person) {
 function drawOffline() {
   const all = [...friends.statuses.values()].filter(({ status }) => status === "offline")
   all.sort((left, right) => (right.last_seen ?? 0) - (left.last_seen ?? 0))
-  const items = all.slice(0, OFFLINE_MAX).map(({ user, certain, as_of: asOf, last_seen: seen }) => {
+  const items = all.slice(0, OFFLINE_MAX).map(({ user, certain, as_of: asOf, last_seen: seen, activities }) => {
     const pill = make("span", "pill", certain ? "offline" : "offline?")
     pill.dataset.certain = certain
     const note = certain ? seen && `last seen ${clock(seen)}` : `not confirmed since ${clock(asOf)}`
     const item = make("li")
-    item.append(userText("b", user), pill, make("small", "", note))
+    const doing = make("span", "activities")
+    setTexts(doing, activityLines(activities))
+    item.append(userText("b", user), pill, make("small", "", note), doing)
     return item
   })
   byId("offline").replaceChildren(...items)
@@ -373,7 +390,7 @@ function listenTo(room) {
     // The status event logs a change of intent, once for all rooms.
     if (entry.intent !== previous.intent) return
     const change = entry.status !== previous.status ?
-      `${previous.status} → ${entry.status}` : changedMeta(previous.meta, entry.meta)
+      `${previous.status} → ${entry.status}` : changedFields(previous, entry)
     log("update", [[user], " in ", userText("span", name), ": ", userText("span", change)])
   })
   room.onLeave(({ user, entry, reason }) => {
@@ -394,11 +411,16 @@ function showStatusEvent({ user, status, certain }) {
   log("status", [[user], `: ${known} → ${status.status}${certain ? "" : "?"}${why}`])
 }
 
-function changedMeta(before = {}, after = {}) {
+function changedFields(previous, entry) {
+  const profile = changesOf(previous.profile, entry.profile).map((change) => `profile.${change}`)
+  return [...changesOf(previous.meta, entry.meta), ...profile].join(", ") || "changed"
+}
+
+function changesOf(before = {}, after = {}) {
   const names = [...new Set([...Object.keys(before), ...Object.keys(after)])]
     .filter((name) => JSON.stringify(before[name]) !== JSON.stringify(after[name]))
   const word = (value) => (value === undefined ? "removed" : String(JSON.stringify(value)).slice(0, 40))
-  return names.map((name) => `${name} ${word(after[name])}`).join(", ") || "changed"
+  return names.map((name) => `${name} ${word(after[name])}`)
 }
 
 function watchPeople() {
