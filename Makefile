@@ -13,6 +13,7 @@ ENVIRONMENTS ?= build
 LOWEST := $(ENVIRONMENTS)/lowest
 NEWEST := $(ENVIRONMENTS)/newest
 RECIPES := $(ENVIRONMENTS)/recipes
+COMMUNITY := $(ENVIRONMENTS)/community
 # The newest Python that Ray supports.
 NEWEST_PYTHON := 3.14
 
@@ -67,6 +68,17 @@ $(STAMP): requirements.lock pyproject.toml
 
 demo: $(STAMP)  ## run a live demo of two zones with simulated users (ARGS="--for 20s" sets a time limit)
 	$(BIN)/presence demo $(ARGS)
+
+# Apart from the environment, which has only what is in the lock file.
+$(COMMUNITY)/.installed: examples/community/requirements.txt $(STAMP)
+	$(BIN)/python -m pip install $(PIP_OPTIONS) --no-warn-conflicts --upgrade --target $(COMMUNITY) -r $<
+	@touch $@
+
+community-build: $(COMMUNITY)/.installed examples/community/node_modules
+	cd examples/community && npm run --silent build
+
+community: community-build  ## run the example app with React and FastAPI (ARGS="--port 8001")
+	PYTHONPATH=$(COMMUNITY) $(BIN)/python -m examples.community $(ARGS)
 
 # One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
 # process, so that its fixtures are built once.
@@ -166,6 +178,9 @@ test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI and Ray Ser
 	$(RECIPES)/bin/python -m pip install $(PIP_OPTIONS) fastapi uvicorn "psycopg[binary]" "ray[serve]"
 	$(RECIPES)/bin/python -m pytest -m "long and ray" tests/integration/backend $(ARGS)
 
+test-community: community-build  ## run the example app's own tests, and drive it in Chromium
+	PYTHONPATH=$(COMMUNITY) $(PYTEST) examples/community/test_*.py $(ARGS)
+
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
 
@@ -239,7 +254,7 @@ lock: $(STAMP)  ## regenerate both lock files from pyproject.toml (ARGS="--upgra
 	$(RESOLVE) --no-annotate --output-file requirements-lowest.lock build/lowest.in
 
 clean:  ## remove caches and build output, but keep the environment
-	rm -rf build dist .coverage .coverage.* .hypothesis .import_linter_cache .mypy_cache \
+	rm -rf build dist examples/community/dist .coverage .coverage.* .hypothesis .import_linter_cache .mypy_cache \
 	  .pytest_cache .ruff_cache
 	find crdt presence_actors tests benchmarks examples -type d -name __pycache__ -prune \
 	  -exec rm -rf {} +
