@@ -223,6 +223,8 @@ async def beat(call: Call) -> web.Response:
     _limit_beats(call)
     body = await call.body(HeartbeatBody)
     command = heartbeat_of(body, call.identity.user, lease_ms=_lease_ms(call))
+    # For a token with the scope to publish, the machine reads only the command's profile.
+    command = msgspec.structs.replace(command, profile=call.identity.profile)
     return await _renew(call, body.session, command)
 
 

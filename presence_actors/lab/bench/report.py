@@ -292,6 +292,7 @@ def _day_grids(day: Day) -> Iterator[Grid]:
     plan = day.plan
     title = f"A day of {plan.users:,} users, then kill -9 of one of two servers"
     title += "" if plan.caps else "; clients without caps"
+    title += "; with profiles and activities" if plan.profiles else ""
     title += f"; medians of {plan.repeats} runs" if plan.repeats > 1 else ""
     systems = [one for one in day.systems if one.medians]
     head = ["Figure", *(one.title for one in systems)]

@@ -85,6 +85,13 @@ def test_clients_without_their_lists_are_not_back(day_with):
     assert outcome.runs[0].checksum != expected
 
 
+@pytest.mark.long
+def test_a_server_that_drops_profiles_and_activities_gets_no_figures(day_with):
+    outcome, _ = day_with("", profiles=True)
+    assert (outcome.status, outcome.medians) == ("failed", None)
+    assert "lacks its" in outcome.reason
+
+
 def evaluate(script, given):
     command = [shutil.which("node"), "-p", f"const given = {json.dumps(given)}; {script}"]
     return json.loads(subprocess.check_output(command, cwd=SOURCES / "day_load"))

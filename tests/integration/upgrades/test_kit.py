@@ -5,11 +5,12 @@ import os
 import subprocess
 import sys
 import time
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 
-from presence_actors import UsageError
+from presence_actors import RemoteProtocolError, UsageError
 from presence_actors.backend import Backend, RequestRefused
 from presence_actors.client.blocking import connect
 from presence_actors.embedded import Server
@@ -37,6 +38,17 @@ backend.revoke("ann", room="x")
 backend.revoke_token("t", until=datetime.timedelta(1))
 assert backend.forget("ann").done
 """
+#: Reads a user that has a profile and activities.
+READS = """
+import os, sys, presence_actors.backend as kit
+from presence_actors.client.blocking import connect
+assert kit.__file__.startswith(os.getcwd())
+backend = kit.Backend(sys.argv[1], key=sys.argv[2])
+assert backend.absent(["cy"]) == [] and "cy" in backend.room("y").who()
+for encoding in ("json", "msgpack"):
+    with connect(sys.argv[1], backend.token("di"), encoding=encoding) as di:
+        assert di.watch(["cy"]).statuses["cy"].status == "online" and "cy" in di.join("y").who()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -49,13 +61,31 @@ def previous(tmp_path_factory):
     return folder
 
 
-def make_calls(source, url):
-    subprocess.run([sys.executable, "-c", CALLS, url, KEY], cwd=source, check=True, timeout=60)
+def make_calls(source, url, calls=CALLS):
+    subprocess.run([sys.executable, "-c", calls, url, KEY], cwd=source, check=True, timeout=60)
 
 
 def test_the_previous_kit_works_with_this_gateway(previous):
     with Server(token_key=KEY) as server:
         make_calls(previous, server.url)
+        server.connect("cy", device="web", status="away").open().set_activity("game", {})
+        server.connect("cy", profile={"name": "Cy"}).open().join("y")
+        assert server.wait_for("cy", "online", activities={"game": {}}).idle_devices == ["web"]
+        make_calls(previous, server.url, READS)
+
+
+def check_without_profiles_and_activities(url, backend):
+    with pytest.raises(RequestRefused, match="release has this route"):
+        backend.set_activity("cy", "call", {}, until=timedelta(1))
+    with pytest.raises(RequestRefused, match="unknown field `profile`"):
+        backend.publish("cy", "door", profile={"name": "Cy"})
+    with connect(url, lambda: backend.token("cy", profile={"name": "Cy"})) as cy:
+        with pytest.raises(RemoteProtocolError, match="release has no activities"):
+            cy.set_activity("game", {})
+        cy.refresh()
+        cy.suspend()
+        cy.resume()
+        assert [entry.profile for entry in cy.join("y").who()["cy"]] == [{}]
 
 
 @contextlib.contextmanager
@@ -94,6 +124,7 @@ def test_this_kit_and_its_records_work_with_the_previous_cluster(previous, tmp_p
         for lacking in (backend.intent, backend.update_intent):
             with pytest.raises(RequestRefused, match="release has this route"):
                 lacking("bob")
+        check_without_profiles_and_activities(url, backend)
     # The marker still has the issuer's time.
     with (
         Server(token_key=KEY, data=tmp_path) as server,
