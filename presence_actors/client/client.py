@@ -278,7 +278,7 @@ class PresenceClient:
     async def suspend(self) -> None:
         """Disconnect until `resume`, for a program that is about to stop running.
 
-        Others see this device as `away`, and see it leave after the grace period. The client keeps
+        Others see `away` in place of `online`, and a leave after the grace period. The client keeps
         its rooms, watches and activities, and sends nothing meanwhile.
         """
         self._host.post(AppMoved(to_background=True))

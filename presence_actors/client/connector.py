@@ -324,8 +324,6 @@ class Connector:
                     token, connection.token = connection.token, None
                     self._spare_token = ("", -math.inf)
                     if token is None:
-                        if connection.renewal is not None:
-                            connection.renewal.cancel()  # Its older token could arrive last.
                         renewal = self._renew(connection, message, self._get_token)
                         connection.renewal = asyncio.create_task(renewal)
                         return
@@ -341,7 +339,9 @@ class Connector:
         except Exception as error:  # noqa: BLE001  # application code may raise anything
             # The session retries the hello while the old token is valid.
             connection.report(RefreshFailed(f"no token: {error}"))
-        else:
+            return
+        # Only the latest fetch counts. A slow one would otherwise bring back an older profile.
+        if connection.renewal is asyncio.current_task():
             connection.outbox.put_nowait(self._encode(hello))
 
     def close(self, code: int, reason: str, *, fallback: bool = False) -> None:

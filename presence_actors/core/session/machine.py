@@ -480,8 +480,10 @@ class SessionMachine:
         reason, grace_ms = "the client is suspended", self._gateways.grace_ms
         effects: list[SessionEffect] = []
         if self._phase is Phase.STANDING:
-            # The device stays visible meanwhile, and must not keep a push from its user.
-            effects += [Say(Set(status="away")), Tell(InterruptionHappened(reason, retry_ms=0))]
+            if self._requests.status == "online":
+                # The device stays visible meanwhile, and must not keep a push from its user.
+                effects.append(Say(Set(status="away")))
+            effects.append(Tell(InterruptionHappened(reason, retry_ms=0)))
             self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         effects += self._bye(linger_ms=grace_ms if self._handshake.session else 0)
         effects += self._hang_up(Phase.SUSPENDED, _NORMAL, "bye")
@@ -715,7 +717,7 @@ class SessionMachine:
             return self._token_refresh.answer(error) if error.code in _OF_A_TOKEN else []
         return self._give_up(now, error.message, refused=reaction is Reaction.ASK_AGAIN)
 
-    def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:  # one for each request
+    def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:
         is_keystroke = isinstance(asked.message, Speak) and typing_in(asked.message)
         if is_keystroke or isinstance(asked.message, Set | Patch | Unset | Intent | Amend):
             self._used_at = now.instant

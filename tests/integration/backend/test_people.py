@@ -80,7 +80,10 @@ async def test_a_slow_earlier_token_cannot_follow_that_of_a_refresh(server):
             pass
         earlier.cancel()
         await bo.refresh()
-        assert slow.cancelled()
+        slow.set_result(server.token("bo", profile=ADMIN))
+        await asyncio.sleep(0)
+        await bo.join("attic")
+        assert server.backend.explain("bo")["entries"][0]["profile"] == {}
 
 
 def test_only_a_token_or_an_app_server_gives_an_http_session_a_profile(server):

@@ -9,7 +9,7 @@ from presence_actors.core.session.interface import (
     Resolve,
 )
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, TOO_MANY_PENDING
-from presence_actors.core.vocabulary import Activity, Bye, Err, ErrorCode, Hello, Ok
+from presence_actors.core.vocabulary import Activity, Bye, Err, ErrorCode, Hello, Ok, Set
 from tests.unit.core.session.test_machine import Harness, sent, welcome
 
 DONE = Ok(id=ACTIVITY_ID)
@@ -85,3 +85,10 @@ def test_a_session_is_resumed_only_while_it_lingers():
         client.happens(AppMoved(to_background=False))
         assert client.dials().session == session
         client.receives(welcome(resume=0))
+
+
+def test_a_device_stays_dnd_in_the_background():
+    client = Harness()
+    client.connects()
+    client.asks(1, Set(status="dnd"))
+    assert [*map(type, sent(client.happens(AppMoved(to_background=True))))] == [Bye]
