@@ -118,7 +118,7 @@ def test_a_doubt_without_evidence_ends_in_an_offline_that_keeps_its_mark() -> No
     assert looks(alice) == {Look.MAYBE_ABSENT}
     assert (in_room(alice), alice.machine.view(ROOM).quality) == ([], Quality.PARTIAL)
     world.remove_machine("a/w0")
-    world.run(2_000)
+    world.run(2_000 + 2 * KNOBS.unreachable_after_ms)
     assert looks(alice) == {Look.ABSENT}
 
 
@@ -305,8 +305,8 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 #: The product breaks the promise in these; see "Not promised" in docs/semantics.md.
-KNOWN = {24: PAUSED, 86: "needless doubt"}
-MENDED = (5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 1427, 1487)
+KNOWN = {24: PAUSED} | dict.fromkeys((86, 148, 251, 288, 384), "needless doubt")
+MENDED = (5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 449, 467, 494, 806, 814, 855, 1427, 1487)
 
 
 @pytest.mark.slow

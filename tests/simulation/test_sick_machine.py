@@ -115,6 +115,18 @@ def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault:
     assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 4)
 
 
+def test_a_node_that_moves_to_a_healthy_machine_leaves_its_failures_behind() -> None:
+    world = machines()
+    for _ in range(3):
+        world.crash("a/w3", 100)
+        world.run(2_000)
+    assert unready(world)[3] == "unsteady"
+    world.power_off("a/w3")
+    assert world.run_until(lambda: world.processes["a/g3"].alive, 31_000)
+    world.run(5_000)
+    assert unready(world) == [None] * 4
+
+
 def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:
     world = cluster()
     for _ in range(4):

@@ -301,6 +301,9 @@ class ReplicaMachine:
         if attachment.whole:
             self._writer.end_unannounced(attachment)
         self._attached.catch_up(attachment, self._context)
+        now = self._context.now.instant
+        self._stall_guard.note(due=self._gossip.next_round, now=now)
+        self._reachability.tell(attachment, is_outdated=self._stall_guard.input_age_ms(now) > 0)
         self._writer.owes_old_intents |= message.is_first
         return True
 

@@ -21,7 +21,7 @@ from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise, Reach
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.departure import Membership
-from presence_actors.core.replica.gateways.attachments import AttachedGateways
+from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip, Peer
 from presence_actors.core.replica.store import ShardStore
@@ -108,6 +108,16 @@ class Reachability:
         self.retired: list[ZoneId] = []
         #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
         self._calm_until = 0
+        #: The attachments that get their first reach from the next sweep.
+        self._untold: list[AttachedGateway] = []
+
+    def tell(self, attachment: AttachedGateway, *, is_outdated: bool) -> None:
+        """Send a new attachment the reach, unless that would end its doubt with old news."""
+        if is_outdated and self._context.reach.ready:
+            self._untold.append(attachment)
+            self._calm_until = 0
+        else:
+            attachment.gather_reach(self._context.reach)
 
     def note_cluster(self, event: ClusterChanged, membership: Membership) -> None:
         """Set the workers, gateways and zones that we expect to hear from."""
@@ -167,6 +177,8 @@ class Reachability:
         is_whole = reach.ready and may_stamp and not has_trouble
         self._calm_until = now.instant + (context.knobs.peer_silence_ms if is_whole else 0)
         self._set_reach(reach)
+        while self._untold:
+            self._untold.pop().gather_reach(reach)
 
     def _set_reach(self, reach: Reach) -> None:
         if reach != self._context.reach:

@@ -1,6 +1,9 @@
 """Tests what counts as evidence of a gateway's death, and how long a silence lasts."""
 
-from presence_actors.core.instants import Instant, WallMs
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Roster
 from presence_actors.core.shared.silence import Silence
 from tests.unit.core.builders import G0, G1, incarnation
@@ -37,13 +40,14 @@ def test_the_roster_keeps_one_dead_incarnation_of_each_gateway():
     assert (roster.ended, dead(roster)) == ({"a/g0": SECOND}, [G0, SECOND])
 
 
-def test_a_silence_keeps_its_oldest_contact_until_it_has_lingered():
-    silence, seen = Silence(linger_ms=10), []
+@pytest.mark.parametrize(("wall", "end"), [(9, 13), (1_800_003, 6_013)], ids=["short", "given up"])
+def test_a_silence_keeps_its_oldest_contact_until_it_has_lingered(wall, end):
+    silence, seen = Silence(Knobs(peer_silence_ms=10)), []
     for now, contacts in enumerate([[("b", 5)], [("b", 5), ("a", 3)], [("b", 5)], []]):
-        silence.note(contacts, Instant(now))
+        silence.note(contacts, Now(now, wall))
         seen.append((silence.names, silence.since, silence.lasts))
     assert seen == [(["b"], 5, True), (["a", "b"], 3, True), (["b"], 3, True), (["b"], 3, False)]
-    silence.note([], Instant(12))
+    silence.note([], Now(end - 1, wall))
     assert silence.since == 3
-    silence.note([], Instant(13))
+    silence.note([], Now(end, wall))
     assert (silence.names, silence.since, silence.ends_at) == ([], None, None)

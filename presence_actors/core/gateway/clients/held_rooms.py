@@ -56,9 +56,11 @@ class HeldRooms:
                 continue
             leaves = [*self._leaves(topic)]
             news = [one for one in leaves if one[0].ref not in sent]
+            warned = self._gateway.subscriptions.want_room(topic).subscribers.warned
             for connection in held:
                 self.add(connection.id, topic)
-                if self._may_watch(connection, topic):
+                # A client that has not had `starting` would take the room for complete.
+                if connection.id in warned and self._may_watch(connection, topic):
                     self._send(connection, topic, news if clients[connection.id] else leaves)
                     self._clients[topic][connection.id] = True
             self._sent[topic] = {leave.ref for leave, *_ in leaves}

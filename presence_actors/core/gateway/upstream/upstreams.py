@@ -122,7 +122,7 @@ class Upstreams:
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
         self.silence = Silence(
-            linger_ms=context.knobs.peer_silence_ms,
+            context.knobs,
             relapse_ms=context.knobs.relapse_ms,
             meets_until=context.after(context.knobs.relapse_ms // 3),
         )
@@ -511,7 +511,7 @@ class Upstreams:
             health = upstream.health
             if health.cut_off or (self.silence.since and not health.is_current):
                 silences += [(name, health.last_contact_wall) for name in upstream.candidates]
-        self.silence.note(silences, self._context.now.instant, may_end=may_end)
+        self.silence.note(silences, self._context.now, may_end=may_end)
 
     def take_outdated(self) -> Iterator[Topic]:
         """Yield the topics in which our own rows have become outdated, or current again."""

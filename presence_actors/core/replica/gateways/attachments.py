@@ -418,7 +418,7 @@ class AttachedGateways:
     # Feeding the gateways from the store.
 
     def catch_up(self, attachment: AttachedGateway, context: Context) -> None:
-        """Buffer what a new attachment lacks: the records for all, its topics, and our reach.
+        """Buffer what a new attachment lacks: the records for all, and its topics.
 
         Resumed topics are looked up in batches as segments are sent.
         """
@@ -426,7 +426,6 @@ class AttachedGateways:
             if not attachment.cursors[DURABLE].covers(row.origin, row.stamp):
                 attachment.gather_for_all(row)
         self._look_up_resumed(attachment, context)
-        attachment.gather_reach(context.reach)
 
     def follow(self, attachment: AttachedGateway, body: Operations, context: Context) -> None:
         """Change the topics that a gateway watches, and buffer what it asks for."""

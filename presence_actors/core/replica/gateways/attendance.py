@@ -31,6 +31,8 @@ class _Outages:
     count: int = 0
     #: When they are forgiven.
     until: int = 0
+    #: Where they happened. A seat that moves to another machine leaves them behind.
+    machine: str | None = None
 
 
 class Attendance:
@@ -60,6 +62,8 @@ class Attendance:
             its.count = its.count + 1 if now < its.until else 1
             its.node, its.until = gateway, now + self._knobs.relapse_ms
         self._heard_at[gateway] = its.heard_at = now
+        if self._roster and (machine := self._roster.running.get(its.node)):
+            its.count, its.machine = its.count if machine == its.machine else 0, machine
 
     def is_unsteady(self, gateway: NodeId, now: Instant) -> bool:
         """Return whether a gateway keeps failing, while most others do not and can stand in."""

@@ -232,7 +232,7 @@ class Notifications:
         self._others: list[str] = []
         #: Lower numbers may have been passed by a worker whose file is lost.
         self._least = 0
-        self._silence = Silence(linger_ms=knobs.peer_silence_ms)
+        self._silence = Silence(knobs)
         self._shard = shard
         self._store = store
         self._markers = markers
@@ -475,7 +475,7 @@ class Notifications:
         return out
 
     def _note_reach(self, reach: Reach, now: Now) -> None:
-        self._silence.note(reach.silences(), now.instant)
+        self._silence.note(reach.silences(), now)
         since, knobs = self._silence.since, self._knobs
         if since is not None and now.wall - since < knobs.unreachable_ms_max:
             until = Instant(now.instant + knobs.lost_grace_ms)
