@@ -19,7 +19,7 @@ from presence_actors.lab.sim.verdict import Outcome
 pytestmark = pytest.mark.simulation
 
 OPTIONS = Options(scenario="permissions", span_ms=SPAN_MS_MIN, pulse=False)
-SEEDS = (3, 5, 48)
+SEEDS = (2, 3, 5, 48)
 
 
 @pytest.mark.slow

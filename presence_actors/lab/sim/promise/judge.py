@@ -494,7 +494,12 @@ class Judge:
     def _given_up(self, stay: Stay, troubles: list[Span]) -> list[Span]:
         """Return the times after a device's machine has been out of contact for `doubt_ms`."""
         doubt_ms = self._record.doubt_ms
-        cuts = [(c.begin, c.end) for c in self._record.cuts if stay.machine in {*c.side, *c.other}]
+        cuts: list[Span] = []
+        for other in sorted({one for c in self._record.cuts for one in (*c.side, *c.other)}):
+            apart = [
+                (c.begin, c.end) for c in self._record.cuts if c.separates(stay.machine, other)
+            ]
+            cuts += _without([(0, NEVER)], _without([(0, NEVER)], apart))  # Joins overlapping ones.
         during = ((b, e) for b, e in troubles + cuts if b <= stay.end and stay.begin < e)
         return [(b + doubt_ms, self._news_by(e)) for b, e in during if e - b > doubt_ms]
 

@@ -284,7 +284,7 @@ class Machines(World):
         for worker, file in list(files.items()):
             owner = self.processes[worker]
             place = self.place_of(owner)
-            if place == machine or not owner.alive or not self._is_usable(place):
+            if place == machine or not self.answers_supervisor(owner):
                 continue
             if self._fetched.get((machine, worker)) is owner:
                 if not owner.worker.inspect(digests=False).handing_over:

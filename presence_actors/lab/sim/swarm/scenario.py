@@ -105,6 +105,8 @@ class Swarm(Scenario):
         self._end_faults()
         end_ms = self.world.elapsed_ms + len(self.plan.hosts) * self.plan.quiet_ms
         while self.world.elapsed_ms < end_ms and self._is_changing():
+            if self.nemesis.injected:  # Crashes may have taken all files of a shard.
+                self.world.open_shards()
             yield STEP_MS
 
     def _is_changing(self) -> bool:
