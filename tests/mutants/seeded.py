@@ -622,6 +622,22 @@ MUTANTS: Final = (
         "sick_machines and 51",
     ),
     Mutant(
+        "show a backend's activity of an invisible user",
+        "presence_actors/core/shared/user_status.py",
+        "if one.offline and one.until > wall], ())",
+        "if (one.offline or intent.status == 'invisible') and one.until > wall], ())",
+        _PROMISE,
+        "sick_machines and 51",
+    ),
+    Mutant(
+        "show a device's activity of a hidden user",
+        "presence_actors/core/shared/user_status.py",
+        "if one.offline and one.until > wall], ())",
+        "if one.offline and one.until > wall], [decode_entry(row.value) for row in live])",
+        _PROMISE,
+        "sick_machines and 51",
+    ),
+    Mutant(
         "mark everything while a server is silent",
         "presence_actors/core/gateway/upstream/health.py",
         "reach.holders.get(holder) or held_since",

@@ -16,6 +16,7 @@ from presence_actors.core.effects import (
     SessionEffect,
     Tell,
 )
+from presence_actors.core.entries import Meta
 from presence_actors.core.events import AppAsked, ConnectionLost, DeadlineReached, SessionEvent
 from presence_actors.core.ids import ConnectionId, NodeName, RequestId
 from presence_actors.core.instants import Instant, Now
@@ -77,6 +78,8 @@ class Client:
         #: When each answer arrived, in virtual milliseconds.
         self.answered_ms: dict[RequestId, int] = {}
         self.frozen = False
+        #: The profile in the token of each new connection.
+        self.profile: Meta | None = None
         #: Whether the client's network lets it connect to gateways.
         self.reachable = True
         #: If set, a load balancer leads each new connection to this gateway, whatever its URL.

@@ -711,7 +711,7 @@ class World:
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name))
+            identity = Identity(Namespace("default"), UserId(client.name), profile=client.profile)
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 

@@ -14,6 +14,9 @@ Stock clients have no marks, and webhooks are late by design. They are judged on
 place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
 for too long, roamed across a cut or been kicked, or its machine has been silent for `doubt_ms`.
 
+A profile or an activity is a *detail*, and is judged like a room of those who have it. Its name is
+that of the room, or `STATUS`, with a suffix such as `+profile`.
+
 A watcher without a gateway shows nothing, and neither does an `unknown` status or a native client's
 `starting` room. A node that Ray has replaced counts as cut off until it ends.
 """
@@ -45,6 +48,7 @@ __all__ = [
     "Record",
     "Screen",
     "Stay",
+    "Timed",
     "look_of",
 ]
 
@@ -79,7 +83,7 @@ class Device:
 
     user: str
     stays: list[Stay] = field(default_factory=list)
-    #: {room: when the device joined it}. It stays until it signs off.
+    #: {room or detail: since when the device has it}. That lasts until it signs off.
     rooms: dict[str, int] = field(default_factory=dict)
 
 
@@ -101,6 +105,14 @@ class Block:
     begin: int
     #: When the service confirmed it. The backend repeats it, since a fault can lose it.
     confirmed: list[int] = field(default_factory=list)
+
+
+class Timed(NamedTuple):
+    """An activity that a backend sets. One that `is_offline` shows whatever its user does."""
+
+    begin: int
+    end: int
+    is_offline: bool
 
 
 @dataclass(slots=True)
@@ -244,6 +256,8 @@ class Record:
     probes: list[tuple[int, str, bool]] = field(default_factory=list)
     #: `unreachable_ms_max`.
     doubt_ms: int = NEVER
+    #: {(detail, user): the backend's activity}.
+    timed: dict[tuple[str, str], Timed] = field(default_factory=dict)
 
 
 # The judge.
@@ -335,9 +349,9 @@ class Judge:
             (topic, one.user) for one in self._record.devices for topic in (STATUS, *one.rooms)
         ]
         for screen in self._record.screens:
-            owed = [
-                one for one in places if one[0] != STATUS or screen.interface != Interface.STOCK
-            ]
+            owed = [*places, *self._record.timed]
+            if screen.interface is Interface.STOCK:
+                owed = [one for one in places if one[0] != STATUS and "+" not in one[0]]
             blank = {one: [(0, Look.NOTHING)] for one in owed if screen.stays}
             for (topic, user), looks in (blank | screen.looks).items():
                 for rule, look, spans in self._judge(screen, topic, user, looks):
@@ -357,8 +371,11 @@ class Judge:
         truth, end = self._truth(topic, user), self._record.end
         is_stock = screen.interface is Interface.STOCK
         is_late = is_stock or screen.interface is Interface.WEBHOOK
-        hidden = [(self._reached(one, screen, looks), one.end) for one in self._hidings_of(user)]
-        for block in self._record.blocks:
+        timed = self._record.timed.get((topic, user))
+        can_hide = timed is None or not timed.is_offline
+        hidings = self._hidings_of(user) if can_hide else []
+        hidden = [(self._reached(one, screen, looks), one.end) for one in hidings]
+        for block in self._record.blocks if can_hide else ():
             if (block.user, block.watcher) == (user, screen.user):
                 hidden.append((self._binds(block, screen), NEVER))
                 truth = truth.until(block.begin)
@@ -413,8 +430,8 @@ class Judge:
                 yield "needless doubt", look, [] if look in (Look.PRESENT, Look.LISTED) else spans
 
     def _troubles(self, machine: str, needs: Iterable[str], after_ms: int = FRESH_MS) -> list[Span]:
-        troubles = self._record.troubles
-        return [(b, e + after_ms) for one in needs for b, e in troubles.get((machine, one), ())]
+        keys = ((machine, one.partition("+")[0]) for one in needs)
+        return [(b, e + after_ms) for key in keys for b, e in self._record.troubles.get(key, ())]
 
     def _binds(self, block: Block, screen: Screen) -> int:
         """Return when a confirmed block has had 5 s without a fault, and reached the watcher."""
@@ -456,6 +473,16 @@ class Judge:
         return _first_lasting(_without(((s.begin, s.end) for s in hiding.device.stays), holes))
 
     def _truth_of(self, topic: str, user: str) -> _Truth:
+        if (timed := self._record.timed.get((topic, user))) is None:
+            return self._truth_of_devices(topic, user)
+        must = [(timed.begin + FRESH_MS, timed.end - FRESH_MS)]
+        may = [(timed.begin, timed.end + FRESH_MS)]
+        status = self._truth(STATUS, user)
+        if not timed.is_offline:
+            must, may = _within(must, status.must_show), _within(may, status.may_show)
+        return _Truth(must, may, [], [], [] if timed.is_offline else _within(must, status.served))
+
+    def _truth_of_devices(self, topic: str, user: str) -> _Truth:
         hidings = self._hidings_of(user)
         truth = _Truth([], [], [], [(one.begin, self._news_by(one.end)) for one in hidings], [])
         unserved = [*truth.departures]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain
 from random import Random
@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.commands import Hide, Kick
+from presence_actors.core.commands import Hide, Kick, SetActivity
 from presence_actors.core.effects import Answer, Notify
 from presence_actors.core.events import (
     ClientConnected,
@@ -23,9 +23,11 @@ from presence_actors.core.events import (
     SessionEvent,
 )
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, RequestId, UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
+    Activity,
     Bye,
     Diff,
     Entry,
@@ -57,6 +59,7 @@ from presence_actors.lab.sim.promise.judge import (
     Record,
     Screen,
     Stay,
+    Timed,
     look_of,
 )
 from presence_actors.lab.sim.promise.machines import Machines
@@ -87,6 +90,13 @@ _PAUSE_MS_MIN: Final = 100
 #: The mean time between two actions of the backend, and the time for each new block.
 _BACKEND_MS: Final = 15_000
 _BLOCK_MS: Final = 60_000
+#: The backend sets its activities before the first fault or block. Their lives are in this range.
+_TIMED_AT_MS: Final = 9_000
+_TIMED_MS: Final = (20_000, 400_000)
+#: The activities of devices, of the backend, and of the backend for `offline` too.
+_GAME: Final = "game"
+_MEETING: Final = "meeting"
+_PUSH: Final = "push"
 
 
 def gateway_of(world: Machines, client: Client) -> Process | None:
@@ -175,14 +185,25 @@ class Person:
         self._client = self._world.newcomer(persona.user, gateways=gateways, device=persona.device)
         self._client.observer = self.note_connection
         self._join(self._client)
+        if len(self._record.devices) % 2:
+            self._add_details(self._client)
         if persona.behaviour is Behaviour.FUGITIVE and not self._hidings():
             self._client.ask(Intent(status="away"))
 
     def _join(self, client: Client) -> None:
-        for room in self._persona.rooms[len(self._device.rooms) :][:1]:
+        for room in [one for one in self._persona.rooms if one not in self._device.rooms][:1]:
             self._log(f"joins {room}")
             self._device.rooms[room] = self._world.elapsed_ms
+            if client.profile:
+                self._device.rooms[f"{room}+profile"] = self._world.elapsed_ms
             client.ask(Set(topic=room, meta={}))
+
+    def _add_details(self, client: Client) -> None:
+        """Begin an activity, and get a profile with the next connection."""
+        rooms, client.profile = self._device.rooms, {"of": client.name}
+        details = [f"{STATUS}+{_GAME}", *(f"{room}+profile" for room in rooms)]
+        rooms.update(dict.fromkeys(details, self._world.elapsed_ms))
+        client.ask(Activity(name=_GAME, data={"of": client.name}))
 
     def _go(self, client: Client, *, says_bye: bool) -> None:
         self._log("signs off" if says_bye else "vanishes")
@@ -208,6 +229,8 @@ class Person:
         client.route = self._random.choice(self._persona.gateways)
         self._log(f"roams to {client.route}")
         self._note_unanswered(client)
+        if self._gateway is not None and client is self._client and not client.profile:
+            self._add_details(client)
         self._world.tear(client, noticed_after_ms=self._random.choice([1, 1, 30_000]))
         # A load balancer leads to the next gateway if this one is down.
         self._world.after(2_000, lambda: setattr(client, "route", None))
@@ -239,12 +262,27 @@ class Person:
 
 
 class Backend:
-    """Now and then kicks a user who comes and goes, or hides any user from one watcher."""
+    """Sets activities. Now and then it kicks a user, or hides one from a watcher."""
 
     def __init__(self, world: Machines, people: Sequence[Persona], record: Record) -> None:
         self._world, self._people, self._record = world, people, record
         self._random = Random(f"{world.seed}/backend")
+        world.after(_TIMED_AT_MS, self._set_activities)
         world.after(_BACKEND_MS, self._act)
+
+    def _set_activities(self) -> None:
+        world, random, now = (
+            self._world,
+            Random(f"{self._world.seed}/timed"),
+            self._world.elapsed_ms,
+        )
+        for user, persona in {one.user: one for one in self._people}.items():
+            for name in random.sample([_MEETING, _PUSH], random.randint(0, 2)):
+                life_ms, is_offline = random.randrange(*_TIMED_MS), name == _PUSH
+                self._record.timed[f"{STATUS}+{name}", user] = Timed(now, now + life_ms, is_offline)
+                until = WallMs(world.now.wall + life_ms)
+                command = SetActivity(UserId(user), name, {"of": user}, until, is_offline)
+                world.act(random.choice(persona.gateways), command)
 
     def _act(self) -> None:
         world, random, record, now = self._world, self._random, self._record, self._world.elapsed_ms
@@ -290,19 +328,41 @@ def _show(
     rooms: Sequence[str],
     users: Sequence[str],
 ) -> None:
-    screen.show(at, STATUS, {u: look_of(s.status, s.as_of) for u, s in state.statuses.items()})
+    _show_statuses(screen, at, state.statuses.values())
     for room in ROOMS:
         if room in rooms:
-            view, listed = state.view(room), state.who(room)
-            is_marked = view.quality != Quality.COMPLETE
-            sure = _sure(chain(*listed.values()), view.unreachable) if is_marked else ()
-            screen.show_room(at, room, users, listed, is_marked=is_marked, sure=sure)
+            _show_entries(screen, at, state.view(room), [*chain(*state.who(room).values())], users)
         else:
-            screen.show(at, room, dict.fromkeys(users, Look.NOTHING))
+            for topic in (room, f"{room}+profile"):
+                screen.show(at, topic, dict.fromkeys(users, Look.NOTHING))
 
 
-def _sure(entries: Iterable[Entry], unreachable: Sequence[str]) -> list[str]:
-    return [entry.key for entry in entries if entry.ref not in unreachable]
+def _show_statuses(screen: Screen, at: int, statuses: Collection[StatusFrame]) -> None:
+    """Record statuses and activities. During any doubt, a user may have more devices than shown."""
+    looks: dict[str, Look] = {one.user: look_of(one.status, one.as_of) for one in statuses}
+    screen.show(at, STATUS, looks)
+    is_in_doubt = bool({*looks.values()} - {Look.PRESENT, Look.ABSENT})
+    # {activity: whether its absence has a mark, where that is not the mark of the status}.
+    absences = {_GAME: is_in_doubt, _PUSH: False}
+    for name in (_GAME, _MEETING, _PUSH):
+        shown = looks.copy()
+        for one in (one for one in statuses if looks[one.user] is not Look.NOTHING):
+            has_it = one.activities.get(name) == {"of": one.user}
+            is_marked = not one.certain if has_it else absences.get(name, not one.certain)
+            shown[one.user] = Look.of(is_listed=has_it, is_marked=is_marked)
+        screen.show(at, f"{STATUS}+{name}", shown)
+
+
+def _show_entries(
+    screen: Screen, at: int, view: ViewFrame, entries: Sequence[Entry], users: Sequence[str]
+) -> None:
+    is_marked = view.quality != Quality.COMPLETE
+    signed = [one for one in entries if one.profile == {"of": one.key}]
+    for topic, listed in ((view.scope, entries), (f"{view.scope}+profile", signed)):
+        sure = [one.key for one in listed if one.ref not in view.unreachable]
+        screen.show_room(
+            at, topic, users, {one.key for one in listed}, is_marked=is_marked, sure=sure
+        )
 
 
 class StockMembers:
@@ -535,11 +595,10 @@ class Poller(Watcher):
         self._answered_ms = now
         if now >= self._world.started_ms[gateway.node] + FRESH_MS:
             screen.stays.append(Stay(self._world.place_of(gateway), now, now + 1))
-        screen.show(now, STATUS, {one.user: look_of(one.status, one.as_of) for one in answer.users})
+        _show_statuses(screen, now, answer.users)
         for room in answer.topics:
-            listed, is_marked = {one.key for one in room.entries}, room.quality != Quality.COMPLETE
-            sure = _sure(room.entries, room.unreachable)
-            screen.show_room(now, room.topic, self._users, listed, is_marked=is_marked, sure=sure)
+            view = ViewFrame(scope=room.topic, quality=room.quality, unreachable=room.unreachable)
+            _show_entries(screen, now, view, room.entries, self._users)
 
 
 class Receiver(Watcher):
