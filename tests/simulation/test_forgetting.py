@@ -8,7 +8,14 @@ from random import Random
 import pytest
 
 from crdt import Row
-from presence_actors.core.commands import Forget, Hide, Revoke, RevokeToken, ShareLastSeen
+from presence_actors.core.commands import (
+    Forget,
+    Hide,
+    Revoke,
+    RevokeToken,
+    SetActivity,
+    ShareLastSeen,
+)
 from presence_actors.core.effects import CommandResult, Save
 from presence_actors.core.events import NoticeAnswered, RestoreRequested, SaveAnswered
 from presence_actors.core.messages import DURABLE
@@ -97,6 +104,7 @@ def live_a_life(world: World) -> None:
     choose(world, [ALICE], "old", status="invisible")
     choose(world, [ALICE, *FRIENDS], "old")
     for command in (
+        SetActivity(ALICE, "push", {"text": "canary"}, world.now.wall + 10**9, offline=True),
         Hide(ALICE, FRIENDS[1:]),
         *(Hide(friend, [ALICE, "zoe"]) for friend in FRIENDS),
         ShareLastSeen(ALICE, shared=False),
@@ -155,7 +163,7 @@ def test_forgetting_ends_the_sessions_leaves_no_record_and_sends_one_last_offlin
     bob, alice = watch(world, [0], name="bob", users=[ALICE]), arrive(world, ALICE, [1])
     world.run(2 * SAVED_MS)
     kinds = {"intent", "last_seen", "told", "hides", "hidden_from", "last_seen_private", "revoked"}
-    assert traces(world) > kinds
+    assert traces(world) > kinds | {"activity"}
     others, world.webhooks = traces(world, "zoe"), []
     act(world, Revoke(ALICE, room="room:y"))
     first = act(world, Forget(ALICE))

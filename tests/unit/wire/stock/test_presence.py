@@ -12,6 +12,7 @@ import pytest
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Snap
+from presence_actors.wire.stock.claims import checked_meta
 from presence_actors.wire.stock.frames import NO_QUIRKS, PYTHON, Version
 from presence_actors.wire.stock.presence import (
     SMALL_FRAME_BYTES_MAX,
@@ -315,3 +316,17 @@ def test_a_small_room_is_one_frame_for_every_client() -> None:
     empty = snap()
     (pushed,) = subscriber.push(empty, version=Version.V2, topic=LOBBY, quirks=PYTHON)
     assert json.loads(b"[1" + pushed[1])[4] == {}
+
+
+def test_only_the_signed_profile_reaches_stock_clients_and_a_rename_is_one_update() -> None:
+    forged = {"presence_profile": {"role": "admin"}}
+    assert checked_meta(forged) == {}  # What a join or a `track` stores.
+    watcher, native = Watcher(), entry("alice", **forged)
+    watcher.hear(snap(native))
+    (meta,) = watcher.state["alice"]
+    assert "presence_profile" not in meta
+    for profile in ({"name": "Alice"}, {"name": "Alicia"}):
+        previous, signed = meta["phx_ref"], msgspec.structs.replace(native, profile=profile)
+        watcher.hear(Diff(topic=LOBBY, updates=[signed]))
+        (meta,) = watcher.state["alice"]
+        assert (meta["presence_profile"], meta["phx_ref_prev"]) == (profile, previous)
