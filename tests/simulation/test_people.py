@@ -189,6 +189,13 @@ def test_a_rename_is_one_update_and_an_equal_renewal_sends_nothing(town, stock):
     assert town.changes() == [("updates", None)]
 
 
+def test_a_stock_client_keeps_its_profile_when_another_tab_takes_its_slot(town):
+    for gateway, profile in ((G[0], ANN), (G[1], ANNA)):
+        Socket(town, "ann", gateway, profile, stock=True).send("set", topic="hall")
+    (hall,) = town.query(1, topics=["room:hall"], users=[]).topics
+    assert sorted(entry.profile["name"] for entry in hall.entries) == ["Ann", "Anna"]
+
+
 def test_a_stock_client_takes_no_profile_from_the_token_of_another_user(town):
     ann = Socket(town, profile=ANN, stock=True)
     ann.post(TokenRenewed, Identity("default", "bob", profile=ADMIN))

@@ -9,6 +9,7 @@ import sys
 import sysconfig
 import venv
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import psutil
@@ -31,6 +32,8 @@ KEY = b"thirty-two bytes that guard none"
 ACTORS = ["NodeActor", "NodeActor", "SupervisorActor"]
 INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range(16)}
 COMMAND_S = 240
+PROFILE, GAME, PUSH = {"role": "mod"}, {"text": "chess"}, {"on": "mobile"}
+ROLL = "restart --rolling --over 1s"
 
 
 class Installation:
@@ -133,21 +136,88 @@ def assert_intents_apply(urls: list[str]) -> None:
         until(apply, within_s=5, what="the intents apply")
 
 
-def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home) -> None:
+def store_activities(urls: list[str]) -> None:
+    """Store activities of absent users, and a block that has a copy of one."""
+    with Backend(urls, key=KEY) as backend:
+        for user in ("ann", "zoe"):
+            backend.set_activity(user, "push", PUSH, until=timedelta(1), offline=True)
+        backend.block("ann", "eve")
+
+
+def assert_activities(urls: list[str], watcher: str, **expected: dict) -> None:
+    with client(urls, watcher) as watching:
+        watch = watching.watch([*expected])
+        until(
+            lambda: (
+                {
+                    user: one.activities
+                    for user, one in watch.statuses.items()
+                    if one.status != "unknown"
+                }
+                == expected
+            ),
+            within_s=5,
+            what="the activities show",
+        )
+
+
+@contextlib.contextmanager
+def player(urls: list[str]) -> Iterator[PresenceClient]:
+    """Yield a client in the room `club` that has a profile and an activity."""
+    with connect(urls, mint("bob", key=KEY, profile=PROFILE)) as bob:
+        bob.set_activity("game", GAME)
+        bob.join("club")
+        yield bob
+
+
+def go_back(old: Installation, home: Path, urls: list[str]) -> None:
+    """Roll back under a player, who must lose only the profile and the activity."""
+    with player(urls), client(urls, "eve") as eve:
+        room, watch = eve.join("club"), eve.watch(["bob"])
+
+        def shown() -> tuple[list, list]:
+            profiles = [one.profile for one in room.entries.values() if one.key == "bob"]
+            return profiles, [(one.status, one.activities) for one in watch.statuses.values()]
+
+        playing = [PROFILE], [("online", {"game": GAME})]
+        until(lambda: shown() == playing, within_s=5, what="bob plays")
+        events = eve.events()
+        old.run(home, ROLL)
+        until(lambda: shown() == ([{}], [("online", {})]), within_s=5, what="bob stays")
+        room.update(is_last=True)
+        while not (isinstance(event := events.get(timeout_s=5), Update) and event.entry.meta):
+            assert not isinstance(event, Leave)
+            assert getattr(event, "status", None) != "offline"
+
+
+def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home, request) -> None:
     urls = up(old, home)
     store_intents(urls)
     with Crowd(urls, KEY).running() as crowd:
         assert (old.actors(), new.actors()) == (ACTORS, [])
         assert crowd.check() == 0
-        new.run(home, "restart --rolling --over 1s --unset unreachable_ms_max")
+        new.run(home, f"{ROLL} --unset unreachable_ms_max")
         assert (old.actors(), new.actors()) == ([], ACTORS)
         assert 1 <= crowd.check() <= 2
         assert_intents_apply(urls)
         assert crowd.check() == 0
+        store_activities(urls)
+        if request.node.callspec.params["old"] == RELEASES[-1]:
+            go_back(old, home, urls)
+            assert (old.actors(), new.actors()) == (ACTORS, [])
+            assert 1 <= crowd.check() <= 2
+        with Backend(urls, key=KEY) as backend:
+            backend.forget("zoe")
+            until(lambda: backend.forgotten("zoe").done, within_s=30, what="zoe is erased")
 
     # Now they can only come from the files.
     new.run(home, "down")
-    assert_intents_apply(up(new, home))
+    urls = up(new, home)
+    assert_intents_apply(urls)
+    # Absent users are `unknown` for a while after a stop, so these two connect.
+    with client(urls, "ann"), client(urls, "zoe"), Backend(urls, key=KEY) as backend:
+        assert_activities(urls, "max", ann={"push": PUSH}, zoe={})
+        assert backend.blocked("ann") == ["eve"]
 
 
 def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, home) -> None:
@@ -156,13 +226,16 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
     store_intents(first)
     second = up(new, home, f"--zone b --join 127.0.0.1:{port}", nodes=1)
     assert old.actors() == new.actors() == ["NodeActor", "SupervisorActor"]
-    with client(first, "alice") as alice, client(second, "bob") as bob:
+    store_activities(second)
+    with client(first, "alice") as alice, player(second) as bob:
         rooms = [one.join("hall", {"n": 0}) for one in (alice, bob)]
 
         def numbers() -> list[int]:
             return [entry.meta["n"] for room in rooms for entry in room.entries.values()]
 
         until(lambda: numbers() == [0] * 4, within_s=5, what="both see both")
+        assert_activities(first, "eve", ann={}, bob={})
+        assert_activities(second, "eve", ann={"push": PUSH}, bob={"game": GAME})
         events = [one.events() for one in (alice, bob)]
         assert_intents_apply(second)
         for room in rooms:
