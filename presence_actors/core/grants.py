@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.entries import Meta
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
 
@@ -138,4 +137,4 @@ class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     #: The claim `jti`, by which the permit can be revoked.
     token_id: str = ""
     #: Overrides keys of the token's profile, in the rooms that the permit lets the user join.
-    profile: Meta | None = None
+    profile: dict[str, object] | None = None

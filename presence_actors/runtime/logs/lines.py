@@ -20,6 +20,8 @@ _KEY_BYTES: Final = 32
 _DIGEST_BYTES: Final = 8
 #: A string or bytes literal, as `repr` writes it.
 _QUOTED: Final = re.compile(r"""(?<!\w)b?(?:'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)")""")
+#: A profile or an activity without its strings. Its numbers may be personal, too.
+_DETAILS: Final = re.compile(r"\b(profile|activities|data)=\{[^=()]+\}")
 
 #: The length at which a field's text is cut.
 _CHARACTERS_MAX: Final = 32_000
@@ -54,8 +56,8 @@ class Pseudonyms:
         return hashlib.blake2b(data, key=self._key, digest_size=_DIGEST_BYTES).hexdigest()
 
     def redact(self, text: str) -> str:
-        """Replace each non-empty quoted literal in the text with its pseudonym."""
-        return _QUOTED.sub(self._replace, text)
+        """Replace each non-empty quoted literal with its pseudonym, and cut out `_DETAILS`."""
+        return _DETAILS.sub(r"\1={...}", _QUOTED.sub(self._replace, text))
 
     def _replace(self, literal: re.Match[str]) -> str:
         content = literal[1] or literal[2]

@@ -7,6 +7,8 @@ from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica.authorship import is_readable
 from presence_actors.core.shared.rules import activity_row, rule_key
 from presence_actors.core.values import EntryValue, as_overdue, encode_value, overdue_since
+from presence_actors.core.vocabulary import Identity
+from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.wire.native_messages import closing_code, message_of
 from presence_actors.wire.validation import FrameRefused, check_profile
 
@@ -74,6 +76,13 @@ def test_a_profile_is_the_sixth_element_and_keeps_the_mark_of_overload(profile, 
     value = encode_value(as_overdue(EntryValue(1, "web", {}, profile=profile), lost_at))
     assert msgspec.msgpack.decode(value) == [1, "web", {}, *rest]
     assert overdue_since(value) == (lost_at or None)
+
+
+def test_the_log_of_a_broken_machine_has_neither_their_texts_nor_their_numbers():
+    data = {"secret=(": "secret}", "place": {"at": [52.52]}, "height": 52.52}
+    events = [Identity("default", "ann", profile=data), *map(message_of, frames("secret", data))]
+    logged = Pseudonyms().redact(repr(events))
+    assert ("secret" in logged, "52.52" in logged, "resume=0" in logged) == (False, False, True)
 
 
 def test_an_activity_from_another_zone_must_decode():
