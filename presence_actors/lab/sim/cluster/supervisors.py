@@ -114,7 +114,7 @@ class Supervisors:
             workers=[
                 Worker(
                     name,
-                    layout.hosts.get(name, self._machines.get(name, "")),
+                    self._machines.get(name) or layout.hosts.get(name, ""),
                     (name, 1) if self.has_run(name) else None,
                 )
                 for name in workers
