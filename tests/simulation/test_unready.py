@@ -158,5 +158,5 @@ def test_a_restarted_worker_reports_a_peer_that_it_has_never_reached_as_silent()
     assert (view.quality, view.silent) == (Quality.PARTIAL, [G[0], W[2]])
     assert view.as_of is not None
     world.heal()
-    world.run(2_000)
+    world.run(2_000 + 2 * KNOBS.unreachable_after_ms)  # It has outlasted `unreachable_ms_max`.
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE

@@ -98,7 +98,7 @@ async def a_zone_killed_for_good(stage: Stage) -> None:
         await stage.until(
             f"{watcher.name} sees zone b leave",
             partial(_sees_zone_b_gone, watcher),
-            within_ms=SOON_MS,
+            within_ms=SOON_MS + 2 * stage.knobs.unreachable_after_ms,
         )
         assert {leave.reason for leave in of_kind(watcher, Leave)} == {"retired"}
         changes = changes_since(watcher, before[watcher.name])
