@@ -22,6 +22,8 @@ from itertools import count, product
 from random import Random
 from typing import Final
 
+import msgspec
+
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
 from presence_actors.core.effects import (
@@ -711,7 +713,8 @@ class World:
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name), profile=client.profile)
+            identity = Identity(Namespace("default"), UserId(client.name))
+            identity = msgspec.structs.replace(identity, profile=client.profile)
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 
