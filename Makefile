@@ -69,9 +69,9 @@ $(STAMP): requirements.lock pyproject.toml
 demo: $(STAMP)  ## run a live demo of two zones with simulated users (ARGS="--for 20s" sets a time limit)
 	$(BIN)/presence demo $(ARGS)
 
-# Apart from the environment, which has only what is in the lock file.
-$(COMMUNITY)/.installed: examples/community/requirements.txt $(STAMP)
-	$(BIN)/python -m pip install $(PIP_OPTIONS) --no-warn-conflicts --upgrade --target $(COMMUNITY) -r $<
+# The example's packages stay out of the project's environment.
+$(COMMUNITY)/.installed: examples/community/requirements.lock $(STAMP)
+	$(BIN)/python -m pip install $(PIP_OPTIONS) --require-hashes --no-warn-conflicts --upgrade --target $(COMMUNITY) -r $<
 	@touch $@
 
 community-build: $(COMMUNITY)/.installed examples/community/node_modules
@@ -246,12 +246,13 @@ dist: $(STAMP)  ## build both wheels, the source archive and the npm package in 
 RESOLVE = build/lock/bin/pip-compile --quiet --generate-hashes --allow-unsafe --no-strip-extras --no-header \
 	  --no-emit-index-url --no-emit-trusted-host --no-emit-find-links $(ARGS)
 
-lock: $(STAMP)  ## regenerate both lock files from pyproject.toml (ARGS="--upgrade")
+lock: $(STAMP)  ## regenerate the lock files (ARGS="--upgrade")
 	$(BIN)/python -m venv build/lock
 	build/lock/bin/python -m pip install $(PIP_OPTIONS) pip-tools
 	$(RESOLVE) --extra dev --extra bench --output-file requirements.lock pyproject.toml
 	$(BIN)/python -m tests.lowest >build/lowest.in
 	$(RESOLVE) --no-annotate --output-file requirements-lowest.lock build/lowest.in
+	$(RESOLVE) --no-annotate --output-file examples/community/requirements.lock examples/community/requirements.txt
 
 clean:  ## remove caches and build output, but keep the environment
 	rm -rf build dist examples/community/dist .coverage .coverage.* .hypothesis .import_linter_cache .mypy_cache \

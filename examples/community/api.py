@@ -152,11 +152,11 @@ def create_app(presence: Backend, gateway: str, push: Callable[[str, str], None]
     """Return the app with six members. Their browsers connect to `gateway`."""
     members = [
         Member("alice", "Alice", "/avatars/moon.svg", "admin", ["bob", "carol", "dave", "erin"]),
-        Member("bob", "Bob", "/avatars/peak.svg", "mod", ["alice", "carol", "frank"]),
+        Member("bob", "Bob", "/avatars/peak.svg", "mod", ["alice", "carol", "fritz"]),
         Member("carol", "Carol", "/avatars/star.svg", "member", ["alice", "bob"]),
         Member("dave", "Dave", "/avatars/wave.svg", "member", ["alice"]),
         Member("erin", "Erin", "/avatars/leaf.svg", "member", ["alice"]),
-        Member("frank", "Frank", "/avatars/bolt.svg", "member", ["bob"]),
+        Member("fritz", "Fritz", "/avatars/bolt.svg", "member", ["bob"]),
     ]
     here = Community(presence, gateway, push, {one.id: one for one in members})
     set_push(here, here.members["dave"], on=True)
