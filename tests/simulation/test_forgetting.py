@@ -232,6 +232,7 @@ def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed:
     assert until_done(world).at == at
     assert (traces(world), laptop.link, joins(carol)) == (set(), None, [])
     assert reported(world) == {"offline"}
+    world.run(2 * world.config.knobs.unreachable_after_ms)  # The mark outlasts so long a cut.
     assert carol.machine.statuses[ALICE] == NEVER_SEEN
 
 

@@ -114,6 +114,7 @@ def test_a_server_that_was_cut_off_for_longer_than_the_limit_revives_no_intent(a
     world.run(GONE_MS)
     world.heal()
     world.run(1_500)
+    world.run(2 * world.config.knobs.unreachable_after_ms)  # The mark outlasts so long a cut.
     assert bob.machine.statuses["alice"] == never_seen("alice")
     bob.ask(Bye())
     world.run(DROP_MS)
