@@ -103,7 +103,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     resend_ms: int = 500
     #: The minimum interval between frames of one topic to its subscribers.
     gateway_tick_ms: int = 20
-    #: The pause after a tick of a process, on which it sends its changes. A batch cuts it short.
+    #: The pause after a tick of a process. A batch cuts it short, as does input to a quiet process.
     flush_ms: int = 5
     #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
     #: CPU per change, and adds half its length to the median delay.

@@ -2,6 +2,7 @@
 
 import time
 from functools import partial
+from pathlib import Path
 from typing import Protocol
 
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -11,7 +12,18 @@ from presence_actors.core.instants import Instant, Now, WallMs
 _CLOCK_ID: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 _instant_ns = time.monotonic_ns if _CLOCK_ID is None else partial(time.clock_gettime_ns, _CLOCK_ID)
 _NS_PER_MS = 1_000_000
+#: On Linux, its second number is the time for which the reading thread has waited for a core.
+_SCHEDSTAT = Path("/proc/thread-self/schedstat")
 _shift_ms = 0
+
+
+def active_ms() -> int:
+    """Return for how long this thread has run or, where the system tells, waited for a core."""
+    try:
+        waited_ns = int(_SCHEDSTAT.read_bytes().split()[1])
+    except OSError:
+        waited_ns = 0
+    return (time.thread_time_ns() + waited_ns) // _NS_PER_MS
 
 
 def shift_wall(offset_ms: int) -> None:

@@ -14,7 +14,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant
 from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.shared.ticks import Role, TickSchedule
-from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.clock import Clock, SystemClock, active_ms
 
 __all__ = ["LATE_MS", "Alarm", "TickTimer", "Ticker", "TimerFactory"]
 
@@ -119,8 +119,8 @@ class TickTimer:
 
     def set(self, deadline: Instant | None) -> None:
         """Replace the deadline after the machine has handled an event. None clears it."""
-        self.deadline = deadline
-        self._ticker.note(deadline)
+        before, self.deadline = self.deadline, deadline
+        self._ticker.note(deadline, before)
 
     def close(self) -> None:
         """Clear the deadline of a machine that has stopped."""
@@ -139,8 +139,6 @@ class Ticker:
         self._alarm = Alarm(self._clock, self._tick, delay_ms_min=0)
         self._timers: dict[Role, TickTimer] = {}
         self._is_ticking = False
-        #: False while the machines of a tick pass messages to each other.
-        self._counts_input = True
         self._submitted = 0
         #: How long a sample of the clients' frames waited to be read.
         self.waits = Histogram()
@@ -182,14 +180,15 @@ class Ticker:
         while frames:
             frames.popleft()()
 
-    def note(self, deadline: Instant | None) -> None:
-        """Schedule the next tick after a machine has set its deadline."""
-        if self._counts_input and deadline is not None:
-            now = self._clock.now().instant
-            if deadline <= now:
-                self._schedule.note_input(now)
-        if not self._is_ticking:
-            self._arm()
+    def note(self, deadline: Instant | None, before: Instant | None) -> None:
+        """Schedule the next tick after a machine has replaced its deadline."""
+        if self._is_ticking:
+            return
+        if deadline is not None and deadline <= (now := self._clock.now().instant):
+            self._schedule.note_input(now)
+        elif deadline == before:
+            return
+        self._arm()
 
     def _arm(self) -> None:
         due = [timer.deadline for timer in self._timers.values() if timer.deadline is not None]
@@ -205,11 +204,12 @@ class Ticker:
         try:
             if reads:
                 self.catch_up()
-            self._counts_input = False
             for timer in filter(None, map(self._timers.get, roles)):
                 if timer.deadline is not None and timer.deadline <= self._clock.now().instant:
                     timer.on_due()
         finally:
-            self._is_ticking, self._counts_input = False, True
-            self._schedule.end_tick(self._clock.now().instant)
+            self._is_ticking, now = False, self._clock.now().instant
+            if now >= self._schedule.load_due:
+                self._schedule.note_load(now, active_ms())
+            self._schedule.end_tick(now)
             self._arm()

@@ -202,10 +202,7 @@ def test_the_clients_of_a_zombie_node_move_when_it_ends() -> None:
 
 
 def test_a_quiet_cluster_delivers_a_change_at_once() -> None:
-    """A change takes less than 10 ms to a watcher at the other node, of which 4 are on links.
-
-    It takes longer only if both nodes have just ticked, and so each waits for `flush_ms`.
-    """
+    """A change reaches a watcher at the other node in the 4 ms that it spends on links."""
     world = nodes()
     alice, watcher = arrive(world, "alice", [0]), watch(world, [1])
     took_ms: list[int] = []
@@ -215,8 +212,7 @@ def test_a_quiet_cluster_delivers_a_change_at_once() -> None:
         world.run(101)
         took_ms.append(watcher.told[-1][0] - asked_ms)
     assert min(took_ms) > 0
-    assert sorted(took_ms)[94] < 10
-    assert max(took_ms) <= 4 + 2 * KNOBS.flush_ms
+    assert max(took_ms) <= 4
 
 
 def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
@@ -229,8 +225,8 @@ def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
     people = [world.client(f"user{index}", gateways=[index % 2]) for index in range(200)]
     watcher = watch(world, [1], topics=rooms)
     frames = Frames()
-    for step in range(600):
-        if step == 100:
+    for step in range(800):
+        if step == 300:
             world.network.meter = frames
         for index in (2 * step % 200, (2 * step + 1) % 200):
             people[index].ask(Set(topic=rooms[index // 2], meta={"n": step}))
@@ -248,7 +244,7 @@ def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
     world.run(100)
     for number, room in enumerate(rooms):
         assert [one.meta["n"] for one in watcher.machine.entries(room).values()] == [
-            500 + number
+            700 + number
         ] * 2
 
 

@@ -1,10 +1,10 @@
 """Decides when a process ticks, and what a tick does.
 
 A machine sends its changes on only when it gets `DeadlineReached`. A *tick* gives that event to the
-machines of a process that are due. Except around a batch, ticks are `flush_ms` or more apart.
+machines of a process that are due. A pause of `flush_ms` follows it.
 
-A quiet process reads each frame at once, and one tick carries the change from the gateway to the
-store, the peers and the subscribers.
+A quiet process reads each frame at once and ends the pause for it. One tick carries the change from
+the gateway to the store, the peers and the subscribers.
 
 A busy process reads its clients' frames in batches, because code that runs once per wake-up finds
 cold caches and is several times slower than in a loop. A batch is read when the wall clock reaches
@@ -26,20 +26,23 @@ __all__ = ["Role", "TickSchedule"]
 Frame = TypeVar("Frame")
 Role = Literal["gateway", "worker"]
 
-#: A process is busy if it gets more inputs than this per `batch_ms`, beyond a burst.
-_QUIET_INPUTS: Final = 3
-_BURST_INPUTS: Final = 16
+#: The *load* is the share of this time, or more, in which the process ran or waited for a core.
+_WINDOW_MS: Final = 250
+#: Above this load a process is busy.
+_HIGH_LOAD: Final = 0.7
+#: Above this load it is busy if a batch would have so many frames. Fewer save too little CPU.
+_LOW_LOAD: Final = 0.2
+_BATCH_FRAMES_MIN: Final = 4
 
 
 class TickSchedule(Generic[Frame]):
-    """Measures the input of a process with a leaky bucket, and holds frames while it is busy.
+    """Spaces the ticks of a process, and holds frames while it is busy.
 
     >>> ticks: TickSchedule[str] = TickSchedule(Knobs(batch_ms=40))
     >>> now = Now(Instant(100), 7_010)
     >>> ticks.holds("first", now), ticks.next_tick(now.instant)
     (False, 100)
-    >>> for _ in range(20):
-    ...     ticks.note_input(now.instant)
+    >>> ticks.note_load(now.instant, active_ms=90)
     >>> ticks.holds("later", now), ticks.next_tick(None)
     (True, 130)
     >>> ticks.start_tick(Instant(130)), list(ticks.frames)
@@ -50,9 +53,9 @@ class TickSchedule(Generic[Frame]):
         # Longer pauses would look like stalls, after each of which the machines expire nothing.
         self._gap_ms = min(knobs.flush_ms, max(1, knobs.stall_ms // 4))
         self._batch_ms = min(knobs.batch_ms, knobs.stall_ms)
-        self._cost_ms = self._batch_ms / _QUIET_INPUTS
-        #: When the bucket is empty again.
-        self._drained_at = 0.0
+        self._is_busy = False
+        #: When `note_load` is due, its last arguments, and the clients' frames since then.
+        self.load_due = self._measured_at = self._active_ms = self._arrived = 0
         #: When the last batch was read, and the earliest time for the next tick.
         self._read_at = self._not_before = -knobs.batch_ms
         #: Set by the tick that reads a batch. Cleared by the next tick.
@@ -61,20 +64,27 @@ class TickSchedule(Generic[Frame]):
         self.frames: deque[Frame] = deque()
         self._batch_at = Instant(0)
 
+    def note_load(self, now: Instant, active_ms: int) -> None:
+        """Decide whether the process is busy, given its total time on a core or waiting for one."""
+        span_ms = now - self._measured_at
+        fills_batches = self._arrived * self._batch_ms >= _BATCH_FRAMES_MIN * span_ms
+        load_max = _LOW_LOAD if fills_batches else _HIGH_LOAD
+        self._is_busy = active_ms - self._active_ms > load_max * span_ms
+        self._measured_at, self._active_ms, self._arrived = now, active_ms, 0
+        self.load_due = now + _WINDOW_MS
+
     def note_input(self, now: Instant) -> None:
         """Record an input from outside the process that needs a tick."""
-        full = now + 2 * _BURST_INPUTS * self._cost_ms
-        self._drained_at = min(max(self._drained_at, now) + self._cost_ms, full)
         if self._awaits_peers:
             self._not_before = min(self._not_before, now + 1)
-
-    def _is_busy(self, now: Instant) -> bool:
-        return self._drained_at - now > _BURST_INPUTS * self._cost_ms
+        elif not self._is_busy:
+            self._not_before = min(self._not_before, now)
 
     def holds(self, frame: Frame, now: Now) -> bool:
         """Add a client's frame to the next batch, or return False if it is to be read at once."""
+        self._arrived += 1
         if not self.frames:
-            if not self._is_busy(now.instant):
+            if not self._is_busy:
                 return False
             # The clocks round differently, so the last batch may have been read a moment early.
             after_ms = max(0, self._read_at + self._batch_ms // 2 - now.instant)

@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Callable
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.runtime import clock, timers
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Role, Ticker
 
@@ -91,14 +93,16 @@ class Process:
         self.loop = VirtualLoop()
         self.ticker = Ticker(KNOBS, self.loop)
         self.ticks: list[tuple[int, Role]] = []
+        self.active_ms = 0
         self.broken: list[Exception] = []
         self.relays = {role: Relay(role, self) for role in ("gateway", "worker")}
         self.gateway, self.worker = self.relays.values()
 
-    def changes(self, count: int, *, every_ms: int) -> None:
+    def changes(self, count: int, *, every_ms: int, cost_ms: int = 2) -> None:
         """Post changes that go from the gateway to the worker and back."""
         for _ in range(count):
             self.ticker.submit(lambda: self.gateway.host.post(["worker", "gateway"]))
+            self.active_ms += cost_ms
             self.loop.passes(every_ms)
 
     def gaps(self) -> list[int]:
@@ -112,6 +116,7 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Process:
     """Return a process whose alarm runs on its virtual loop."""
     made = Process()
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: made.loop)
+    monkeypatch.setattr(timers, "active_ms", lambda: made.active_ms)
     return made
 
 
@@ -145,24 +150,41 @@ def test_work_that_is_left_after_a_tick_gets_the_next_tick(process: Process) -> 
     assert process.ticks[3:] == [(START + KNOBS.flush_ms, "worker")]
 
 
-def test_messages_within_a_tick_do_not_make_a_process_busy(process: Process) -> None:
-    """Otherwise each of these changes would count three times."""
-    process.changes(200, every_ms=16)
-    assert set(process.gaps()) == {16}
+def test_a_process_with_time_to_spare_ticks_for_each_change(process: Process) -> None:
+    process.changes(1_000, every_ms=1, cost_ms=0)
+    assert set(process.gaps()) == {1}
 
 
-def test_heartbeats_do_not_make_a_process_busy(process: Process) -> None:
-    process.gateway.due = START + 9_000
-    for _ in range(1_000):
+def test_a_busy_process_pauses_between_the_changes_of_its_peers(process: Process) -> None:
+    for _ in range(500):
+        process.worker.host.post([])
+        process.active_ms += 1
+        process.loop.passes(1)
+    assert set(process.gaps()[-20:]) == {KNOBS.flush_ms}
+
+
+def test_a_heartbeat_neither_causes_a_tick_nor_cancels_one(process: Process) -> None:
+    process.gateway.due = START + 500
+    for _ in range(3):
         process.gateway.host.post("heartbeat")
-    process.changes(3, every_ms=KNOBS.flush_ms)
-    assert process.gaps() == 2 * [KNOBS.flush_ms]
+        process.loop.passes(200)
+    assert process.ticks == [(START + 500, "gateway")]
+
+
+def test_waiting_for_a_core_counts_as_load_where_the_system_reports_it(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(clock.time, "thread_time_ns", lambda: 3_000_000)
+    monkeypatch.setattr(clock, "_SCHEDSTAT", tmp_path / "schedstat")
+    assert clock.active_ms() == 3
+    (tmp_path / "schedstat").write_text("2900000 40000000 7\n")
+    assert clock.active_ms() == 43
 
 
 def test_a_busy_process_ticks_once_per_batch_until_its_load_ends(process: Process) -> None:
     process.changes(1_000, every_ms=2)
     assert set(process.gaps()[-20:]) == {KNOBS.batch_ms}
-    process.loop.passes(500)
+    process.changes(2, every_ms=500)
     process.changes(3, every_ms=KNOBS.flush_ms)
     assert process.gaps()[-2:] == 2 * [KNOBS.flush_ms]
 
@@ -170,7 +192,7 @@ def test_a_busy_process_ticks_once_per_batch_until_its_load_ends(process: Proces
 def test_waiting_frames_are_read_in_order_before_an_event_that_must_follow(
     process: Process,
 ) -> None:
-    process.changes(100, every_ms=2)
+    process.changes(200, every_ms=2)
     read: list[int] = []
     for number in range(3):
         process.ticker.submit(lambda number=number: read.append(number))
@@ -180,7 +202,7 @@ def test_waiting_frames_are_read_in_order_before_an_event_that_must_follow(
 
 
 def test_a_flood_of_frames_does_not_pile_up(process: Process) -> None:
-    process.changes(100, every_ms=2)
+    process.changes(200, every_ms=2)
     read: list[None] = []
     for _ in range(10_000):
         process.ticker.submit(lambda: read.append(None))

@@ -91,10 +91,12 @@ class Ticker:
     wake_at: Instant | None = None
     #: Set during `tick`. Messages between the seats then count as no input.
     is_ticking: bool = False
+    active_ms: int = 0
 
-    def note_input(self, seat: Process, now: Instant) -> None:
+    def note_input(self, seat: Process, now: Instant, cost_ms: int) -> None:
         """Record that a machine has handled an event outside a tick."""
         if seat.is_due(now):
+            self.active_ms += cost_ms
             self.schedule.note_input(now)
 
     def take_wake(self, now: Instant) -> Instant | None:
@@ -119,6 +121,8 @@ class Ticker:
                 if is_worker(seat.name) == (role == "worker") and seat.is_due(now):
                     step(seat)
         self.is_ticking = False
+        if now >= self.schedule.load_due:
+            self.schedule.note_load(now, self.active_ms)
         self.schedule.end_tick(now)
 
     def pause(self) -> None:

@@ -175,6 +175,8 @@ class World:
         self.config = config.check()
         self.check_every = check_every
         self.encode_every = encode_every
+        #: What each input adds to the load of its process. No virtual time passes for it.
+        self.input_ms = 5
         self.zones = zones or (config.zone,)
         self.random = Random(seed)
         self.instant = Instant(INSTANT_START)
@@ -548,7 +550,7 @@ class World:
             process.unchecked = 0
             machine.check()
         if not process.ticker.is_ticking:
-            process.ticker.note_input(process, self.instant)
+            process.ticker.note_input(process, self.instant, self.input_ms)
             self._rewake(process.ticker)
 
     def check(self) -> None:

@@ -43,6 +43,7 @@ class Swarm(Scenario):
         world = World(
             plan.config(), seed=plan.seed, zones=tuple(plan.zones), late=late, disks=plan.disks
         )
+        world.input_ms *= 1 + plan.seed % 4  # Otherwise so few users would rarely cause a batch.
         super().__init__(plan, world)
         # The core is checked whatever its size, so it must serve beside a lasting partition.
         self.world.supervisors.grants_leases = not plan.lost

@@ -18,7 +18,7 @@ def evenly(per_second: int, *, start: int = 0, seconds: int = 5) -> list[int]:
     return [start + number * 1_000 // per_second for number in range(per_second * seconds)]
 
 
-def read_at(arrivals: list[int], *, wall_ahead_ms: int = 0) -> list[int]:
+def read_at(arrivals: list[int], *, wall_ahead_ms: int = 0, load: float = 0.4) -> list[int]:
     """Return, for each frame, the instant at which it is read."""
     schedule: TickSchedule[int] = TickSchedule(KNOBS)
     read: list[int] = []
@@ -27,6 +27,8 @@ def read_at(arrivals: list[int], *, wall_ahead_ms: int = 0) -> list[int]:
         for _ in range(count):
             schedule.note_input(Instant(now))
             read.append(now)
+        if now >= schedule.load_due:
+            schedule.note_load(Instant(now), int(load * now))
 
     for now in [*arrivals, None]:
         tick = schedule.next_tick(None)
@@ -42,25 +44,27 @@ def read_at(arrivals: list[int], *, wall_ahead_ms: int = 0) -> list[int]:
 def busy_at(now: int) -> TickSchedule[str]:
     """Return a schedule that holds one frame. Its wall clock equals its monotonic clock."""
     schedule: TickSchedule[str] = TickSchedule(KNOBS)
-    for _ in range(100):
-        schedule.note_input(Instant(now))
+    schedule.note_load(Instant(now), now)
     assert schedule.holds("frame", Now(Instant(now), WallMs(now)))
     return schedule
 
 
-def test_a_process_with_60_inputs_a_second_reads_each_at_once() -> None:
-    assert read_at(evenly(60)) == evenly(60)
+@pytest.mark.parametrize(("per_second", "load"), [(100, 0.6), (5_000, 0.15)])
+def test_a_process_with_time_to_spare_reads_each_frame_at_once(
+    per_second: int, load: float
+) -> None:
+    assert read_at(evenly(per_second), load=load) == evenly(per_second)
 
 
 def test_a_short_burst_leaves_a_process_quiet() -> None:
     assert read_at([1_000] * 15) == [1_000] * 15
 
 
-@pytest.mark.parametrize("per_second", [150, 5_000])
-def test_a_busy_process_reads_once_per_batch(per_second: int) -> None:
+@pytest.mark.parametrize(("per_second", "load"), [(50, 0.8), (150, 0.25), (5_000, 0.25)])
+def test_a_busy_process_reads_once_per_batch(per_second: int, load: float) -> None:
     """It is busy within a second, and no frame waits for longer than a batch."""
     arrivals = evenly(per_second)
-    read = read_at(arrivals)
+    read = read_at(arrivals, load=load)
     gaps = {later - earlier for earlier, later in pairwise(read[per_second:])}
     assert gaps == {0, KNOBS.batch_ms}
     assert max(at - now for now, at in zip(arrivals, read, strict=True)) <= KNOBS.batch_ms
@@ -82,14 +86,15 @@ def test_a_batch_that_was_read_a_moment_early_is_not_followed_by_another_at_once
 
 @pytest.mark.parametrize("per_second", [200, 5_000])
 def test_a_process_is_quiet_again_soon_after_any_load(per_second: int) -> None:
-    """The bucket has a limit. Otherwise a long load would be followed by a long busy time."""
     calm = evenly(20, start=5_000)
     assert read_at(evenly(per_second) + calm)[-len(calm) + 10 :] == calm[10:]
 
 
 def test_a_frame_never_overtakes_one_that_waits() -> None:
     """The process may have become quiet in between."""
-    assert busy_at(1).holds("later", Now(Instant(9_000), WallMs(9_000)))
+    schedule = busy_at(1)
+    schedule.note_load(Instant(9_000), 1)
+    assert schedule.holds("later", Now(Instant(9_000), WallMs(9_000)))
 
 
 def test_ticks_keep_their_distance_and_a_later_deadline_is_kept() -> None:

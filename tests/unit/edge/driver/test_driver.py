@@ -365,8 +365,7 @@ async def test_frames_that_wait_for_a_batch_are_read_before_their_connection_end
     )
     connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
     await asyncio.sleep(0)
-    for _ in range(100):
-        ticker.note(Instant(0))
+    ticker._schedule._is_busy = True
     machine.events.clear()
     driver.received(connection, '{"type":"sub","topics":["room:a"]}')
     assert machine.events == []
