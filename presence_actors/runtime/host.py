@@ -1,6 +1,5 @@
 """Drives one machine in asyncio: events in, effects out, one timer, and a flight recorder."""
 
-import itertools
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -15,8 +14,8 @@ from presence_actors.runtime.timers import Alarm, TimerFactory
 
 _log = logging.getLogger(__name__)
 
-#: The number of recorded events that are logged when a machine fails.
-_TAIL_EVENTS: Final = 20
+#: The length of the flight recorder, which is logged when a machine fails.
+_RECORDED_EVENTS: Final = 20
 _EVENT_CHARACTERS_MAX: Final = 1_500
 
 Event = TypeVar("Event")
@@ -37,7 +36,7 @@ class Machine(Protocol[Event_contra, Effect]):
 
 
 class Recorded(msgspec.Struct, Generic[Event], frozen=True):
-    """One entry of the flight recorder, sufficient for replay on a new machine."""
+    """One entry of the flight recorder."""
 
     now: Now
     event: Event
@@ -57,7 +56,6 @@ class MachineHost(Generic[Event, Effect]):
         on_broken: Called once if the machine or `carry_out` raises. The host has stopped by then
             and ignores later events, since the machine's state may be inconsistent.
         name: The name of the machine in the log.
-        recorder_events_max: The length of the flight recorder. The oldest events are dropped.
     """
 
     def __init__(  # most have defaults
@@ -70,7 +68,6 @@ class MachineHost(Generic[Event, Effect]):
         clock: Clock | None = None,
         timer: TimerFactory | None = None,
         name: str = "machine",
-        recorder_events_max: int = 2000,
     ) -> None:
         self._machine = machine
         self._carry_out = carry_out
@@ -78,7 +75,7 @@ class MachineHost(Generic[Event, Effect]):
         self._on_broken = on_broken
         self._clock: Clock = clock if clock is not None else SystemClock()
         self._name = name
-        self._recorder: deque[Recorded[Event]] = deque(maxlen=recorder_events_max)
+        self._recorder: deque[Recorded[Event]] = deque(maxlen=_RECORDED_EVENTS)
         self._inbox: deque[Event] = deque()
         self._running = False
         self._stopped = False
@@ -136,10 +133,9 @@ class MachineHost(Generic[Event, Effect]):
         self.close()
         # Events and error messages contain user ids and metas.
         pseudonyms = Pseudonyms()
-        skipped = max(0, len(self._recorder) - _TAIL_EVENTS)
         tail = "\n".join(
             f"{entry.now.instant} {pseudonyms.redact(repr(entry.event))[:_EVENT_CHARACTERS_MAX]}"
-            for entry in itertools.islice(self._recorder, skipped, None)
+            for entry in self._recorder
         )
         trace = redacted_trace(error, pseudonyms)
         _log.error("MachineBroken machine=%s events=%s trace=%s", self._name, tail, trace)

@@ -110,7 +110,10 @@ async def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
         await asyncio.to_thread(program, cluster.urls[0])
 
 
-async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder() -> None:
+async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_recorder(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("presence_actors.runtime.host._RECORDED_EVENTS", 2_000)
     async with (
         QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
         aiohttp.ClientSession() as http,

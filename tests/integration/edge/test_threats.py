@@ -150,7 +150,7 @@ def test_s_pii_s_secrets_logs_and_statistics_name_no_user_and_no_token(
                 host._break(KeyError(("default", "canary-user")))
 
     with caplog.at_level(logging.DEBUG), pytest.MonkeyPatch.context() as patch:
-        patch.setattr("presence_actors.runtime.host._TAIL_EVENTS", 2_000)
+        patch.setattr("presence_actors.runtime.host._RECORDED_EVENTS", 2_000)
         asyncio.run(story())
     assert caplog.text.count("MachineBroken") == 2
     for output in (*outputs, caplog.text):

@@ -57,7 +57,7 @@ class EchoMachine:
 class Bench:
     """A host with its machine, its clock and the recorded effects."""
 
-    def __init__(self, recorder_events_max: int = 2000) -> None:
+    def __init__(self) -> None:
         self.clock = ManualClock()
         self.machine = EchoMachine()
         self.effects: list[str] = []
@@ -70,7 +70,6 @@ class Bench:
             deadline_reached=EchoEvent("deadline"),
             on_broken=self.broken.append,
             clock=self.clock,
-            recorder_events_max=recorder_events_max,
         )
 
     def carry_out(self, effect: str) -> None:
@@ -92,13 +91,12 @@ def test_an_event_posted_by_an_effect_waits_for_the_other_effects() -> None:
 
 def test_the_record_holds_the_latest_events_with_their_times() -> None:
     """The oldest are evicted at the limit."""
-    bench = Bench(recorder_events_max=2)
-    for text in ("one", "two", "three"):
-        bench.host.post(EchoEvent(text))
-        bench.clock.ms += 5
+    bench = Bench()
+    for _ in range(21):
+        bench.host.post(EchoEvent(str(bench.clock.ms)))
+        bench.clock.ms += 1
     assert bench.host.record() == [
-        Recorded(Now(Instant(1_005), WallMs(1_005)), EchoEvent("two")),
-        Recorded(Now(Instant(1_010), WallMs(1_010)), EchoEvent("three")),
+        Recorded(Now(Instant(ms), WallMs(ms)), EchoEvent(str(ms))) for ms in range(1_001, 1_021)
     ]
 
 

@@ -144,9 +144,6 @@ class ClientRelay:
         writer.close()
 
 
-_RECORDED_EVENTS: Final = 20
-
-
 class _Jitter(Random):
     """Draws the waits of a session."""
 
@@ -195,7 +192,6 @@ class Device:
             deadline_reached=DeadlineReached(),
             on_broken=on_broken,
             name="device",
-            recorder_events_max=_RECORDED_EVENTS,
         )
         self._host.start()
 
