@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, Protocol
 
 from presence_actors.core.ids import ConnectionId
@@ -150,81 +151,51 @@ class Dialog(Protocol):
         ...
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Client:
     """A connection and its state in the driver."""
 
-    __slots__ = (
-        "adapter",
-        "address",
-        "authorization",
-        "awaits_admission",
-        "backlog_min",
-        "bad_frames",
-        "batched",
-        "closing",
-        "conn",
-        "deadline",
-        "dialog",
-        "dirty",
-        "heartbeat",
-        "id",
-        "identity",
-        "lagging",
-        "limited_address",
-        "pending",
-        "permit_gate",
-        "queued_frames",
-        "registered",
-    )
+    id: ConnectionId
+    conn: Conn
+    _: KW_ONLY
+    #: The protocol: either an adapter shared between connections, or a dialog for this one.
+    adapter: Adapter | None = None
+    dialog: Dialog | None = None
+    address: str
+    #: The address if its limits apply, or else empty. Kept until the connection closes.
+    limited_address: str = ""
+    #: The token of the Authorization header, until `hello` has used it.
+    authorization: str | None = None
+    #: The identity, if the token was verified before the first frame.
+    identity: Identity | None = None
+    bad_frames: int = 0
+    #: The number of frames that wait for the next batch.
+    batched: int = 0
+    #: Created for the first permit of a native client. A dialog has its own.
+    permit_gate: PermitGate | None = None
+    #: The timeout for `hello`, until it arrives.
+    deadline: asyncio.TimerHandle | None = None
+    #: Whether the connection counts as unauthenticated.
+    pending: bool = field(init=False)
+    #: Whether a valid `hello` waits for its turn.
+    awaits_admission: bool = False
+    #: Received frames that wait in the fair queue, or behind that `hello`.
+    queued_frames: list[str | bytes] | None = None
+    #: Whether the connection is registered with the machine.
+    registered: bool = False
+    #: The protocol's heartbeat frame, once the connection is registered.
+    heartbeat: str | bytes | None = None
+    #: Whether the connection is closing. No further frame is read or written.
+    closing: bool = False
+    #: Whether the client was reported to the machine as lagging, and has not caught up yet.
+    lagging: bool = False
+    #: While there is a backlog: its smallest size since the last snapshot, in bytes.
+    backlog_min: int | None = None
+    #: Whether the connection has buffered frames and is in the write queue.
+    dirty: bool = False
 
-    def __init__(
-        self,
-        id: ConnectionId,  # noqa: A002  # the attribute's name
-        conn: Conn,
-        *,
-        address: str,
-        adapter: Adapter | None = None,
-        authorization: str | None = None,
-        dialog: Dialog | None = None,
-        identity: Identity | None = None,
-    ) -> None:
-        self.id = id
-        self.conn = conn
-        #: The protocol: either an adapter shared between connections, or a dialog for this one.
-        self.adapter = adapter
-        self.dialog = dialog
-        self.address = address
-        #: The address if its limits apply, or else empty. Kept until the connection closes.
-        self.limited_address = ""
-        #: The token of the Authorization header, until `hello` has used it.
-        self.authorization = authorization
-        #: The identity, if the token was verified before the first frame.
-        self.identity = identity
-        self.bad_frames = 0
-        #: The number of frames that wait for the next batch.
-        self.batched = 0
-        #: Created for the first permit of a native client. A dialog has its own.
-        self.permit_gate: PermitGate | None = None
-        #: The timeout for `hello`, until it arrives.
-        self.deadline: asyncio.TimerHandle | None = None
-        #: Whether the connection counts as unauthenticated.
-        self.pending = identity is None
-        #: Whether a valid `hello` waits for its turn.
-        self.awaits_admission = False
-        #: Received frames that wait in the fair queue, or behind that `hello`.
-        self.queued_frames: list[str | bytes] | None = None
-        #: Whether the connection is registered with the machine.
-        self.registered = False
-        #: The protocol's heartbeat frame, once the connection is registered.
-        self.heartbeat: str | bytes | None = None
-        #: Whether the connection is closing. No further frame is read or written.
-        self.closing = False
-        #: Whether the client was reported to the machine as lagging, and has not caught up yet.
-        self.lagging = False
-        #: While there is a backlog: its smallest size since the last snapshot, in bytes.
-        self.backlog_min: int | None = None
-        #: Whether the connection has buffered frames and is in the write queue.
-        self.dirty = False
+    def __post_init__(self) -> None:
+        self.pending = self.identity is None
 
     @property
     def codec(self) -> Adapter:

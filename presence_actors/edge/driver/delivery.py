@@ -97,15 +97,21 @@ class Delivery:
 
     def deliver(self, effect: Deliver) -> None:
         """Deliver a message of the machine."""
-        if type(effect.message) is StatusFrame and len(effect.connections) == 1:
-            # A list in single frames: all but the first only join the buffer.
-            client = self._clients.get(effect.connections[0])
-            if client and client.dirty and not client.closing and (adapter := client.adapter):
-                client.conn.write(adapter.encode(effect.message), binary=adapter.binary)
+        message = effect.message
+        client = self._clients.get(effect.connections[0]) if len(effect.connections) == 1 else None
+        if client and not client.closing and (adapter := client.adapter):
+            if type(message) is StatusFrame and client.dirty:
+                # A list in single frames: all but the first only join the buffer.
+                client.conn.write(adapter.encode(message), binary=adapter.binary)
                 return
-        if isinstance(effect.message, Err):
+            if type(message) is Pong and not client.conn.is_backed_up:
+                # The write queue would cost another iteration of the event loop.
+                client.conn.write(adapter.encode(message), binary=adapter.binary)
+                client.conn.flush()
+                return
+        if isinstance(message, Err):
             for client in filter(None, map(self._clients.get, effect.connections)):
-                self.write(client, effect.message)
+                self.write(client, message)
         else:
             self._fan_out(effect)
 
