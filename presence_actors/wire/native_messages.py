@@ -101,6 +101,7 @@ _INTENT_STATUSES: Final = ("", "online", *(status.value for status in IntentStat
 
 _SERVER_TYPES: Final = frozenset(kind.__struct_config__.tag for kind in get_args(ServerMessage))
 
+_Aged = Set | Patch | Unset | Intent | Amend
 _Frame = TypeVar("_Frame", bound=str | bytes)
 _Worded = TypeVar("_Worded", Intent, Amend)
 
@@ -204,7 +205,7 @@ def check_values(fields: dict[str, object], *, exact: bool = True) -> None:
             for value in cast("list[object]", members):
                 if type(value) is str:
                     continue
-                if isinstance(value, dict | list | tuple):
+                if isinstance(value, (dict, list, tuple)):
                     below.append(value)
                 elif not is_representable(value):
                     raise FrameRefused(
@@ -258,7 +259,7 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
 
 
 def _checked(message: ClientMessage) -> ClientMessage:  # noqa: C901, PLR0911  # one per frame
-    if isinstance(message, Set | Patch | Unset | Intent | Amend):
+    if isinstance(message, _Aged) and message.age_ms:
         message = msgspec.structs.replace(message, age_ms=_span(message.age_ms, "age_ms"))
     elif isinstance(message, Bye):
         message = Bye(linger_ms=_span(message.linger_ms, "linger_ms"))

@@ -15,10 +15,12 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final, Self
 
 import jwt
 import msgspec
+from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.config import ClusterConfig, IdentityProvider
 from presence_actors.core.grants import Permit, Scope
@@ -59,7 +61,6 @@ _EMAIL_PROOFS: Final = ("email_verified", "xms_edov")
 
 #: PyJWT's errors, and the parser errors that it does not wrap.
 _PARSE_ERRORS: Final = (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError)
-_SIGNATURES: Final = jwt.PyJWS(algorithms=[SECRET_ALGORITHM, *PUBLIC_ALGORITHMS])
 _OPEN: Final = (
     'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
@@ -69,6 +70,16 @@ _OPEN: Final = (
 PERMITS_PER_SECOND_MAX: Final = 500
 #: A long permit counts once more for each of these, since every name in it is checked.
 _CHARACTERS_PER_PERMIT: Final = 1024
+
+
+class _Hmac(HMACAlgorithm):
+    """Checks once per secret, instead of once per token, that it is no public key."""
+
+    prepare_key = lru_cache(HMACAlgorithm.prepare_key)
+
+
+_SIGNATURES: Final = jwt.PyJWS(algorithms=PUBLIC_ALGORITHMS)
+_SIGNATURES.register_algorithm(SECRET_ALGORITHM, _Hmac(_Hmac.SHA256))
 
 
 class _Unverified(msgspec.Struct, frozen=True):

@@ -399,8 +399,8 @@ class Proxies:
         >>> proxies.client("10.0.0.5", ["198.51.100.1, 192.0.2.7, 10.0.0.4"])
         '192.0.2.7'
         """
-        address = _bare(peer or "")
-        entries = ",".join(forwarded).split(",")
+        address = peer or ""
+        entries = [entry for header in forwarded for entry in header.split(",")]
         while address and self._is_trusted(address):
             address = _bare(entries.pop()) if entries else ""
         return _network_of(address) if ":" in address else address
