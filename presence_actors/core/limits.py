@@ -268,7 +268,7 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 DUE_AT_ONCE: Final = 50
 #: A stall of a gateway that fits into the promised 5 s. Beyond: it counts against clients' leases.
 BRIEF_STALL_MS: Final = 3_000
-#: The work of one kind (lists, sweeps, attaching) that a gateway does in one tick. A unit is about
+#: The slice of a gateway's tick that one job (lists, sweeps, attaching) may use. A unit is about
 #: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.
 WORK_PER_TICK: Final = 800
 #: The time between two saves of intents and notification records, and of all other changes. Both

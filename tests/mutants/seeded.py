@@ -349,9 +349,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "sweep all topics in one tick",
-        "presence_actors/core/gateway/topics/schedule.py",
-        "left -= work",
-        "left -= 0 * work",
+        "presence_actors/core/gateway/scheduler.py",
+        "self._scheduler.work -= work",
+        "self._scheduler.work -= 0 * work",
         "tests/simulation/test_tick_work.py",
     ),
     Mutant(

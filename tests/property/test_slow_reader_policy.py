@@ -10,6 +10,7 @@ from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReade
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
+from presence_actors.core.shared.lease import NEVER
 
 pytestmark = pytest.mark.slow
 
@@ -71,4 +72,4 @@ def test_every_lag_ends_and_clients_get_only_frames_they_support(
         assert not pacing.is_sparse(_NATIVE)
     for client in (_STOCK, _NATIVE):
         pacing.forget(client)
-    assert pacing.deadline() is None
+    assert pacing.timer.rearm() == NEVER

@@ -125,7 +125,7 @@ def in_memory(world: World) -> list[Row]:
                 rows += replica.maps()[DURABLE].all_rows()
         else:
             rows += [
-                *machine._gateway.subscriptions._invisible.intents,
+                *machine._gateway.subscriptions.invisible.intents,
                 *machine._gateway.revocations.rows,
             ]
             for view in machine._gateway.subscriptions.views():

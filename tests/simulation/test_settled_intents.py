@@ -45,7 +45,7 @@ def started(zones: str = "a", *, disks: bool = True, **options) -> World:
 def kept(world: World) -> list[int]:
     """Return the number of intents at each gateway."""
     gateways = (one.gateway for name, one in world.processes.items() if "/g" in name)
-    return [len([*one._gateway.subscriptions._invisible.intents]) for one in gateways]
+    return [len([*one._gateway.subscriptions.invisible.intents]) for one in gateways]
 
 
 def hide_and_leave(world: World, users: list[str] = USERS) -> None:
@@ -216,7 +216,7 @@ def test_closed_rooms_leave_no_entry_in_the_index() -> None:
     world = started()
     join(world, "ann")
     watcher = watch(world, [1])
-    index = world.gateway(1)._gateway.subscriptions._invisible
+    index = world.gateway(1)._gateway.subscriptions.invisible
     assert index.entries_of("default/user:ann")
     watcher.ask(Bye())
     world.run(2 * KNOBS.interest_linger_ms)

@@ -10,6 +10,7 @@ Each of these imports only those below it:
 * `topics` keeps copies of rooms and users, and publishes their changes.
 * `upstream` attaches each shard to a replica.
 * `context` has the settings, the time and the effects of the current event.
+* `scheduler` runs the jobs of a tick, which `machine` lists.
 
 A change goes out to a replica, and comes back like a change of any other gateway:
 

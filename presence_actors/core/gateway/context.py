@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
+from presence_actors.core.gateway.scheduler import Scheduler
 from presence_actors.core.ids import ConnectionId, NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.shared.lease import Agenda, StallGuard
+from presence_actors.core.shared.lease import StallGuard
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
 __all__ = ["Context"]
@@ -24,11 +25,10 @@ class Context:
         self.knobs = knobs
         #: The time of the event that is being handled, or else of the last one.
         self.now = now
-        #: When the next tick has to run the timers of all parts.
-        self.agenda = Agenda()
         self.stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
+        self.scheduler = Scheduler(self.stall_guard)
         self.effects: list[GatewayEffect] = []
 
     def after(self, span_ms: int) -> Instant:

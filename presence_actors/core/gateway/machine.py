@@ -18,13 +18,12 @@ Rules:
 * A client sees what its token and permits allow (`Permissions`), without the users that are hidden
   from it (`clients.watchers`, `MaskedTick`).
 * Nothing blocks on a shard. A topic that does not load is reported as `starting`.
-* No tick is long: work that grows with users or topics goes in slices of `WORK_PER_TICK`.
-* Most ticks only pass changes on. The timers of all parts run when the agenda is due, so a part
-  that gains a deadline must tell it. `check` verifies that.
+* No tick is long: work that grows with users or topics goes in slices (`scheduler`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import starmap
 
 from crdt import Row
@@ -71,7 +70,7 @@ from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import BRIEF_STALL_MS, HELLO_WAIT_MS_MIN, WORK_PER_TICK
+from presence_actors.core.limits import BRIEF_STALL_MS, HELLO_WAIT_MS_MIN
 from presence_actors.core.messages import (
     PRESENCE,
     BeatAck,
@@ -82,16 +81,12 @@ from presence_actors.core.messages import (
     Segment,
 )
 from presence_actors.core.shared.doubt_lease import LeaseReport
-from presence_actors.core.shared.lease import earliest_deadline
-from presence_actors.core.values import FOR_ALL
+from presence_actors.core.shared.lease import Timer
 from presence_actors.core.views import GatewayView, HttpSessionsView, Unready, ZoneView
 from presence_actors.core.vocabulary import ClientMessage, CloseCode, Ping, Set, Sub, Talk
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]
-
-#: The frequent events. Each of the others has the timers run on the next tick.
-_ROUTINE = (ClientSent, MessagesReceived, ClientConnected, GuestConnected, ClientDisconnected)
 
 
 class GatewayMachine:
@@ -136,10 +131,10 @@ class GatewayMachine:
         self._commands = Commands(gateway, connections, self._permissions)
         self._loans = Loans(gateway)
         self._due = self._lease_due = now.instant
-        #: Whether the last tick had no room to attach all shards.
-        self._is_attaching = False
-        #: Whether requests wait for topics, and so have to be looked at on every tick.
-        self._has_waiters = False
+        self._upkeep = connections.doubts.timer
+        #: The messages of the current tick, which go to each worker in one frame.
+        self._outgoing: dict[NodeName, list[PeerMessage]] = {}
+        gateway.scheduler.jobs = self._jobs()
 
     # The machine contract.
 
@@ -152,12 +147,9 @@ class GatewayMachine:
         gateway.stall_guard.note(due=self._due, now=now.instant)
         if isinstance(event, DeadlineReached):
             self._tick()
-            self._due = self._next_due()
         elif not self._take_heartbeats(event):
             # Heartbeats are by far the most frequent events. They only extend leases, so they need
             # no tick.
-            if not isinstance(event, _ROUTINE):
-                gateway.agenda.wake()
             self._dispatch(event)
             self._due = min(self._due, now.instant)
         return gateway.take_effects()
@@ -175,10 +167,6 @@ class GatewayMachine:
             session = gateway.sessions.get(connection.session)
             if session is None or session.connection != connection_id:
                 raise InvariantBroken(f"{gateway.node}: connection {connection_id} without session")
-        now, agenda = gateway.now, gateway.agenda
-        is_resting = gateway.upstreams.is_settled() and not self._has_waiters
-        if is_resting and max(now.instant, self._next_timer()) < agenda.at:
-            raise InvariantBroken(f"{gateway.node}: a part has a deadline that the agenda lacks")
         gateway.sessions.check()
         leases = self._connections.heartbeats.leases
         for session in gateway.sessions:
@@ -312,10 +300,8 @@ class GatewayMachine:
             case ClientCaughtUp():
                 self._subscription_requests.on_caught_up(event.connection)
             case QueryReceived():
-                # A read of loaded topics is answered at once, so a tick does not limit their rate.
-                self._queries.on_query(event)
                 self._note_reach()
-                self._queries.run_due()
+                self._queries.on_query(event)
             case QueryDropped():
                 self._queries.on_dropped(event.request)
             case ActRequested():
@@ -336,12 +322,8 @@ class GatewayMachine:
                 pass
 
     def _on_frame(self, connection: ConnectionId, message: ClientMessage | Talk) -> None:
-        if isinstance(message, Sub):
-            if self._connections.doubts.is_outdated or not self._gateway.upstreams.is_settled():
-                self._note_reach()  # Statuses may go out before the next tick.
-                self._gateway.agenda.wake()
-        elif isinstance(message, Talk):
-            self._gateway.agenda.wake()
+        if isinstance(message, Sub) and self._may_reach_change():
+            self._note_reach()  # Statuses may go out before the next tick.
         self._requests.on_frame(connection, message)
         if connection in self._admission.guests.parked and isinstance(message, Set):
             self._admission.guests.review(connection)
@@ -367,24 +349,17 @@ class GatewayMachine:
     def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
         """Take the changes of one shard. Subscribers get them from `_publish`."""
         upstream.progress.take(changed)
-        self._note_reports(upstream, changed)
+        if changed.erasures:
+            self._commands.forgetting.note_reports(upstream.shard, changed.erasures)
+        if changed.reach is not None:
+            upstream.reach_received_at = upstream.reach_received_at or self._gateway.now.instant
+            self._connections.doubts.is_outdated = True
         changed = self._connections.doubts.screen(self._forgotten.screen(changed))
         if not upstream.attached:
             self._complete_attachment(upstream, changed)
         self._merge(upstream, changed)
         for row in changed.superseding:
             self._on_superseded(upstream, row)
-
-    def _note_reports(self, upstream: Upstream, changed: Changed) -> None:
-        """Take the rare news that needs the timers: reach, erasures, and records for all."""
-        is_rare = changed.reach or changed.erasures or changed.settled_before
-        if not (is_rare or (changed.durable and _concern_all(changed))):
-            return
-        self._gateway.agenda.wake()
-        self._commands.forgetting.note_reports(upstream.shard, changed.erasures)
-        if changed.reach is not None:
-            upstream.reach_received_at = upstream.reach_received_at or self._gateway.now.instant
-            self._connections.doubts.is_outdated = True
 
     def _complete_attachment(self, upstream: Upstream, first: Changed) -> None:
         """Forward to a new replica the stored rows that its first vectors do not cover."""
@@ -432,79 +407,82 @@ class GatewayMachine:
                 self._gateway.accept(*waiter)
             elif waiter is not None:
                 self._commands.note_acknowledged(waiter)
-                self._gateway.agenda.wake()
 
     # Ticks.
 
+    def _jobs(self) -> dict[Timer, Callable[[], None]]:
+        """Return the jobs in order. All that ends, forbids or doubts goes before all that shows."""
+        gateway, connections, commands = self._gateway, self._connections, self._commands
+        subscriptions = gateway.subscriptions
+        return {
+            connections.timer: connections.close_expired,
+            gateway.sessions.timer: gateway.registry.run_due,
+            self._forgotten.timer: self._forgotten.run_due,
+            self._admission.guests.timer: self._admission.guests.run_due,
+            self._upkeep: self._keep_up,
+            self._permissions.timer: self._permissions.run_due,
+            self._subscription_requests.timer: self._subscription_requests.run_due,
+            connections.drain_timer: connections.send_away_due,
+            subscriptions.invisible.timer: subscriptions.update_visibility,
+            subscriptions.timer: subscriptions.run_due,
+            subscriptions.sweeps.timer: subscriptions.sweeps.run,
+            subscriptions.intent_expiry.timer: self._review_users,
+            connections.watchers.timer: self._permissions.release_held,
+            subscriptions.schedule.timer: self._publish,
+            connections.doubts.repeat_timer: connections.doubts.repeat,
+            connections.lists.timer: connections.lists.run_due,
+            self._queries.timer: self._queries.run_due,
+            commands.timer: commands.run_due,
+            commands.forgetting.timer: commands.forgetting.run_due,
+            connections.broadcaster.timer: connections.broadcaster.run_due,
+            Timer(waiters=gateway.quotas.refusals): gateway.quotas.report_refusals,
+        }
+
     def _tick(self) -> None:
-        """Publish and send what is due. Only a full tick also runs the timers of all parts."""
-        gateway, connections = self._gateway, self._connections
-        is_due = (
-            gateway.now.instant >= gateway.agenda.at
-            or self._has_waiters
-            or bool(gateway.quotas.refusals)
-        )
-        is_full = is_due or not gateway.upstreams.is_settled()
-        outgoing = self._run_timers() if is_full else {}
-        if connections.watchers.held:
-            self._permissions.release_held()
-        if is_full or gateway.subscriptions.schedule.at is not None:
-            self._publish()
-        connections.lists.run_due()
-        if is_full:
-            self._answer_waiters()
+        """Run the jobs that are due, and send the workers what has gathered."""
+        gateway, broadcaster = self._gateway, self._connections.broadcaster
+        if self._may_reach_change():
+            self._upkeep.wake()
+        due = gateway.scheduler.run(gateway.now.instant)
+        outgoing, self._outgoing = self._outgoing, {}
         for worker, segments in gateway.upstreams.take_segments():
             outgoing.setdefault(worker, []).extend(segments)
-        if is_full:
-            for worker, broadcasts in connections.broadcaster.take():
-                outgoing.setdefault(worker, []).append(broadcasts)
-            gateway.agenda.at = self._next_timer()
+        for worker, broadcasts in broadcaster.take() if broadcaster.batches else ():
+            outgoing.setdefault(worker, []).append(broadcasts)
         gateway.effects.extend(starmap(Send, outgoing.items()))
+        self._due = max(gateway.now.instant, min(due, gateway.upstreams.deadline()))
 
-    def _run_timers(self) -> dict[NodeName, list[PeerMessage]]:
-        """Run what is due in each part, and return the beats."""
-        gateway, connections = self._gateway, self._connections
-        now = gateway.now
-        may_expire = not gateway.stall_guard.is_active(now.instant)
-        if may_expire:
-            connections.close_expired()
-            gateway.registry.run_due()
-        if gateway.stall_guard.is_waking(now.instant, after_ms=BRIEF_STALL_MS):
-            connections.close_expired(since_ms=gateway.knobs.grace_connection_ms)
-            gateway.registry.doubt_unconnected(gateway.stall_guard.stalled_at)
-        self._forgotten.run_due()
-        self._admission.guests.run_due()
-        gateway.registry.history.ring.run_due(now)
+    def _keep_up(self) -> None:
+        """Beat and attach. Run with each beat, and on every tick while a reach may change."""
+        gateway, now, guard = self._gateway, self._gateway.now, self._gateway.stall_guard
+        if guard.is_waking(now.instant, after_ms=BRIEF_STALL_MS):
+            self._connections.close_expired(since_ms=gateway.knobs.grace_connection_ms)
+            gateway.registry.doubt_unconnected(guard.stalled_at)
         if now.instant >= gateway.upstreams.next_beat:
             self._loans.ask()
-        outgoing = gateway.upstreams.take_beats(may_leave=may_expire)
-        # Otherwise each connection would cause a tick once in its lease.
-        connections.heartbeats.leases.prune(gateway.upstreams.next_beat)
+            may_leave = not guard.is_active(now.instant)
+            self._outgoing = gateway.upstreams.take_beats(may_leave=may_leave)
+            gateway.scheduler.prune(gateway.upstreams.next_beat)
+            gateway.revocations.drop_ended()
+            gateway.subscriptions.markers.drop_ended(now.wall)
         self._attach()
         self._note_reach()
-        self._permissions.run_due()
-        self._subscription_requests.run_due()
-        connections.send_away_due()
-        gateway.subscriptions.run_due()
-        for view in gateway.subscriptions.sweep():
+        gateway.subscriptions.keep_up()
+
+    def _review_users(self) -> None:
+        for view in self._gateway.subscriptions.review_users():
             self._apply_records(view)
-        return outgoing
 
     def _publish(self) -> None:
         """Send the frames of the topics that are due, and then the cursors of event streams."""
-        frames, connections = self._gateway.subscriptions.publish(), self._connections
+        (topics, frames), connections = self._gateway.subscriptions.publish(), self._connections
+        self._queries.note_ticked(topics)
         connections.doubts.deliver(frames)
         for stream in connections.stream_cursors.take_due(frames):
             connections.stream_cursors.send_mark(stream, connections.by_id[stream].rooms)
 
-    def _answer_waiters(self) -> None:
-        self._queries.run_due()
-        self._commands.run_due()
-        self._commands.forgetting.run_due()
-        self._connections.broadcaster.run_due()
-        self._gateway.quotas.report_refusals()
-        waiters = (self._queries, self._commands, self._connections.broadcaster)
-        self._has_waiters = earliest_deadline(*waiters) is not None
+    def _may_reach_change(self) -> bool:
+        return self._connections.doubts.is_outdated or not self._gateway.upstreams.is_settled()
 
     def _note_reach(self) -> None:
         gateway = self._gateway
@@ -518,58 +496,12 @@ class GatewayMachine:
     def _attach(self) -> None:
         """Announce this gateway's entries and topics to the new replicas of the next shards."""
         gateway = self._gateway
-        left = WORK_PER_TICK
         for upstream in gateway.upstreams.take_lost():
             loaded, unloaded = gateway.subscriptions.topics_of(upstream.shard)
             entries = gateway.registry.rows_of(upstream)
             attach = upstream.attach(gateway.node, entries, loaded, unloaded)
             gateway.upstreams.announce(upstream, attach)
-            left -= len(loaded) + len(unloaded) + TOPIC_WORK * len(attach.rows)
-            if left <= 0:
+            gateway.scheduler.work -= len(loaded) + len(unloaded) + TOPIC_WORK * len(attach.rows)
+            if gateway.scheduler.work <= 0:
+                self._upkeep.wake()
                 break
-        self._is_attaching = left <= 0
-
-    def _next_due(self) -> Instant:
-        gateway, watchers = self._gateway, self._connections.watchers
-        now, published = gateway.now.instant, gateway.subscriptions.schedule.at
-        if self._connections.lists.backlog or (watchers.held and watchers.may_release_more):
-            return now
-        due = min(gateway.agenda.at, gateway.upstreams.deadline())
-        return max(now, due if published is None else min(due, published))
-
-    def _next_timer(self) -> Instant:
-        """Return the earliest deadline of all parts, or the next beat."""
-        gateway, connections = self._gateway, self._connections
-        now = gateway.now.instant
-        earliest = now if self._is_attaching else gateway.upstreams.next_beat
-        earliest = min(earliest, gateway.subscriptions.deadline() or earliest)
-        parts = (
-            connections.lists,
-            self._queries,
-            self._commands,
-            connections,
-            connections.slow_readers,
-            connections.broadcaster,
-            self._permissions,
-            self._forgotten,
-            self._commands.forgetting,
-            gateway.registry.history.ring,
-            self._subscription_requests,
-            connections.doubts,
-            self._admission.guests.parked,
-        )
-        for part in parts:
-            instant = part.deadline()
-            if instant is not None and instant < earliest:
-                earliest = instant
-        for leases in (connections.heartbeats.leases, connections.tokens, gateway.sessions):
-            lease = leases.deadline()
-            if lease is not None and lease < earliest:
-                # Nothing expires while the stall guard is active.
-                earliest = min(earliest, max(lease, gateway.stall_guard.until))
-        return earliest
-
-
-def _concern_all(changed: Changed) -> bool:
-    """Return whether a record goes to all gateways: an `invisible`, a revocation or a marker."""
-    return any(row.holder == FOR_ALL for row in changed.durable)

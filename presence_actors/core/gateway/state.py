@@ -47,7 +47,7 @@ class GatewayState(Context):
         self.revocations = Revocations(self, self.upstreams, self.subscriptions.markers)
         self.quotas = UserQuotas(self, limits)
         #: Handlers look sessions up in this table, and change them through `registry`.
-        self.sessions = SessionTable(node, self.agenda)
+        self.sessions = SessionTable(node)
         self.registry = SessionRegistry(
             self, self.sessions, self.upstreams, self.subscriptions, self.revocations
         )

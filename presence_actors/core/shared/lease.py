@@ -10,37 +10,55 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sized
 from operator import itemgetter
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BRIEF_STALL_MS
 
-__all__ = ["Agenda", "AwaitedClients", "LeaseTable", "StallGuard", "earliest_deadline"]
+__all__ = ["NEVER", "AwaitedClients", "LeaseTable", "StallGuard", "Timer"]
 
 
 K = TypeVar("K", bound=int | str | tuple[object, ...])
 #: Fewer stale items are not worth rebuilding the heap.
 _STALE_ITEMS = 64
 _AT_ONCE = Instant(-sys.maxsize)
+NEVER = Instant(sys.maxsize)
 
 
-class Agenda:
-    """An instant at or before the next deadline of many parts, so that none has to be polled."""
+class Timer:
+    """Says when a job is due: when it was woken for, or when a lease in its tables expires.
 
-    __slots__ = ("at",)
+    While there are `waiters`, the job also runs on every tick, but causes none. A job that
+    `expires` leases waits for the `StallGuard`.
+    """
 
-    def __init__(self) -> None:
-        self.at = _AT_ONCE
+    __slots__ = ("at", "expires", "slices", "tables", "waiters", "woken")
 
-    def wake(self) -> None:
-        """Have the parts run on the next tick."""
-        self.at = _AT_ONCE
+    def __init__(
+        self, *, waiters: Sized | None = None, expires: bool = False, slices: int = 1
+    ) -> None:
+        self.waiters, self.expires, self.slices = waiters, expires, slices
+        self.tables: list[LeaseTable[Any]] = []
+        self.at = self.woken = NEVER
+
+    def wake(self, at: Instant | None = _AT_ONCE) -> None:
+        """Have the job run by this time, if any. Each run forgets the earlier calls."""
+        if at is not None and at < self.woken:
+            self.woken, self.at = at, min(at, self.at)
+
+    def rearm(self) -> Instant:
+        """Compute `at` anew, and return it."""
+        self.at = self.woken
+        for table in self.tables:
+            if (at := table.deadline()) is not None and at < self.at:
+                self.at = at
+        return self.at
 
 
 class LeaseTable(Generic[K]):
-    """All live leases, by key. An `agenda` is told of each expiry that may come first.
+    """All live leases, by key. A `timer` is told of each expiry that may come first.
 
     >>> table: LeaseTable[str] = LeaseTable()
     >>> table.renew("alice", Instant(100))
@@ -49,10 +67,12 @@ class LeaseTable(Generic[K]):
     ([], ['alice'])
     """
 
-    __slots__ = ("_agenda", "_ends", "_heap")
+    __slots__ = ("_ends", "_heap", "_timer")
 
-    def __init__(self, agenda: Agenda | None = None) -> None:
-        self._agenda = agenda
+    def __init__(self, timer: Timer | None = None) -> None:
+        self._timer = timer
+        if timer is not None:
+            timer.tables.append(self)
         #: {key: expiry}. All and only live leases.
         self._ends: dict[K, Instant] = {}
         #: At least one item per live key, at or before its expiry. Other items are stale.
@@ -82,8 +102,8 @@ class LeaseTable(Generic[K]):
         self._ends[key] = until
         if previous is None or until < previous:
             heapq.heappush(self._heap, (until, key))
-            if self._agenda is not None and until < self._agenda.at:
-                self._agenda.at = until
+            if self._timer is not None and until < self._timer.at:
+                self._timer.at = until
 
     def prolong(self, keys: Iterable[K], until: Instant) -> None:
         """Extend these keys' existing leases to `until`, which must not shorten any of them."""
@@ -137,20 +157,6 @@ class LeaseTable(Generic[K]):
         while heap and heap[0][1] not in self._ends:
             heapq.heappop(heap)
         return heap[0][0] if heap else None
-
-
-class _HasDeadline(Protocol):
-    def deadline(self) -> Instant | None: ...
-
-
-def earliest_deadline(*tables: _HasDeadline) -> Instant | None:
-    """Return the earliest deadline of these tables, or None if they have none."""
-    earliest: Instant | None = None
-    for table in tables:
-        instant = table.deadline()
-        if instant is not None and (earliest is None or instant < earliest):
-            earliest = instant
-    return earliest
 
 
 class StallGuard:

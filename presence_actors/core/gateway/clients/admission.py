@@ -37,7 +37,7 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, name_of, user_topic
 from presence_actors.core.limits import DUE_AT_ONCE, GUEST_LEASE_MS_MIN, RESUME_MAX
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
@@ -223,8 +223,9 @@ class GuestArrivals:
         self._gateway = gateway
         self._connections = connections
         self._permissions = permissions
+        self.timer = Timer()
         #: When each parked guest takes the slot that fits best.
-        self.parked: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
+        self.parked: LeaseTable[ConnectionId] = LeaseTable(self.timer)
         #: The parked guests that wait for a room to load, each with that room.
         self._loading: dict[ConnectionId, Topic] = {}
 

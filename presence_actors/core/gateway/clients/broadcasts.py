@@ -40,6 +40,7 @@ from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Broadcasts, Said
+from presence_actors.core.shared.lease import Timer
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Speak, Unlisten
 
@@ -74,9 +75,10 @@ class Broadcaster:
         self._watchers = watchers
         self._quotas: dict[ConnectionId, _Quota] = {}
         self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
-        self._batches: dict[ShardId, list[Said]] = {}
+        self.batches: dict[ShardId, list[Said]] = {}
         #: Unanswered `listen` requests, each with its id and deadline.
         self._waiting: dict[tuple[ConnectionId, Topic], tuple[int | str, Instant]] = {}
+        self.timer = Timer(waiters=self._waiting)
         #: The number of broadcasts by outcome.
         self.counts: Counter[str] = Counter()
 
@@ -182,7 +184,7 @@ class Broadcaster:
         upstream = self._gateway.upstreams.of(broadcast.topic)
         now = self._gateway.now
         if upstream.attached and self._outbound_quota.take(size_of([broadcast]), now.instant):
-            self._batches.setdefault(upstream.shard, []).append(broadcast)
+            self.batches.setdefault(upstream.shard, []).append(broadcast)
         else:
             self.counts["kept_here"] += 1
         self._deliver([broadcast], exclude=exclude)
@@ -215,10 +217,6 @@ class Broadcaster:
 
     # Deadlines.
 
-    def deadline(self) -> Instant | None:
-        """Return when the next `listen` stops waiting."""
-        return min(until for _, until in self._waiting.values()) if self._waiting else None
-
     def run_due(self) -> None:
         """Answer each `listen` once its room has loaded or its deadline has passed."""
         now = self._gateway.now
@@ -227,10 +225,12 @@ class Broadcaster:
             is_loaded = view is not None and view.loaded
             if (is_loaded and not self._watchers.is_held(connection_id)) or now.instant >= until:
                 self._end_wait(connection_id, topic)
+            else:
+                self.timer.wake(until)
 
     def take(self) -> Iterator[tuple[NodeName, Broadcasts]]:
         """Yield the broadcasts since the last tick, with the worker of each shard."""
-        batches, self._batches = self._batches, {}
+        batches, self.batches = self.batches, {}
         for shard, batch in batches.items():
             upstream = self._gateway.upstreams.at(shard)
             if upstream is not None and upstream.attached and upstream.worker is not None:

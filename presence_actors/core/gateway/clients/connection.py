@@ -13,7 +13,7 @@ from presence_actors.core.gateway.topics.views import UserView, is_of_user
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
     ErrorCode,
@@ -183,10 +183,10 @@ class Heartbeats:
     further away, because `GatewayMachine.handle` does not look for new deadlines after one.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, timer: Timer) -> None:
         self._context = context
         self._lease_ms = context.knobs.client_lease_ms
-        self.leases: LeaseTable[ConnectionId] = LeaseTable(context.agenda)
+        self.leases: LeaseTable[ConnectionId] = LeaseTable(timer)
         #: Heartbeats received so far, for metrics.
         self.count = 0
 

@@ -16,14 +16,13 @@ from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Changed
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import NEVER, LeaseTable, Timer
 from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.core.vocabulary import Doubt, StatusFrame, UserStatus
 
 __all__ = ["Doubts"]
 
 _TIMEOUTS = (LeaveReason.TIMEOUT, LeaveReason.REPLACED)
-_EVER = Instant(1 << 62)
 
 
 class Doubts:
@@ -40,6 +39,8 @@ class Doubts:
 
     def __init__(self, gateway: GatewayState, lists: FriendLists) -> None:
         self._gateway = gateway
+        #: The timers of `update` and of `repeat`.
+        self.timer, self.repeat_timer = Timer(), Timer()
         #: Set when the silent servers may have changed. Cleared by `update`.
         self.is_outdated = False
         #: The connections that take `Doubt` frames.
@@ -72,11 +73,6 @@ class Doubts:
         self._others.pop(connection, None)
         self._repeats.pop(connection, None)
 
-    def deadline(self) -> Instant | None:
-        """Return when the next slice is due, or the silence ends."""
-        is_due = self._repeats or self._is_releasing
-        return self._gateway.now.instant if is_due else self._gateway.upstreams.silence.ends_at
-
     def screen(self, changed: Changed) -> Changed:
         """Return changes without the timeouts that are held back."""
         if self._gateway.upstreams.silence.since is None:
@@ -106,10 +102,12 @@ class Doubts:
         # The mark must outlast the changes that it covers.
         gateway.upstreams.note_silences(may_end=not gateway.subscriptions.schedule.is_behind)
         self._release_due()
+        self.timer.wake(gateway.now.instant if self._is_releasing else silence.ends_at)
         if (since, before) != (silence.since, (silence.names, silence.ends_at)):
             gateway.subscriptions.review_rooms()
         if since != silence.since:
             self._repeats.update(self._others)
+            self.repeat_timer.wake()
             if self._capable:
                 gateway.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
         return since != silence.since
@@ -121,7 +119,7 @@ class Doubts:
         for upstream in filter(lambda one: one.health.cut_off, gateway.upstreams.by_shard):
             self._stays[upstream.shard] = gateway.after(gateway.knobs.unreachable_after_ms)
         limit = limits.WORK_PER_TICK // TOPIC_WORK
-        due = self._held.take_expired(now.instant if silence.since else _EVER, at_most=limit)
+        due = self._held.take_expired(now.instant if silence.since else NEVER, at_most=limit)
         self._is_releasing = len(due) == limit
         for row in due:
             stays = self._stays.get(gateway.upstreams.of(Topic(row.key[0])).shard)
@@ -131,15 +129,20 @@ class Doubts:
                 gateway.subscriptions.merge_late(row)
 
     def deliver(self, frames: list[Deliver]) -> None:
-        """Send the frames of a tick with their marks, and then the next slice."""
+        """Send the frames of a tick with their marks."""
         if self._gateway.upstreams.silence.since is None:
             self._gateway.effects.extend(frames)
         else:
             for frame in frames:
                 self._deliver_marked(frame)
-        left = limits.WORK_PER_TICK
-        while self._repeats and left > 0:
-            left -= self._lists.repeat_offline(self._repeats.popitem(last=False)[1])
+
+    def repeat(self) -> None:
+        """Send the next connections their offline users again."""
+        scheduler = self._gateway.scheduler
+        while self._repeats and scheduler.work > 0:
+            scheduler.work -= self._lists.repeat_offline(self._repeats.popitem(last=False)[1])
+        if self._repeats:
+            self.repeat_timer.wake()
 
     def _deliver_marked(self, frame: Deliver) -> None:
         status, effects = frame.message, self._gateway.effects

@@ -13,8 +13,7 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.statuses import frame_of, marked, remove_watcher
 from presence_actors.core.gateway.topics.views import Status, UserView
 from presence_actors.core.ids import ConnectionId, Topic, UserId
-from presence_actors.core.instants import Instant
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.vocabulary import Statuses, StatusFrame, UserStatus
 
 __all__ = ["FriendLists"]
@@ -35,6 +34,7 @@ class FriendLists:
 
     def __init__(self, gateway: GatewayState) -> None:
         self._gateway = gateway
+        self._scheduler, self.timer = gateway.scheduler, Timer()
         #: The lists that wait for their turn, each with its share of `backlog`.
         self._turns: OrderedDict[ConnectionId, tuple[Connection, int]] = OrderedDict()
         #: The number of users in those lists.
@@ -42,9 +42,7 @@ class FriendLists:
         #: The lists that wait for users to load, by user, and when they are sent `unknown`.
         self._loading: dict[ConnectionId, Connection] = {}
         self._awaited: dict[Topic, dict[ConnectionId, None]] = {}
-        self._overdue: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
-        #: The work that may be done before the next tick.
-        self._left = limits.WORK_PER_TICK
+        self._overdue: LeaseTable[ConnectionId] = LeaseTable(self.timer)
 
     def queue(self, connection: Connection, topics: list[Topic]) -> None:
         """Add users to a list, or take them back to the start. Nothing is sent before `start`."""
@@ -59,7 +57,7 @@ class FriendLists:
         # The next tick closes a connection with an expired token before it serves any list.
         expires = connection.identity.expires
         is_expired = expires is not None and expires <= self._gateway.now.wall
-        if self._turns or self._left <= 0 or is_expired:
+        if self._turns or self._scheduler.work <= 0 or is_expired:
             self._line_up(connection)
         else:
             self._serve(connection)
@@ -125,24 +123,22 @@ class FriendLists:
             self._line_up(self._loading[connection_id])
             self._turns.move_to_end(connection_id, last=False)
 
-    def deadline(self) -> Instant | None:
-        """Return when the next list stops waiting for its users to load."""
-        return self._overdue.deadline()
-
     def run_due(self) -> None:
         """Serve the lists of one tick."""
-        self._left = limits.WORK_PER_TICK
-        for late in self._overdue.take_expired(self._gateway.now.instant) if self._loading else ():
+        for late in self._overdue.take_expired(self._gateway.now.instant):
             self._line_up(self._loading[late])
-        while self._turns and self._left > 0:
+        while self._turns and self._scheduler.work > 0:
             _, (connection, size) = self._turns.popitem(last=False)
             self.backlog -= size
             self._serve(connection)
+        if self._turns:
+            self.timer.wake()
 
     def _line_up(self, connection: Connection) -> None:
         size = len(connection.friends.queued) + len(connection.friends.owed)
         self.backlog += size - self._turns.get(connection.id, (connection, 0))[1]
         self._turns[connection.id] = connection, size
+        self.timer.wake()
 
     def _leave_line(self, connection_id: ConnectionId) -> None:
         if connection_id in self._turns:
@@ -156,7 +152,7 @@ class FriendLists:
             friends.views[view.topic] = view  # The view's string, so that all lists share it.
         ready = [*friends.owed, *fresh]
         unloaded = [view for view in ready if not view.loaded]
-        self._left -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
+        self._scheduler.work -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
         if unloaded:
             until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
             friends.owed.update(dict.fromkeys(fresh, until))

@@ -18,7 +18,7 @@ from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import HIDDEN_FROM, is_on
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import Diff, Leave
@@ -32,22 +32,22 @@ _Found = tuple[Leave, UserView, Row | None]
 class HeldRooms:
     """Looks at the rooms that held clients have resumed, once in each `snapshot_wait_ms`."""
 
-    def __init__(self, gateway: GatewayState) -> None:
+    def __init__(self, gateway: GatewayState, timer: Timer) -> None:
         self._gateway = gateway
         #: {room: its clients, each with whether it has had the leaves in `_sent`}.
         self._clients: dict[Topic, dict[ConnectionId, bool]] = {}
         self._sent: dict[Topic, set[str]] = {}
-        self.due: LeaseTable[Topic] = LeaseTable(gateway.agenda)
+        self._due: LeaseTable[Topic] = LeaseTable(timer)
 
     def add(self, connection: ConnectionId, topic: Topic) -> None:
         """Add a client that has resumed a room. It drops out once it is released or closed."""
         self._clients.setdefault(topic, {})[connection] = False
-        if topic not in self.due:
-            self.due.renew(topic, self._gateway.after(self._gateway.knobs.snapshot_wait_ms))
+        if topic not in self._due:
+            self._due.renew(topic, self._gateway.after(self._gateway.knobs.snapshot_wait_ms))
 
     def run_due(self, connections: Mapping[ConnectionId, Connection]) -> None:
         """Send the new leaves of the next room."""
-        for topic in self.due.take_expired(self._gateway.now.instant, at_most=1):
+        for topic in self._due.take_expired(self._gateway.now.instant, at_most=1):
             clients, sent = self._clients.pop(topic), self._sent.pop(topic, set())
             held = [
                 one for one in map(connections.get, clients) if one and topic in (one.held or ())

@@ -23,7 +23,7 @@ from presence_actors.core.gateway.topics.subscriptions import StreamCursors
 from presence_actors.core.ids import ConnectionId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE, RECONNECTS_PER_SECOND
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Goaway, Identity
 
@@ -45,14 +45,15 @@ class Connections:
 
     def __init__(self, gateway: GatewayState) -> None:
         self._gateway = gateway
-        self.heartbeats = Heartbeats(gateway)
+        self.timer = Timer(expires=True)
+        self.heartbeats = Heartbeats(gateway, self.timer)
         self.watchers = Watchers(gateway)
         self.slow_readers = SlowReaderPolicy()
         self.lists = FriendLists(gateway)
         self.doubts = Doubts(gateway, self.lists)
         self.broadcaster = Broadcaster(gateway, self.slow_readers, self.watchers)
         self.stream_cursors = StreamCursors(gateway, gateway.upstreams, gateway.subscriptions)
-        self.drain = Drain()
+        self.drain, self.drain_timer = Drain(), Timer()
         #: Set while the gateway is without its lease. Unlike a drain, no operator can end that.
         self.has_lapsed = False
         #: The connections that a drain has closed, and that have yet to be removed.
@@ -61,7 +62,7 @@ class Connections:
         self.subscriptions = 0
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
-        self.tokens: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
+        self.tokens: LeaseTable[ConnectionId] = LeaseTable(self.timer)
 
     def open(self, connection: Connection) -> None:
         """Add a connection."""
@@ -201,11 +202,6 @@ class Connections:
         had_lapsed, self.has_lapsed = self.has_lapsed, has_lapsed
         if has_lapsed and not had_lapsed:
             self.send_away(list(self.by_id))
-            self._gateway.agenda.wake()
-
-    def deadline(self) -> Instant | None:
-        """Return when the drain takes its next step."""
-        return self._gateway.now.instant if self._closed else self.drain.deadline()
 
     def send_away_due(self) -> None:
         """Send away the clients that are due in the current drain."""
@@ -215,6 +211,7 @@ class Connections:
         for _ in range(min(len(self._closed), DUE_AT_ONCE)):
             connection_id, reason = self._closed.popleft()
             self._remove_closed(connection_id, CloseCode.DRAIN, reason)
+        self.drain_timer.wake(self._gateway.now.instant if self._closed else self.drain.deadline())
 
     def send_away(self, connections: list[ConnectionId]) -> None:
         """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
@@ -241,6 +238,7 @@ class Connections:
             gateway.effects.append(CloseClient(connection_id, CloseCode.DRAIN, reason))
             if connection_id in self.by_id:
                 self._closed.append((connection_id, reason))
+                self.drain_timer.wake()
 
 
 def reconnect_groups(

@@ -67,7 +67,6 @@ class Loans:
             )
         else:
             gateway.revocations.borrowed.add(shard)
-        gateway.agenda.wake()
         return loan.rows
 
     def _part(self, loan: Loan) -> list[Row]:

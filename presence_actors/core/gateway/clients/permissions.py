@@ -16,9 +16,9 @@ from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED, Crede
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.subscribing import SubscriptionRequests
+from presence_actors.core.gateway.scheduler import Sweeps
 from presence_actors.core.gateway.sessions.session import Session
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.gateway.topics.schedule import Sweeps
 from presence_actors.core.gateway.topics.table import View
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.grants import Action
@@ -26,7 +26,7 @@ from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import ALL, REVOKED_ID, is_marker
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
@@ -60,17 +60,18 @@ class Permissions:
         subscription_requests: SubscriptionRequests,
     ) -> None:
         self._gateway = gateway
+        self.timer = Timer()
         self._connections = connections
         self._subscription_requests = subscription_requests
         #: The users to check on the next tick, by topic.
         self._due: dict[Topic, None] = {}
         #: When the first permit of each user expires.
-        self._expiries: LeaseTable[Topic] = LeaseTable(gateway.agenda)
+        self._expiries: LeaseTable[Topic] = LeaseTable(self.timer)
         #: The token ids and the namespaces that were revoked since the last scan.
         self._token_ids: dict[str, None] = {}
         self._namespaces: dict[str, None] = {}
         self._next_scan_at = Instant(0)
-        self._scans = Sweeps()
+        self._scans = Sweeps(gateway.scheduler, self.timer)
 
     # Credentials.
 
@@ -151,12 +152,13 @@ class Permissions:
     def check_soon(self, user: Topic) -> None:
         """Check all that a user has at this gateway on the next tick."""
         self._due[user] = None
-        self._gateway.agenda.wake()
+        self.timer.wake()
 
     def note_records(self, records: Iterable[Row]) -> None:
         """Take the revocations among durable records."""
         for row in self._gateway.revocations.merge(records):
             topic, user, kind = row.key
+            self.timer.wake()
             if kind.startswith(REVOKED_ID):
                 self._token_ids[kind[len(REVOKED_ID) :]] = None
             elif user == ALL:
@@ -166,27 +168,20 @@ class Permissions:
 
     # Ticks.
 
-    def deadline(self) -> Instant | None:
-        """Return when the next check is due."""
-        if self._due or self._scans.is_due:
-            return self._gateway.now.instant
-        expiry = self._expiries.deadline()
-        if not (self._token_ids or self._namespaces):
-            return expiry
-        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
-
     def run_due(self) -> None:
         """Check the users that are due."""
         now = self._gateway.now
-        self._gateway.revocations.drop_ended()
         self._due.update(dict.fromkeys(self._expiries.take_expired(now.instant)))
         if (self._token_ids or self._namespaces) and now.instant >= self._next_scan_at:
             self._scan()
-        if self._scans.is_due:
-            self._scans.run()
+        elif self._token_ids or self._namespaces:
+            self.timer.wake(self._next_scan_at)
+        self._scans.run()
         for user in list(islice(self._due, _USERS_AT_ONCE)):
             del self._due[user]
             self._check_user(user)
+        if self._due:
+            self.timer.wake()
 
     def release_held(self) -> None:
         """Start the subscriptions of the next connections that stop being held."""
@@ -305,6 +300,7 @@ class ForgottenUsers:
 
     def __init__(self, gateway: GatewayState, connections: Connections) -> None:
         self._gateway = gateway
+        self.timer = Timer()
         self._markers = gateway.subscriptions.markers
         self._connections = connections
         #: Set by a new marker. Cleared when a sweep begins.
@@ -320,6 +316,7 @@ class ForgottenUsers:
         for row in filter(is_marker, changed.durable):
             if markers.add(row):
                 self._wants_sweep = True
+                self.timer.wake()
                 self._gateway.registry.history.ring.note_marker()
         if not markers:
             return changed
@@ -330,16 +327,17 @@ class ForgottenUsers:
             durable=[*filterfalse(markers.erases, changed.durable)],
         )
 
-    def deadline(self) -> Instant | None:
-        """Return when the next step of a sweep is due."""
-        return self._next_step if self._passes or self._wants_sweep else None
-
     def run_due(self) -> None:
-        """Take the step that is due."""
-        gateway, now = self._gateway, self._gateway.now
-        self._markers.drop_ended(now.wall)
-        if now.instant < self._next_step or not (self._passes or self._wants_sweep):
-            return
+        """Take the steps that are due, in the topics and in the recorded transitions."""
+        now, ring = self._gateway.now, self._gateway.registry.history.ring
+        if now.instant >= self._next_step and (self._passes or self._wants_sweep):
+            self._step()
+        ring.run_due(now)
+        self.timer.wake(self._next_step if self._passes or self._wants_sweep else None)
+        self.timer.wake(ring.deadline())
+
+    def _step(self) -> None:
+        gateway = self._gateway
         if not self._passes:
             self._wants_sweep = False
             self._passes.extend((self._end_sessions, self._drop_entries, self._drop_records))

@@ -25,7 +25,7 @@ from collections import Counter
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 
 __all__ = ["LagStep", "SlowReaderPolicy"]
 
@@ -47,14 +47,15 @@ class SlowReaderPolicy:
     """Tracks the clients that are behind, were recently behind, or get a degraded service."""
 
     def __init__(self) -> None:
+        self.timer = Timer()
         #: Clients that are paused until they have read their backlog, and when each times out.
-        self._paused: LeaseTable[ConnectionId] = LeaseTable()
+        self._paused: LeaseTable[ConnectionId] = LeaseTable(self.timer)
         #: Clients that were recently behind, and when each lag is forgotten.
-        self._recent_lags: LeaseTable[ConnectionId] = LeaseTable()
+        self._recent_lags: LeaseTable[ConnectionId] = LeaseTable(self.timer)
         self._counting: dict[ConnectionId, None] = {}
         self._sparse: dict[ConnectionId, None] = {}
         #: When each sparse client gets its next snapshots.
-        self._next_snapshots: LeaseTable[ConnectionId] = LeaseTable()
+        self._next_snapshots: LeaseTable[ConnectionId] = LeaseTable(self.timer)
         #: How often each `LagStep` was taken, and clients were paused (`held`) or `closed`.
         self.taken: Counter[str] = Counter()
 
@@ -126,12 +127,6 @@ class SlowReaderPolicy:
             leases.release(connection)
         self._counting.pop(connection, None)
         self._sparse.pop(connection, None)
-
-    def deadline(self) -> Instant | None:
-        """Return when the next client times out, is due for snapshots, or recovers."""
-        tables = (self._paused, self._recent_lags, self._next_snapshots)
-        ends = [end for end in (leases.deadline() for leases in tables) if end is not None]
-        return min(ends, default=None)
 
     def take_lost(self, now: Instant) -> list[ConnectionId]:
         """Return the clients that have not caught up in time and must be closed."""

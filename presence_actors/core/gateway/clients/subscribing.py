@@ -17,10 +17,9 @@ from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.slow_readers import LagStep
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ConnectionId, Topic
-from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.shared.cursors import read_cursor
-from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
     CloseCode,
     Err,
@@ -44,9 +43,10 @@ class SubscriptionRequests:
         self._slow_readers = connections.slow_readers
         self._watchers = connections.watchers
         self._lists = connections.lists
-        self._held_rooms = HeldRooms(gateway)
+        self.timer = self._slow_readers.timer
+        self._held_rooms = HeldRooms(gateway, self.timer)
         #: When each held connection is sent `starting` for the topics that have not had it.
-        self._warn_at: LeaseTable[ConnectionId] = LeaseTable(gateway.agenda)
+        self._warn_at: LeaseTable[ConnectionId] = LeaseTable(self.timer)
 
     def on_sub(self, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""
@@ -139,10 +139,6 @@ class SubscriptionRequests:
                 self._subscribe(connection, topic, None)
             self._lists.pause(connection)
             self._start_list(connection)
-
-    def deadline(self) -> Instant | None:
-        """Return when the next held connection is due for `starting`, or for leaves."""
-        return earliest_deadline(self._warn_at, self._held_rooms.due)
 
     def on_lagging(self, connection_id: ConnectionId) -> None:
         """Pause the subscriptions of a client that has fallen behind, or close it."""

@@ -15,6 +15,7 @@ from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserVie
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE
+from presence_actors.core.shared.lease import Timer
 from presence_actors.core.vocabulary import Identity
 
 __all__ = ["Watchers"]
@@ -32,8 +33,7 @@ class Watchers:
         self._held: dict[ShardId, _Connections] = {}
         #: The same connections, with that shard.
         self.held: dict[ConnectionId, ShardId] = {}
-        #: Whether `take_released` stopped at its limit.
-        self.may_release_more = False
+        self.timer = Timer(waiters=self.held)
 
     @property
     def users(self) -> Collection[Topic]:
@@ -106,7 +106,6 @@ class Watchers:
 
     def take_released(self) -> Iterator[Connection]:
         """Yield the connections that stop being held, among the next few of each shard."""
-        self.may_release_more = False
         limit = 1 + 4 * DUE_AT_ONCE // (len(self._held) or 1)
         for shard, connections in list(self._held.items()):
             if not self._gateway.upstreams.by_shard[shard].health.is_current:
@@ -116,7 +115,8 @@ class Watchers:
                 if self.blocks_of(connection.identity) is None:
                     connections[connection_id] = connections.pop(connection_id)  # To the back.
                 else:
-                    self.may_release_more |= has_more
+                    if has_more:
+                        self.timer.wake()
                     self._release(connection_id)
                     yield connection
 

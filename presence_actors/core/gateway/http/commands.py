@@ -52,7 +52,7 @@ from presence_actors.core.gateway.sessions.session import Session, SessionKey, S
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.grants import Action, Scope
 from presence_actors.core.ids import RequestId, ShardId, Topic, user_topic
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.online import Sources
@@ -61,7 +61,7 @@ from presence_actors.core.shared.end_requests import (
     end_requests_in,
     matching_end_request,
 )
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, OwnIntent
 
@@ -101,7 +101,8 @@ class Commands:
         self.explanations = Explanations(gateway, connections)
         self._rules = RuleCommands(gateway)
         self._waiting: dict[RequestId, _Waiting] = {}
-        self._deadlines: LeaseTable[RequestId] = LeaseTable()
+        self.timer = Timer(waiters=self._waiting)
+        self._deadlines: LeaseTable[RequestId] = LeaseTable(self.timer)
         self._written: dict[RequestId, _Written] = {}
         self._results: list[CommandResult] = []
 
@@ -131,10 +132,7 @@ class Commands:
         if not written.missing:
             del self._written[request]
             self._results.append(CommandResult(request, written.at, intent=written.intent))
-
-    def deadline(self) -> Instant | None:
-        """Return when the next command stops waiting for its topics."""
-        return self._deadlines.deadline()
+            self.timer.wake()
 
     def run_due(self) -> None:
         """Execute the commands that have their topics or have waited long enough.

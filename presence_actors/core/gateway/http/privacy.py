@@ -25,7 +25,7 @@ from presence_actors.core.effects import CommandResult
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.ids import RequestId, ShardId, Topic, UserId, user_topic
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     ACTIVITIES_PER_USER_MAX,
     ACTIVITY_MS_MAX,
@@ -35,7 +35,7 @@ from presence_actors.core.limits import (
     PERMISSION_MS_MAX,
 )
 from presence_actors.core.messages import DURABLE, PRESENCE, ErasureReport
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import (
     ACTIVITY,
     ALL,
@@ -273,7 +273,8 @@ class ForgetCommands:
         #: The secret for namespaces without markers, once one was needed.
         self._secret = b""
         self._rounds: dict[_Version, _Round] = {}
-        self._deadlines: LeaseTable[_Version] = LeaseTable()
+        self.timer = Timer()
+        self._deadlines: LeaseTable[_Version] = LeaseTable(self.timer)
 
     def execute(
         self, request: RequestId, namespace: str, command: Forget, *, is_loaded: bool
@@ -335,10 +336,6 @@ class ForgetCommands:
                 waiting.reports[shard] = report.awaited
                 if len(waiting.reports) == len(self._gateway.upstreams.by_shard):
                     self._deadlines.renew(version, self._gateway.now.instant)
-
-    def deadline(self) -> Instant | None:
-        """Return when the next answer is due."""
-        return self._deadlines.deadline()
 
     def run_due(self) -> None:
         """Send the answers that are due."""

@@ -7,12 +7,12 @@ of one of its topics, and costs nothing in between.
 from __future__ import annotations
 
 import heapq
+from collections.abc import Iterable
 from typing import TypeVar
 
 import msgspec
 
 from crdt import VersionVector
-from presence_actors.core import limits
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.entries import checksum_of
 from presence_actors.core.events import QueryReceived
@@ -27,7 +27,7 @@ from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.vocabulary import (
     Doubt,
     Err,
@@ -91,13 +91,13 @@ class Queries:
         self._waiting: dict[RequestId, _Query] = {}
         #: The waiting queries of each topic.
         self._by_topic: dict[Topic, dict[RequestId, None]] = {}
-        self._deadlines: LeaseTable[RequestId] = LeaseTable()
         #: The queries to evaluate, in turn.
         self._due: dict[RequestId, None] = {}
-        self._ran_at = Instant(0)
+        self.timer = Timer(waiters=self._due)
+        self._deadlines: LeaseTable[RequestId] = LeaseTable(self.timer)
 
     def on_query(self, event: QueryReceived) -> None:
-        """Queue a query, and request the topics that are not loaded."""
+        """Answer a query at once if its topics are loaded. Otherwise request them."""
         gateway, now = self._gateway, self._gateway.now
         query = _Query(
             event,
@@ -117,7 +117,7 @@ class Queries:
             self._by_topic.setdefault(topic, {})[event.request] = None
             gateway.subscriptions.pin(topic)
         self._waiting[event.request] = query
-        self._due[event.request] = None
+        self._evaluate(query)
 
     def on_dropped(self, request: RequestId) -> None:
         """Forget a query that needs no answer any more, if it still waits."""
@@ -129,28 +129,27 @@ class Queries:
         """Evaluate the waiting queries again, after the mark of doubt has come or gone."""
         self._due.update(dict.fromkeys(self._waiting))
 
-    def deadline(self) -> Instant | None:
-        """Return when the next query must be evaluated."""
-        return self._ran_at if self._due else self._deadlines.deadline()
+    def note_ticked(self, topics: Iterable[Topic]) -> None:
+        """Evaluate the queries of these topics again."""
+        for topic in topics if self._waiting else ():
+            self._due.update(self._by_topic.get(topic, {}))
 
     def run_due(self) -> None:
         """Answer the queries that have loaded topics with changes, or have waited long enough."""
-        ticked, due = self._gateway.subscriptions.take_ticked(), self._due
-        if not self._waiting:
-            return
-        for topic in ticked:
-            due.update(self._by_topic.get(topic, {}))
-        now = self._gateway.now
-        due.update(dict.fromkeys(self._deadlines.take_expired(now.instant)))
-        self._ran_at, left = now.instant, limits.WORK_PER_TICK
-        while due and left > 0:
+        scheduler, due = self._gateway.scheduler, self._due
+        due.update(dict.fromkeys(self._deadlines.take_expired(self._gateway.now.instant)))
+        while due and scheduler.work > 0:
             query = self._waiting[next(iter(due))]
             del due[query.event.request]
-            left -= TOPIC_WORK * (2 + len(query.pinned))
-            answer = self._answer(query)
-            if answer is not None:
-                self._gateway.effects.append(answer)
-                self._drop(query)
+            scheduler.work -= TOPIC_WORK * (2 + len(query.pinned))
+            self._evaluate(query)
+        if due:
+            self.timer.wake()
+
+    def _evaluate(self, query: _Query) -> None:
+        if (answer := self._answer(query)) is not None:
+            self._gateway.effects.append(answer)
+            self._drop(query)
 
     def _answer(self, query: _Query) -> Answer | None:
         """Return the answer, or set a deadline and return None if the query must wait."""

@@ -26,7 +26,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, ROOMS_PER_SESSION_MAX
-from presence_actors.core.shared.lease import Agenda, LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import (
     EndValue,
     EntryValue,
@@ -433,14 +433,15 @@ class Session:
 class SessionTable:
     """All and only the sessions of one gateway that have not ended."""
 
-    def __init__(self, node: NodeId, agenda: Agenda | None = None) -> None:
+    def __init__(self, node: NodeId) -> None:
+        self.timer = Timer(expires=True)
         self._node = node
         self._sessions: dict[SessionKey, Session] = {}
         #: The same sessions, by the topic of their user.
         self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
         #: The table of deadlines: a column for each kind, a row for each session.
         self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {
-            kind: LeaseTable(agenda) for kind in Deadline
+            kind: LeaseTable(self.timer) for kind in Deadline
         }
 
     def __len__(self) -> int:
@@ -527,10 +528,6 @@ class SessionTable:
         """Return when the grace period or the HTTP lease of a session ends, if it has one."""
         deadline = EXPIRES_BY.get(session.state)
         return None if deadline is None else self.due_at(session, deadline)
-
-    def deadline(self) -> Instant | None:
-        """Return an instant at or before the next deadline of any session."""
-        return earliest_deadline(*self._deadlines.values())
 
     def take_due(self, now: Instant) -> Iterator[tuple[Session, Deadline]]:
         """Yield the due deadlines, up to `DUE_AT_ONCE` of each kind."""

@@ -21,7 +21,7 @@ from presence_actors.core.entries import IntentStatus
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.ids import Namespace, ShardId, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, WallClock
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye
 
@@ -37,6 +37,8 @@ class InvisibleUsers:
 
     def __init__(self, context: Context, *, shards: int) -> None:
         self._context = context
+        #: Is due when there are users to take.
+        self.timer = Timer()
         #: Per shard, the newest intent of each user, by the user's topic.
         self._intents: list[dict[str, Row]] = [{} for _ in range(shards)]
         #: The rounds that each of these intents has left.
@@ -45,7 +47,7 @@ class InvisibleUsers:
         self._all_rounds = _EARLY_ROUNDS + ceil(horizons * ROUNDS_PER_HORIZON)
         self._users: dict[str, dict[str, int]] = {}
         #: When each intent expires, if it does.
-        self._expiries: LeaseTable[tuple[ShardId, str]] = LeaseTable()
+        self._expiries: LeaseTable[tuple[ShardId, str]] = LeaseTable(self.timer)
         self._clock = WallClock()
         #: The topics of the users whose visibility has changed since the last `take_changed`.
         self._changed: dict[Topic, None] = {}
@@ -86,6 +88,7 @@ class InvisibleUsers:
             return
         if user in self.of(topic.partition("/")[0]) and self.entries_of(topic):
             self._rounds[topic], self._doubted[Topic(topic)] = self._all_rounds, None
+            self.timer.wake()
         elif self._rounds[topic] > 1:
             self._rounds[topic] -= 1
         else:
@@ -112,11 +115,7 @@ class InvisibleUsers:
             users[user] = (intent.instead or Goodbye()).last_seen or 0
         if is_invisible != was_invisible:
             self._changed[Topic(topic)] = None
-
-    def deadline(self) -> Instant | None:
-        """Return when the next intent expires, or the present if users wait to be taken."""
-        is_due = self._changed or self._doubted
-        return self._context.now.instant if is_due else self._expiries.deadline()
+            self.timer.wake()
 
     def take_changed(self) -> Iterable[Topic]:
         """Return the topics of the users that have become visible or invisible."""
@@ -157,7 +156,7 @@ class InvisibleUsers:
             self._entries[user] = {known: None, key: None}
         if user in self._users[namespace]:
             self._doubted[user_topic(namespace, UserId(user))] = None
-            self._context.agenda.wake()
+            self.timer.wake()
 
     def entries_of(self, topic: str) -> list[Key]:
         """Return the keys of the live entries in rooms of the user with this topic."""

@@ -38,7 +38,7 @@ from presence_actors.core.shared.cursors import (
     with_forgotten,
     write_cursor,
 )
-from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import leave_of
 from presence_actors.core.vocabulary import (
     Count,
@@ -76,16 +76,16 @@ _REST_MS_MAX: Final = 2_000
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    def __init__(self, context: Context, upstreams: Upstreams) -> None:
+    def __init__(self, context: Context, upstreams: Upstreams, timer: Timer) -> None:
         self._context = context
         self._upstreams = upstreams
         self._rooms: dict[ShardId, dict[Topic, RoomView]] = {}
         #: When each shard's replica is asked for its vectors.
-        self._polls: LeaseTable[ShardId] = LeaseTable(context.agenda)
+        self._polls: LeaseTable[ShardId] = LeaseTable(timer)
         #: The time up to which the answer to each shard's last poll should be complete.
         self._polled: dict[ShardId, int] = {}
         #: When the topics of each shard are compared with its vector, and the earliest next time.
-        self._looks: LeaseTable[ShardId] = LeaseTable(context.agenda)
+        self._looks: LeaseTable[ShardId] = LeaseTable(timer)
         self._rests: dict[ShardId, Instant] = {}
 
     def usable(
@@ -151,10 +151,6 @@ class ResumedTopics:
         if not view.resumed.is_ahead and rooms.get(view.topic) is view:
             del rooms[view.topic]
         return view.resumed.is_ahead
-
-    def deadline(self) -> Instant | None:
-        """Return when the next poll or look is due."""
-        return earliest_deadline(self._looks, self._polls)
 
     def take_due(self) -> Iterator[tuple[ShardId, Collection[RoomView]]]:
         """Yield the rooms to look at, and request the replicas' vectors if a poll is due."""

@@ -10,9 +10,9 @@ number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from crdt import Row
 from crdt.hlc import stamp_wall
@@ -24,9 +24,10 @@ from presence_actors.core.ids import Topic, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.shared.histogram import Histogram
+from presence_actors.core.shared.lease import NEVER, Timer
 from presence_actors.core.vocabulary import Diff
 
-__all__ = ["TOPIC_WORK", "ChangeDelays", "PublishSchedule", "Sweeps"]
+__all__ = ["TOPIC_WORK", "ChangeDelays", "PublishSchedule"]
 
 
 #: The work of the tick of one topic, without its deliveries.
@@ -41,8 +42,8 @@ class PublishSchedule:
         self._delay_ms = context.knobs.gateway_tick_ms
         #: {topic: (when it is due, whether it has been delayed)}, in the order of the first change.
         self._due: dict[Topic, tuple[Instant, bool]] = {}
-        #: The earliest time at which a topic may be due, or None if no topic waits.
-        self.at: Instant | None = None
+        #: Changes are the most urgent work, so they may take half of a tick's budget.
+        self.timer = Timer(slices=4)
         #: Whether the last `take` left due topics.
         self.is_behind = False
 
@@ -60,13 +61,13 @@ class PublishSchedule:
             rest = view.published.rests_until if isinstance(view, RoomView) else now
             due = Instant(max(now if soon else now + self._delay_ms, rest))
             self._due[view.topic] = due, not soon
-            self.at = min(self.at or due, due)
+            self.timer.wake(due)
 
     def hurry(self, topic: Topic) -> None:
         """Make a topic due at once, regardless of any delay."""
         now = self._context.now.instant
         self._due[topic] = now, True
-        self.at = now
+        self.timer.wake(now)
 
     def drop(self, topic: Topic) -> None:
         """Remove a topic from the schedule."""
@@ -81,8 +82,7 @@ class PublishSchedule:
     def take(self) -> Iterator[Topic]:
         """Yield due topics in the order in which they changed. Those not taken stay due."""
         now = self._context.now.instant
-        if self.at is None or now < self.at:
-            return
+        self.timer.wake(now)
         limit = limits.WORK_PER_TICK // TOPIC_WORK
         taken = [*islice((topic for topic, (due, _) in self._due.items() if due <= now), limit)]
         self.is_behind = True
@@ -91,47 +91,7 @@ class PublishSchedule:
             yield topic
         if len(taken) < limit:
             self.is_behind = False
-            self.at = min(self._due.values())[0] if self._due else None
-
-
-Item = TypeVar("Item")
-
-
-class Sweeps:
-    """Visits large collections a slice at a time, so that no tick is long.
-
-    Sweeps run one after the other. Each visits the items that exist when it begins.
-    A sweep that is added again while it runs is finished first, so constant changes starve no item.
-    """
-
-    def __init__(self) -> None:
-        self._waiting: dict[Hashable, Iterator[int]] = {}
-        self._running: Iterator[int] | None = None
-        #: Whether a sweep is unfinished.
-        self.is_due = False
-
-    def add(self, key: Hashable, items: Iterable[Item], visit: Callable[[Item], int]) -> None:
-        """Queue a sweep, unless one with this key waits. `visit` returns the work that it did."""
-        if key not in self._waiting:
-            self._waiting[key] = self._steps(items, visit)
-            self.is_due = True
-
-    def _steps(self, items: Iterable[Item], visit: Callable[[Item], int]) -> Iterator[int]:
-        for item in list(items):
-            yield visit(item)
-
-    def run(self) -> None:
-        """Do the work of one tick."""
-        left = limits.WORK_PER_TICK
-        while self._running is not None or self._waiting:
-            if self._running is None:
-                self._running = self._waiting.pop(next(iter(self._waiting)))
-            for work in self._running:
-                left -= work
-                if left <= 0:
-                    return
-            self._running = None
-        self.is_due = False
+            self.timer.at = self.timer.woken = min(self._due.values())[0] if self._due else NEVER
 
 
 class ChangeDelays:

@@ -37,11 +37,11 @@ from presence_actors.core.ids import (
     UserId,
     user_topic,
 )
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.user_status import OnRule, fold_user, next_expiry
 from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
@@ -63,7 +63,8 @@ class IntentExpiry:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._last_seen_ms = context.knobs.last_seen_ms
-        self._expiries: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self.timer = Timer()
+        self._expiries: LeaseTable[Topic] = LeaseTable(self.timer)
 
     def note(self, view: TopicView, instead: Goodbye | None = None) -> None:
         """Schedule the topic for the next expiry of its intent or of an activity, if any.
@@ -96,10 +97,6 @@ class IntentExpiry:
     def release(self, topic: Topic) -> None:
         """Stop tracking a topic."""
         self._expiries.release(topic)
-
-    def deadline(self) -> Instant | None:
-        """Return when the next topic is due."""
-        return self._expiries.deadline()
 
     def take(self) -> list[Topic]:
         """Return the next topics where an intent may have expired."""

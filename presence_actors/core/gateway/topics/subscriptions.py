@@ -16,6 +16,7 @@ from crdt import Row, VersionVector
 from presence_actors.core import limits
 from presence_actors.core.effects import Deliver, Mark
 from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.scheduler import Sweeps
 from presence_actors.core.gateway.topics.room_frames import (
     COUNT_INTERVAL_MS,
     MaskedTick,
@@ -35,7 +36,6 @@ from presence_actors.core.gateway.topics.schedule import (
     TOPIC_WORK,
     ChangeDelays,
     PublishSchedule,
-    Sweeps,
 )
 from presence_actors.core.gateway.topics.statuses import Audiences, remove_watcher, set_apart
 from presence_actors.core.gateway.topics.subscribers import (
@@ -59,16 +59,12 @@ from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import write_cursor, write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
-from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
+from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.values import FOR_ALL, LAST_SEEN_KEY
 from presence_actors.core.vocabulary import Diff, KeyRange, Quality, ViewFrame
 
 __all__ = ["StreamCursors", "Subscriptions"]
-
-
-#: Changes are the most urgent work, so they get this many shares of a tick.
-_PUBLISH_SHARES = 4
 
 
 class Subscriptions(TopicTable):
@@ -77,7 +73,8 @@ class Subscriptions(TopicTable):
     def __init__(self, context: Context, upstreams: Upstreams) -> None:
         super().__init__(context, upstreams)
         #: Sweeps over the topics with entries, and after those, over all users.
-        self._sweeps, self._later_sweeps = Sweeps(), Sweeps()
+        self.sweeps = Sweeps(context.scheduler, Timer())
+        self._later_sweeps = Sweeps(context.scheduler, self.intent_expiry.timer)
         #: The users that wait for a tick only because the first kind of sweep has visited them.
         self._early: set[Topic] = set()
         self._clock = WallClock()
@@ -86,17 +83,15 @@ class Subscriptions(TopicTable):
         self.schedule = PublishSchedule(context)
         #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
         self._withheld: dict[ShardId, dict[Topic, bool]] = {}
-        #: Topics that have ticked since the last `take_ticked`.
-        self._ticked: dict[Topic, None] = {}
         #: The forgotten users. `ForgottenUsers` keeps their rows out of the views.
         self.markers = Markers()
-        self._resumed = ResumedTopics(context, upstreams)
+        self._resumed = ResumedTopics(context, upstreams, self.timer)
         #: Topics that published a count less than a second ago.
-        self._counting: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self._counting: LeaseTable[Topic] = LeaseTable(self.timer)
         #: Topics with a count that waits for one masked subscriber.
-        self._masked_counts: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self._masked_counts: LeaseTable[Topic] = LeaseTable(self.timer)
         #: Topics with subscribers that wait for them to load.
-        self._loading: LeaseTable[Topic] = LeaseTable(context.agenda)
+        self._loading: LeaseTable[Topic] = LeaseTable(self.timer)
         #: The blocks of all and only the connections of users that ever had one.
         self.blocks: dict[ConnectionId, Blocks] = {}
         self.audiences = Audiences(self.reporter, self.blocks)
@@ -107,7 +102,7 @@ class Subscriptions(TopicTable):
     @property
     def is_sweeping(self) -> bool:
         """Whether a change has yet to reach some of the topics that it concerns."""
-        return self._sweeps.is_due or self._later_sweeps.is_due
+        return self.sweeps.is_due or self._later_sweeps.is_due
 
     def is_settled(self, view: TopicView) -> bool:
         """Return whether the view is loaded and has no unpublished changes."""
@@ -252,9 +247,9 @@ class Subscriptions(TopicTable):
 
     def _take_intents(self, shard: ShardId, changed: Changed) -> None:
         for row in changed.durable:
-            self._invisible.merge(shard, row)
+            self.invisible.merge(shard, row)
         if any(row.holder == FOR_ALL for row in changed.durable):
-            self._update_visibility()
+            self.update_visibility()
         if changed.settled_before:
             self._note_settled(shard, changed.settled_before)
 
@@ -265,7 +260,7 @@ class Subscriptions(TopicTable):
             return is_end_request(row)
         if row.key[2] == LAST_SEEN_KEY:
             return False
-        self._intent_expiry.note(view)
+        self.intent_expiry.note(view)
         return True
 
     def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[View]:
@@ -298,19 +293,19 @@ class Subscriptions(TopicTable):
         if reach != msgspec.structs.replace(before, members=reach.members):
             self.review_shard(upstream.shard, absent_too=before.ready != reach.ready)
 
-    def _update_visibility(self) -> None:
+    def update_visibility(self) -> None:
         """Schedule the topics of users that became visible or invisible.
 
         All these topics wait as long for their tick as they would after a real leave.
         """
-        for topic in self._invisible.take_changed():
+        for topic in self.invisible.take_changed():
             self.review([topic])
-            found = [(self.want_room(Topic(k[0])), k) for k in self._invisible.entries_of(topic)]
+            found = [(self.want_room(Topic(k[0])), k) for k in self.invisible.entries_of(topic)]
             # Real leaves arrive shard by shard, so the order of the joins would be a trace.
             for room, key in sorted(found, key=lambda pair: pair[0].shard):
                 room.mark(key)
                 self._touch(room)
-        for topic in self._invisible.take_doubted():
+        for topic in self.invisible.take_doubted():
             self.settle(self.want(topic))
 
     def _hold_back(
@@ -360,22 +355,22 @@ class Subscriptions(TopicTable):
 
     def drop_erased_intents(self) -> None:
         """Stop treating forgotten users as invisible."""
-        for row in [*filter(self.markers.erases, self._invisible.intents)]:
-            self._invisible.drop(self._upstreams.of(Topic(row.key[0])).shard, row)
+        for row in [*filter(self.markers.erases, self.invisible.intents)]:
+            self.invisible.drop(self._upstreams.of(Topic(row.key[0])).shard, row)
 
     # Changes of reach.
 
     def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
         """Publish the topics of a shard again: those with entries, or all."""
         views = self._shards[shard]
-        self._sweeps.add(("entries", shard), views.with_entries.values(), self._review_early)
+        self.sweeps.add(("entries", shard), views.with_entries.values(), self._review_early)
         if absent_too:
             self._later_sweeps.add(shard, views.users.values(), self._review_user)
 
     def review_rooms(self) -> None:
         """Publish all rooms again."""
         for shard, views in enumerate(self._shards):
-            self._sweeps.add(("rooms", shard), views.rooms.values(), self._review)
+            self.sweeps.add(("rooms", shard), views.rooms.values(), self._review)
 
     def review(self, topics: Iterable[Topic]) -> None:
         """Publish those of these topics again that are in use."""
@@ -407,7 +402,7 @@ class Subscriptions(TopicTable):
         self._touch(view)
         if not view.pins:
             return TOPIC_WORK
-        self._intent_expiry.note(view)
+        self.intent_expiry.note(view)
         self._reviewed.append(view)
         return 2 * TOPIC_WORK
 
@@ -422,27 +417,23 @@ class Subscriptions(TopicTable):
 
     # Timers.
 
-    def deadline(self) -> Instant | None:
-        """Return the time of the next sweep or timer. `schedule` has that of the next changes."""
-        if self.is_sweeping or self._chores.is_due:
-            return self._context.now.instant
-        tables = (self._unwanted, self._intent_expiry, self._loading, self._counting)
-        return earliest_deadline(*tables, self._masked_counts, self._resumed, self._invisible)
+    def keep_up(self) -> None:
+        """Also look for a step of the wall clock, after which intents may expire or apply again."""
+        self.update_visibility()
+        for upstream in self._upstreams if self._clock.was_set(self._context.now) else ():
+            self.review_shard(upstream.shard, absent_too=True)
+        super().keep_up()
 
     def run_due(self) -> None:
-        """Handle the deadlines that are due."""
-        self._update_visibility()
-        now = self._context.now
-        for upstream in self._upstreams if self._clock.was_set(now) else ():
-            # Intents may expire, or apply again.
-            self.review_shard(upstream.shard, absent_too=True)
-        for topic in self._intent_expiry.take():
-            self._review_user(self.want_user(topic))
-        for topic in self._tidy():
-            self.delays.drop(topic)
-            self._early.discard(topic)
-            self.schedule.drop(topic)
-            self._loading.release(topic)
+        """Close the next unused topics, schedule those that have waited, and do chores."""
+        now, limit = self._context.now, limits.WORK_PER_TICK // TOPIC_WORK
+        for topic in self._unwanted.take_expired(now.instant, at_most=limit):
+            if not self._views[topic].is_wanted:
+                self._close(self._views[topic])
+                self.delays.drop(topic)
+                self._early.discard(topic)
+                self.schedule.drop(topic)
+                self._loading.release(topic)
         for shard, rooms in self._resumed.take_due():
             self._chores.add(("resumed", shard), rooms, self._look_at_resumed)
         for counts in (self._counting, self._masked_counts):
@@ -450,49 +441,47 @@ class Subscriptions(TopicTable):
                 self._touch(view)
         for topic in self._loading.take_expired(now.instant):
             self.schedule.hurry(topic)
+        self._chores.run()
 
     def _look_at_resumed(self, view: RoomView) -> int:
         if self._resumed.is_still_ahead(view):
             self._touch(view)
         return 4 * TOPIC_WORK
 
-    def sweep(self) -> list[UserView]:
-        """Advance the sweeps. Return the pinned users whose records may now apply differently."""
-        if self._sweeps.is_due:
-            self._sweeps.run()
-        if self._later_sweeps.is_due and not self._sweeps.is_due:
+    def review_users(self) -> list[UserView]:
+        """Visit the next users. Return the pinned ones whose records may now apply differently."""
+        for topic in self.intent_expiry.take():
+            self._review_user(self.want_user(topic))
+        if not self.sweeps.is_due:
             self._later_sweeps.run()
-        if self._chores.is_due:
-            self._chores.run()
+        elif self._later_sweeps.is_due:
+            self._later_sweeps.timer.wake()
         reviewed, self._reviewed = self._reviewed, []
         return reviewed
 
     # Publishing.
 
-    def publish(self) -> list[Deliver]:
-        """Run the ticks of the topics that are due, and return the frames for subscribers.
+    def publish(self) -> tuple[list[Topic], list[Deliver]]:
+        """Run the ticks of the topics that are due, and return them and their frames.
 
         Statuses go first. Otherwise the order would tell a user who hides from one who leaves.
         """
         statuses: list[Deliver] = []
         others: list[Deliver] = []
-        left = _PUBLISH_SHARES * limits.WORK_PER_TICK
+        ticked: list[Topic] = []
+        scheduler = self._context.scheduler
         for topic in self.schedule.take():
-            view, self._ticked[topic] = self._views[topic], None
+            view = self._views[topic]
+            ticked.append(topic)
             for frame in self._tick(view):
                 (statuses if isinstance(view, UserView) else others).append(frame)
                 self.deliveries += len(frame.connections)
-                left -= TOPIC_WORK + len(frame.connections)
+                scheduler.work -= TOPIC_WORK + len(frame.connections)
             self.delays.note_ticked(view, self._context.now.wall)
-            if left <= 0:
+            if scheduler.work <= 0:
                 break
         self.frames += len(statuses) + len(others)
-        return statuses + others
-
-    def take_ticked(self) -> list[Topic]:
-        """Return the topics that have ticked since the last call."""
-        ticked, self._ticked = self._ticked, {}
-        return list(ticked)
+        return ticked, statuses + others
 
     def _tick(self, view: View) -> Iterable[Deliver]:
         if isinstance(view, UserView):

@@ -11,11 +11,10 @@ from typing import cast
 
 from crdt import Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
-from presence_actors.core import limits
 from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.scheduler import Sweeps
 from presence_actors.core.gateway.topics.invisible import ROUNDS_PER_HORIZON, InvisibleUsers
 from presence_actors.core.gateway.topics.rooms import RoomView, floor_at, refresh_ms
-from presence_actors.core.gateway.topics.schedule import TOPIC_WORK, Sweeps
 from presence_actors.core.gateway.topics.statuses import IntentExpiry, TopicReporter
 from presence_actors.core.gateway.topics.views import TopicView, UserView, is_of_user
 from presence_actors.core.gateway.upstream.shard import Upstream
@@ -23,7 +22,7 @@ from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import Namespace, ShardId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, Timer
 
 __all__ = ["ROWS_PER_WORK", "TopicTable", "View"]
 
@@ -55,18 +54,19 @@ class TopicTable:
     def __init__(self, context: Context, upstreams: Upstreams) -> None:
         self._context = context
         self._upstreams = upstreams
+        self.timer = Timer()
         self._views: dict[Topic, View] = {}
         self._shards = [_ShardViews() for _ in upstreams]
         #: When each topic is dropped, unless it is in use again by then.
-        self._unwanted: LeaseTable[Topic] = LeaseTable(context.agenda)
-        self._intent_expiry = IntentExpiry(context)
-        self.reporter = TopicReporter(context, upstreams, self._intent_expiry)
-        self._invisible = InvisibleUsers(context, shards=len(self._shards))
+        self._unwanted: LeaseTable[Topic] = LeaseTable(self.timer)
+        self.intent_expiry = IntentExpiry(context)
+        self.reporter = TopicReporter(context, upstreams, self.intent_expiry)
+        self.invisible = InvisibleUsers(context, shards=len(self._shards))
         #: The shards whose replica has yet to confirm the present round of their intents.
         self._unconfirmed: set[ShardId] = set()
         self._next_cleanup = self._next_refresh = Instant(0)
         #: The sweeps for housekeeping.
-        self._chores = Sweeps()
+        self._chores = Sweeps(context.scheduler, self.timer)
 
     def __len__(self) -> int:
         return len(self._views)
@@ -114,7 +114,7 @@ class TopicTable:
 
     def is_invisible(self, namespace: str, user: str) -> bool:
         """Return whether a replica has reported a user as invisible, whatever is watched here."""
-        return user in self._invisible.of(namespace)
+        return user in self.invisible.of(namespace)
 
     def cursor_floor(self) -> Stamp:
         """Return the floor for the cursors of watchers with blocks."""
@@ -135,7 +135,7 @@ class TopicTable:
                 ):
                     yield row
         # These go last, because a view that was opened later may have an older intent, or none.
-        for row in (*self._invisible.intents_of(shard), *revocations) if which == DURABLE else ():
+        for row in (*self.invisible.intents_of(shard), *revocations) if which == DURABLE else ():
             is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
             if is_here and not theirs.covers(row.origin, row.stamp):
                 yield row
@@ -184,10 +184,10 @@ class TopicTable:
             topic,
             upstream.shard,
             outlasts_ms=self._context.knobs.outlasts_ms,
-            invisible=self._invisible.of(namespace),
+            invisible=self.invisible.of(namespace),
         )
         room.withholds = partial(self.reporter.withholds, upstream)
-        room.note_entry = partial(self._invisible.note_entry, namespace)
+        room.note_entry = partial(self.invisible.note_entry, namespace)
         return room
 
     def _close(self, view: View) -> None:
@@ -196,7 +196,7 @@ class TopicTable:
             table.pop(topic, None)
         if isinstance(view, RoomView):
             view.close()
-        self._intent_expiry.release(topic)
+        self.intent_expiry.release(topic)
         self._upstream(view).queue.unwatch(topic)
 
     def settle(self, view: TopicView) -> None:
@@ -205,18 +205,13 @@ class TopicTable:
             linger_ms = self._context.knobs.interest_linger_ms
             self._unwanted.renew(view.topic, self._context.after(linger_ms))
 
-    def _tidy(self) -> list[Topic]:
-        """Begin a cleanup if one is due. Close the next unused topics, and return them."""
+    def keep_up(self) -> None:
+        """Begin the periodic work that is due. It comes with a beat, and so needs no tick."""
         now = self._context.now
         if now.instant >= self._next_cleanup:
             self._begin_cleanup()
         if now.instant >= self._next_refresh:
             self._refresh_vectors()
-        due = self._unwanted.take_expired(now.instant, at_most=limits.WORK_PER_TICK // TOPIC_WORK)
-        closed = [topic for topic in due if not self._views[topic].is_wanted]
-        for topic in closed:
-            self._close(self._views[topic])
-        return closed
 
     def _refresh_vectors(self) -> None:
         """Keep the vectors of quiet shards above `cursor_floor`."""
@@ -238,7 +233,7 @@ class TopicTable:
         self._next_cleanup = Instant(now.instant + knobs.horizon_ms // ROUNDS_PER_HORIZON)
         self._unconfirmed = set()
         for upstream, views in zip(self._upstreams, self._shards, strict=True):
-            if self._invisible.intents_of(upstream.shard) and not self._upstreams.silence.since:
+            if self.invisible.intents_of(upstream.shard) and not self._upstreams.silence.since:
                 self._unconfirmed.add(upstream.shard)
                 upstream.queue.request_vectors()
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
@@ -259,10 +254,10 @@ class TopicTable:
         if shard in self._unconfirmed:
             self._unconfirmed.remove(shard)
             visit = partial(self._age, shard)
-            self._chores.add(("intents", shard), self._invisible.intents_of(shard), visit)
+            self._chores.add(("intents", shard), self.invisible.intents_of(shard), visit)
 
     def _age(self, shard: ShardId, intent: Row) -> int:
-        self._invisible.age(shard, intent)
+        self.invisible.age(shard, intent)
         return 1
 
     def _upstream(self, view: TopicView) -> Upstream:

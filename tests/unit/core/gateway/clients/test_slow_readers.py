@@ -6,6 +6,7 @@ from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReade
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
+from presence_actors.core.shared.lease import NEVER
 
 SLOW = ConnectionId(1)
 #: When a stock client has fallen behind twice.
@@ -60,7 +61,7 @@ def test_a_client_that_keeps_up_with_counts_recovers() -> None:
     for at in (0, 1_000):
         consumers.note_lag(SLOW, Instant(at))
         consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS))
-    assert consumers.deadline() is not None
+    assert consumers.timer.rearm() < NEVER
     assert consumers.take_recovered(Instant(1_999 + LAG_MEMORY_MS)) == []
     assert consumers.take_recovered(Instant(2_000 + LAG_MEMORY_MS)) == [SLOW]
     assert not consumers.is_counting(SLOW)
@@ -72,7 +73,7 @@ def test_a_client_that_does_not_catch_up_in_time_is_closed() -> None:
     consumers = SlowReaderPolicy()
     consumers.note_lag(SLOW, Instant(0))
     consumers.note_lag(SLOW, Instant(LAG_MS_MAX - 1))
-    assert consumers.deadline() == LAG_MS_MAX
+    assert consumers.timer.rearm() == LAG_MS_MAX
     assert consumers.take_lost(Instant(LAG_MS_MAX - 1)) == []
     assert consumers.take_lost(Instant(LAG_MS_MAX)) == [SLOW]
     assert consumers.taken == {"held": 1, "closed": 1}
@@ -88,7 +89,7 @@ def test_forget_clears_a_client_and_catching_up_without_a_lag_is_ignored() -> No
     assert consumers.is_counting(SLOW)
     consumers.forget(SLOW)
     assert (consumers.is_paused(SLOW), consumers.is_counting(SLOW)) == (False, False)
-    assert consumers.deadline() is None
+    assert consumers.timer.rearm() == NEVER
 
 
 def sparse() -> SlowReaderPolicy:
@@ -106,10 +107,10 @@ def test_a_client_without_counts_gets_periodic_snapshots() -> None:
     consumers = sparse()
     assert consumers.is_sparse(SLOW)
     assert not consumers.is_counting(SLOW)
-    assert consumers.deadline() == THEN + LAG_STATE_MS
+    assert consumers.timer.rearm() == THEN + LAG_STATE_MS
     assert consumers.take_due_snapshots(Instant(THEN - 1 + LAG_STATE_MS)) == []
     assert consumers.take_due_snapshots(Instant(THEN + LAG_STATE_MS)) == [SLOW]
-    assert consumers.deadline() == THEN + 2 * LAG_STATE_MS
+    assert consumers.timer.rearm() == THEN + 2 * LAG_STATE_MS
     assert consumers.taken == {"held": 2, "snapshot": 1, "sparse": 1}
 
 
@@ -131,7 +132,7 @@ def test_a_state_that_is_not_read_in_time_ends_the_connection() -> None:
     assert consumers.take_lost(Instant(THEN + 9 + LAG_MS_MAX)) == []
     assert consumers.take_lost(Instant(THEN + 10 + LAG_MS_MAX)) == [SLOW]
     consumers.forget(SLOW)
-    assert consumers.deadline() is None
+    assert consumers.timer.rearm() == NEVER
 
 
 def test_a_client_that_keeps_up_with_snapshots_recovers() -> None:
@@ -144,4 +145,4 @@ def test_a_client_that_keeps_up_with_snapshots_recovers() -> None:
     assert consumers.take_recovered(Instant(THEN + 9 + 2 * LAG_MEMORY_MS)) == []
     assert consumers.take_recovered(Instant(THEN + 10 + 2 * LAG_MEMORY_MS)) == [SLOW]
     assert not consumers.is_sparse(SLOW)
-    assert consumers.deadline() is None
+    assert consumers.timer.rearm() == NEVER

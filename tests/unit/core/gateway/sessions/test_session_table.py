@@ -10,6 +10,7 @@ from presence_actors.core.gateway.sessions.session import (
     SessionTable,
     State,
 )
+from presence_actors.core.shared.lease import NEVER
 from presence_actors.core.vocabulary import Identity
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import G0, LOBBY
@@ -63,9 +64,9 @@ def test_an_illegal_transition_is_refused(table, session):
 
 def test_leaving_a_state_cancels_its_deadline(table, session):
     table.enter(session, State.GRACE, 10)
-    assert (table.deadline(), table.in_grace) == (10, 1)
+    assert (table.timer.rearm(), table.in_grace) == (10, 1)
     table.enter(session, State.POSTING, 20)
-    assert (table.deadline(), table.in_grace) == (20, 0)
+    assert (table.timer.rearm(), table.in_grace) == (20, 0)
 
 
 def test_a_session_that_ends_skips_its_other_deadlines(table, session):
@@ -75,7 +76,7 @@ def test_a_session_that_ends_skips_its_other_deadlines(table, session):
     due = table.take_due(10)
     assert next(due) == (session, Deadline.GRACE)
     table.enter(session, State.ENDED)
-    assert (list(due), table.deadline(), table.of_user(session.topic)) == ([], None, [])
+    assert (list(due), table.timer.rearm(), table.of_user(session.topic)) == ([], NEVER, [])
     table.schedule(session, Deadline.IDLE, 60)
     with pytest.raises(InvariantBroken, match="ended sessions have deadlines"):
         table.check()

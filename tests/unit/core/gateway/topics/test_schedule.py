@@ -11,6 +11,7 @@ from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
+from presence_actors.core.shared.lease import NEVER
 from presence_actors.core.vocabulary import Diff, Leave, Snap, Sub
 from tests.unit.core.builders import G0, G1, LOBBY, at, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
@@ -43,8 +44,8 @@ def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
     schedule.when(1).add(schedule.office, soon=True)
     schedule.when(3).add(schedule.lobby, soon=True)
     schedule.when(4).add(schedule.office, soon=True)
-    assert (schedule.at, OFFICE in schedule) == (1, True)
-    assert ([*schedule.when(4).take()], schedule.at) == ([OFFICE, LOBBY], None)
+    assert (schedule.timer.at, OFFICE in schedule) == (1, True)
+    assert ([*schedule.when(4).take()], schedule.timer.at) == ([OFFICE, LOBBY], NEVER)
     assert OFFICE not in schedule
 
 
@@ -52,7 +53,7 @@ def test_a_delayed_topic_does_not_delay_another_one() -> None:
     schedule = Schedule()
     schedule.when(1).add(schedule.lobby)
     schedule.when(2).add(schedule.office, soon=True)
-    assert ([*schedule.when(2).take()], schedule.at) == ([OFFICE], 1 + DELAY_MS)
+    assert ([*schedule.when(2).take()], schedule.timer.at) == ([OFFICE], 1 + DELAY_MS)
 
 
 @pytest.mark.parametrize("join_at", [None, 1_000, 1_002])
@@ -97,7 +98,7 @@ def test_a_dropped_topic_is_not_published_and_leaves_no_deadline() -> None:
     schedule = Schedule()
     schedule.when(1).add(schedule.lobby)
     schedule.drop(LOBBY)
-    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.at) == ([], None)
+    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.timer.at) == ([], NEVER)
 
 
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
@@ -105,7 +106,7 @@ def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     schedule = Schedule()
     schedule.when(0).note_published(schedule.lobby, leaves(BURST_ENTRIES))
     schedule.when(1).add(schedule.lobby)
-    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.at) == ([], BURST_DELAY_MS)
+    assert ([*schedule.when(1 + DELAY_MS).take()], schedule.timer.at) == ([], BURST_DELAY_MS)
     schedule.when(50).hurry(LOBBY)
     schedule.when(50).add(schedule.lobby)
     assert [*schedule.when(50).take()] == [LOBBY]
