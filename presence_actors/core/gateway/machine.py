@@ -459,7 +459,8 @@ class GatewayMachine:
             self._connections.close_expired(since_ms=gateway.knobs.grace_connection_ms)
             gateway.registry.doubt_unconnected(guard.stalled_at)
         if now.instant >= gateway.upstreams.next_beat:
-            self._loans.ask()
+            if gateway.upstreams.silence.since:
+                self._loans.ask()
             may_leave = not guard.is_active(now.instant)
             self._outgoing = gateway.upstreams.take_beats(may_leave=may_leave)
             gateway.scheduler.prune(gateway.upstreams.next_beat)

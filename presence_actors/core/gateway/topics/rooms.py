@@ -295,6 +295,11 @@ class RoomView(TopicView):
         )
 
     @property
+    def has_news(self) -> bool:
+        """Whether a row has arrived since the last diff, or is held back."""
+        return bool(self._dirty or self.held)
+
+    @property
     def is_wanted(self) -> bool:
         """Whether this gateway needs the topic."""
         return bool(self.pins or self.subscribers.total or self.subscribers.listeners)

@@ -40,7 +40,7 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.cursors import mark_of_range, write_cursor
+from presence_actors.core.shared.cursors import mark_of_range, write_cursor, write_shard_cursor
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.user_status import OnRule, fold_user, next_expiry
 from presence_actors.core.values import Goodbye
@@ -167,7 +167,7 @@ class TopicReporter:
         def since(row: Row) -> WallMs | None:
             if row.key[1] in hidden:
                 return None
-            is_old = row.key in held and row.order < held[row.key].order
+            is_old = held and row.key in held and row.order < held[row.key].order
             held_since = silence.since if is_old else None
             return doubt_of(row, upstream.health, self._context.node, held_since)
 
@@ -209,11 +209,11 @@ class TopicReporter:
 
     def cursor(self, view: RoomView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
         """Return a cursor for a range of users that covers both our vector and `theirs`."""
-        upstream = self._upstream(view)
-        both = view.before_held(upstream.progress.vectors[PRESENCE]).merge(
-            theirs or VersionVector()
-        )
-        return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))
+        ours = view.before_held(self._upstream(view).progress.vectors[PRESENCE])
+        both = ours if theirs is None else ours.merge(theirs)
+        if keys is None:
+            return write_shard_cursor(view.shard, both)
+        return write_cursor({view.shard: both}, mark=mark_of_range(keys))
 
 
 def frame_of(view: UserView, status: Status) -> StatusFrame:

@@ -57,7 +57,7 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant, WallClock, WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
-from presence_actors.core.shared.cursors import write_cursor, write_shard_cursor
+from presence_actors.core.shared.cursors import write_cursor
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import Markers
@@ -500,23 +500,23 @@ class Subscriptions(TopicTable):
 
     def _tick_room(self, view: RoomView) -> Iterator[Deliver]:
         live, upstream = list(view.subscribers.live), self._upstream(view)
+        # A session that resumes at another gateway causes no diff, but may end its doubt.
+        view.reach_changed |= upstream.health.has_unreachable and view.has_news
         diff = view.take_diff()
         if live and diff is not None:
             self.schedule.note_published(view, diff)
         # Every diff carries a cursor. With an older cursor, a client that resumes would receive
         # entries again, and from a lagging replica in an older state.
         ours = upstream.progress.vectors[PRESENCE]
-        if diff is not None and view.has_only_diffs and not upstream.health.has_unreachable:
+        if diff is not None and view.has_only_diffs:
             if live:
-                cursor = write_shard_cursor(view.shard, view.before_held(ours))
+                cursor = self.reporter.cursor(view, None, None)
                 yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
             return
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
         yield from self._resumed.frames(view, upstream)
-        # A session that resumes at another gateway causes no diff, but may end its doubt.
-        view.reach_changed |= upstream.health.has_unreachable
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:
@@ -525,7 +525,8 @@ class Subscriptions(TopicTable):
             view.published.view = frame
             view.reach_changed = False
         yield from self._counts(view)
-        yield from self._first_frames(view, view.published.view)
+        if view.subscribers.pending:
+            yield from self._first_frames(view, view.published.view)
         if view.subscribers.pending and self.is_authoritative(view):
             yield from leaves_for_waiting(view, diff)
 

@@ -147,7 +147,7 @@ class DelayedWrites:
 
     def outdates(self, row: Row) -> bool:
         """Return whether a delayed write has another status than the stored row."""
-        return self.statuses.get(row.key, row.status) != row.status
+        return bool(self.statuses) and self.statuses.get(row.key, row.status) != row.status
 
     def take_topics(self) -> list[Topic]:
         """Return the topics for which `outdates` may have changed since the last call."""
@@ -200,9 +200,9 @@ class RestartGrace:
 
     def is_possible(self) -> bool:
         """Return whether `are_expected` can be true for any replica."""
-        return self._oldest is not None and self._context.now.instant < self._until
+        return self.are_expected(math.inf)
 
-    def are_expected(self, began: WallMs) -> bool:
+    def are_expected(self, began: float) -> bool:
         """Return whether clients that predate the replicas may still reconnect.
 
         `began` is how far back the state of the replicas reaches.

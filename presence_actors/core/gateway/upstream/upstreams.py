@@ -432,6 +432,8 @@ class Upstreams:
                     (late if state.contact is PeerState.LATE else planned).append(upstream)
                 else:
                     self._leave(name)
+        if not (planned or late):
+            return False
         attaching = sum(bool(one.worker) and one.reach_received_at is None for one in self.by_shard)
         room = max(0, max(1, len(self.by_shard) // _WAVES) - attaching)
         for upstream in (*late, *planned[:room]):
