@@ -59,12 +59,12 @@ __all__ = [
 
 # --- placement ------------------------------------------------------------------------------------
 
-#: The size of the hash cache. Every message needs the hashes of a few topics.
+#: The size of the cache of ranks. Most topics are hashed once, so theirs is an eighth of it.
 _HASHES_KEPT: Final = 1 << 15
 _NO_RACKS: Final[Mapping[str, str]] = {}
 
 
-@lru_cache(maxsize=_HASHES_KEPT)
+@lru_cache(maxsize=_HASHES_KEPT // 8)
 def _hash(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
 
@@ -78,6 +78,7 @@ def shard_of(topic: Topic, *, shards: int) -> ShardId:
     return ShardId(_hash(topic) % shards)
 
 
+@lru_cache(maxsize=_HASHES_KEPT)
 def rank(seed: str, name: NodeName) -> int:
     """Return the rendezvous rank of `name` for `seed`. The lowest rank is preferred."""
     return _hash(f"{seed}|{name}")

@@ -86,8 +86,8 @@ class WatchedUsers:
         if fresh and watcher not in self._days:
             self._days[watcher] = day
             self._bytes += _WATCHER_BYTES
-        if is_bulk:
-            hashes[:] = array("I", sorted(fresh.union(hashes)))
+        if is_bulk and fresh:
+            hashes[:] = array("I", sorted(fresh.union(hashes) if hashes else fresh))
         else:
             for one in sorted(fresh):
                 hashes.insert(bisect_left(hashes, one), one)

@@ -10,7 +10,7 @@ from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import SessionKey
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
-from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
 from presence_actors.core.shared.lease import LeaseTable, Timer
@@ -47,7 +47,8 @@ class FriendList:
     def __init__(self) -> None:
         #: The users that wait for the list's turn, each with whether it was sent as `unknown`.
         self.queued: dict[Topic, bool] = {}
-        self.views: dict[Topic, UserView] = {}
+        #: A table by topic would be four times as large, and lists seldom change.
+        self.views: list[UserView] = []
         #: Those of `views` whose first status is unsent, each with when it stops waiting to load.
         self.owed: dict[UserView, Instant] = {}
 
@@ -122,7 +123,7 @@ class Connection:
 
     def topics(self) -> list[Topic]:
         """Return the subscribed rooms and users."""
-        return [*self.rooms, *self.friends.views, *self.friends.queued]
+        return [*self.rooms, *(one.topic for one in self.friends.views), *self.friends.queued]
 
     def allow_request(self, now: Instant, *, count: int = 1) -> bool:
         """Count a request, and return whether it is within the rate limit."""
@@ -167,7 +168,8 @@ class Connection:
         """Return the topics of the rooms and of the users in a `sub` or `unsub`."""
         namespace = self.identity.namespace
         topics = [Topic(f"{namespace}/{name}") for name in message.topics]
-        users = cast("list[Topic]", [f"{namespace}/user:{user}" for user in message.users])
+        prefix = user_topic(namespace, "")
+        users = cast("list[Topic]", [prefix + user for user in message.users])
         return [*filterfalse(is_of_user, topics)], [*filter(is_of_user, topics), *users]
 
 

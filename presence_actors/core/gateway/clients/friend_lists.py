@@ -46,7 +46,7 @@ class FriendLists:
 
     def queue(self, connection: Connection, topics: list[Topic]) -> None:
         """Add users to a list, or take them back to the start. Nothing is sent before `start`."""
-        if connection.friends.views:
+        if topics and connection.friends.views:
             self.remove(connection, topics)
         connection.friends.queued.update(dict.fromkeys(topics, False))
 
@@ -64,25 +64,32 @@ class FriendLists:
 
     def pause(self, connection: Connection) -> None:
         """Take a whole list back to the start."""
-        self.queue(connection, [*connection.friends.views])
-        self._leave_line(connection.id)
+        topics = [view.topic for view in connection.friends.views]
+        self.forget(connection)
+        self.queue(connection, topics)
 
     def forget(self, connection: Connection) -> None:
-        """Remove a closed connection."""
-        self.remove(connection, [*connection.friends.views])
-        self._leave_line(connection.id)
+        """Stop sending a connection statuses."""
+        self._unwatch(connection, connection.friends.views)
+        connection.friends.views = []
+        if connection.id in self._turns:
+            self.backlog -= self._turns.pop(connection.id)[1]
 
-    def remove(self, connection: Connection, topics: Iterable[Topic]) -> None:
+    def remove(self, connection: Connection, topics: list[Topic]) -> None:
         """Remove from a list those of these users that it has."""
+        friends, named = connection.friends, set(topics)
+        for topic in topics if friends.queued else ():
+            friends.queued.pop(topic, None)
+        if found := [view for view in friends.views if view.topic in named]:
+            friends.views = [view for view in friends.views if view.topic not in named]
+            self._unwatch(connection, found)
+
+    def _unwatch(self, connection: Connection, views: list[UserView]) -> None:
         friends = connection.friends
-        for topic in topics:
-            view = friends.views.pop(topic, None)
-            if view is None:
-                friends.queued.pop(topic, None)
-                continue
+        for view in views:
             if remove_watcher(view, connection.id) is None:
                 del friends.owed[view]
-                self._stop_awaiting(topic, connection.id)
+                self._stop_awaiting(view.topic, connection.id)
             view.lists -= 1
             if not view.lists:
                 self._gateway.subscriptions.settle(view)
@@ -105,7 +112,7 @@ class FriendLists:
         friends = connection.friends
         views: list[UserView] = []
         statuses: list[Status] = []
-        for view in friends.views.values():
+        for view in friends.views:
             status = view.apart.get(connection.id, view.status) if view.apart else view.status
             is_offline = status is _OFFLINE or frame_of(view, status).status is _OFFLINE
             if is_offline and view not in friends.owed:
@@ -140,16 +147,12 @@ class FriendLists:
         self._turns[connection.id] = connection, size
         self.timer.wake()
 
-    def _leave_line(self, connection_id: ConnectionId) -> None:
-        if connection_id in self._turns:
-            self.backlog -= self._turns.pop(connection_id)[1]
-
     def _serve(self, connection: Connection) -> None:
         friends, subscriptions = connection.friends, self._gateway.subscriptions
         fresh, friends.queued = subscriptions.want_users(friends.queued), {}
         for view in fresh:
             view.lists += 1
-            friends.views[view.topic] = view  # The view's string, so that all lists share it.
+        friends.views += fresh
         ready = [*friends.owed, *fresh]
         unloaded = [view for view in ready if not view.loaded]
         self._scheduler.work -= 1 + len(ready) // _USERS_PER_WORK + len(unloaded)
@@ -206,22 +209,14 @@ class FriendLists:
                 else marked(frame_of(view, status), as_of)
                 for view, status in zip(views, statuses, strict=True)
             ]
-        if connection.takes_lists:
-            # An activity can be as long as the rest of a status.
-            counts = [len(one.activities) for one in statuses if isinstance(one, StatusFrame)]
-            size = limits.ENTRIES_PER_PART_MAX // (1 + max(counts, default=0)) or 1
-            parts = (slice(start, start + size) for start in range(0, len(views), size))
-            frames = [
-                Deliver(to, _list_frame(views[part], (singles or statuses)[part])) for part in parts
-            ]
-        else:
-            frames = [Deliver(to, frame) for frame in singles]
+        parts = _list_frames(views, singles or statuses) if connection.takes_lists else singles
+        frames = [Deliver(to, part) for part in parts]
         self._gateway.effects.extend(frames)
         subscriptions.frames += len(frames)
         subscriptions.deliveries += len(frames)
 
 
-def _list_frame(views: list[UserView], statuses: Sequence[Status]) -> Statuses:
+def _list_frames(views: list[UserView], statuses: Sequence[Status]) -> list[Statuses]:
     offline: list[UserId] = []
     others: list[StatusFrame] = []
     for view, status in zip(views, statuses, strict=True):
@@ -229,4 +224,10 @@ def _list_frame(views: list[UserView], statuses: Sequence[Status]) -> Statuses:
             offline.append(view.user)
         else:
             others.append(frame_of(view, status))
-    return Statuses(offline=offline, statuses=others)
+    # An activity can be as long as the rest of a status.
+    activities = max([len(one.activities) for one in others if one.activities], default=0)
+    size = limits.ENTRIES_PER_PART_MAX // (1 + activities) or 1
+    if 0 < len(views) <= size:
+        return [Statuses(offline=offline, statuses=others)]
+    parts = (slice(start, start + size) for start in range(0, len(views), size))
+    return [frame for part in parts for frame in _list_frames(views[part], statuses[part])]

@@ -252,8 +252,9 @@ class Permissions:
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
             self._report(connection.id, Action.JOIN, topic)
         watched = dict.fromkeys([*connection.topics(), *connection.listening])
-        for topic in self._forbidden(credentials, Action.WATCH, watched):
-            self._subscription_requests.drop(connection, topic)
+        forbidden = self._forbidden(credentials, Action.WATCH, watched)
+        self._subscription_requests.drop(connection, forbidden)
+        for topic in forbidden:
             self._connections.broadcaster.on_unlisten(connection, Unlisten(topic=_name(topic)))
             self._report(connection.id, Action.WATCH, topic)
 

@@ -104,19 +104,19 @@ class SubscriptionRequests:
 
     def on_unsub(self, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
-        for topic in chain(*connection.named(message)):
-            self.drop(connection, topic)
+        self.drop(connection, [*chain(*connection.named(message))])
         self._gateway.accept(connection.id, message.id)
 
-    def drop(self, connection: Connection, topic: Topic) -> None:
-        """End one subscription."""
+    def drop(self, connection: Connection, topics: list[Topic]) -> None:
+        """End these subscriptions."""
         before = connection.subscriptions
-        connection.rooms.pop(topic, None)
-        self._lists.remove(connection, [topic])
+        self._lists.remove(connection, topics)
+        for topic in topics:
+            connection.rooms.pop(topic, None)
+            if connection.held:
+                connection.held.pop(topic, None)
+            self._gateway.subscriptions.unsubscribe(topic, connection.id)
         self._connections.subscriptions += connection.subscriptions - before
-        if connection.held:
-            connection.held.pop(topic, None)
-        self._gateway.subscriptions.unsubscribe(topic, connection.id)
 
     def release(self, connection_id: ConnectionId) -> None:
         """Start the subscriptions of a connection that was held, if it is still open."""

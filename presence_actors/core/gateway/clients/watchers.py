@@ -101,7 +101,7 @@ class Watchers:
                 self._set_blocks(connection, blocks)
 
     def _set_blocks(self, connection: Connection, blocks: Blocks) -> None:
-        users = connection.friends.views.values()
+        users = connection.friends.views
         self._gateway.subscriptions.set_blocks(connection.id, blocks, users, connection.rooms)
 
     def take_released(self) -> Iterator[Connection]:

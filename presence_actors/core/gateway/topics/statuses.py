@@ -147,7 +147,8 @@ class TopicReporter:
             is_known = view.loaded and self._upstreams.by_shard[view.shard].health.knows_absence
             return UserStatus.OFFLINE if is_known else UserStatus.UNKNOWN
         frame = self.status(view, hidden)
-        return frame.status if frame == StatusFrame(user=frame.user, status=frame.status) else frame
+        is_bare = not frame.devices and frame == StatusFrame(user=frame.user, status=frame.status)
+        return frame.status if is_bare else frame
 
     @property
     def mark(self) -> WallMs | None:
@@ -263,16 +264,16 @@ class Audiences:
         hidden = self._blocks.get(connection, NO_BLOCKS).hidden
         statuses: list[Status] = []
         for view in views:
-            status, is_apart = view.status, bool(hidden) and view.user in hidden
-            if is_apart or is_sweeping or view.is_outdated or not view.watchers:
+            is_hidden = view.user in hidden if hidden else False
+            if is_hidden or is_sweeping or view.is_outdated or not view.watchers:
                 status = self._reporter.brief_status(view, hidden)
-                is_apart = is_apart or (bool(view.watchers) and status != view.status)
-            if is_apart:
-                set_apart(view, connection, status)
-            else:
+                if is_hidden or (view.watchers and status != view.status):
+                    set_apart(view, connection, status)
+                    statuses.append(status)
+                    continue
                 view.status = status
-                insort(view.watchers, connection)
-            statuses.append(status)
+            insort(view.watchers, connection)
+            statuses.append(view.status)
         return statuses
 
     def publish(self, view: UserView, *, is_early: bool) -> list[Deliver]:
