@@ -278,11 +278,11 @@ class GatewayMachine:
 
     def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901, PLR0912  # one arm per event
         match event:
-            case ClientSent(connection=connection, message=message):
-                self._on_frame(connection, message)
-            case MessagesReceived(sender=sender, messages=messages):
-                for peer_message in messages:
-                    self._on_message(sender, peer_message)
+            case ClientSent():
+                self._on_frame(event.connection, event.message)
+            case MessagesReceived():
+                for message in event.messages:
+                    self._on_message(event.sender, message)
             case ClientConnected() | GuestConnected():
                 self._admission.on_connected(event)
             case TokenRenewed():
@@ -373,7 +373,8 @@ class GatewayMachine:
 
     def _merge(self, upstream: Upstream, changed: Changed) -> None:
         """Store the rows, and tell the parts that depend on them or wait for their topics."""
-        self._permissions.note_records(changed.durable)
+        if changed.durable:
+            self._permissions.note_records(changed.durable)
         for view in self._gateway.subscriptions.merge(upstream, changed):
             self._apply_records(view)
         if changed.loaded:

@@ -115,15 +115,17 @@ def fold_user(
     timed = activities_in(records, wall) if instead is None else instead.activities
     is_invisible = instead is not None or intent.status == IntentStatus.INVISIBLE
     live = [row for row in entries if row.status]
-    visible = [
-        row
-        for row in live
-        if not is_invisible and entry_intent(row.status) != IntentStatus.INVISIBLE
-    ]
-    doubts = [doubt(row) for row in visible]
-    reachable = [row for row, as_of in zip(visible, doubts, strict=True) if as_of is None]
+    reachable: list[Row] = []
+    doubts: dict[Row, WallMs] = {}
+    for row in () if is_invisible else live:
+        if entry_intent(row.status) == IntentStatus.INVISIBLE:
+            continue
+        if (as_of := doubt(row)) is None:
+            reachable.append(row)
+        else:
+            doubts[row] = as_of
     if reachable:
-        best = max(entry_status(row.status) for row in reachable)
+        best = max([entry_status(row.status) for row in reachable])
         status = intent.status or best.word
         if on_rule is not None and intent.status:
             on_rule(StatusRule.INTENT, reachable)
@@ -132,8 +134,8 @@ def fold_user(
                 StatusRule.DEVICE, [one for one in reachable if entry_status(one.status) is best]
             )
         return _present(user, UserStatus(status), reachable, intent, timed)
-    if visible:
-        as_of = max(as_of for as_of in doubts if as_of is not None)
+    if doubts:
+        visible, as_of = list(doubts), max(doubts.values())
         if on_rule is not None:
             on_rule(StatusRule.UNREACHABLE, visible)
         return _present(user, UserStatus.UNREACHABLE, visible, intent, timed, as_of=as_of)
@@ -196,14 +198,14 @@ def _present(
 ) -> StatusFrame:
     rows = sorted(rows)  # Gateways must agree on which of two equally old sessions wins.
     values: list[EntryValue] = [decode_entry(row.value) for row in rows]
-    devices = sorted(dict.fromkeys(value.device for value in values))
+    devices = sorted({value.device for value in values})
     return StatusFrame(
         user=user,
         status=status,
         devices=devices,
         text=intent.text,
         emoji=intent.emoji,
-        since=min(value.since for value in values),
+        since=min([value.since for value in values]),
         as_of=as_of,
         idle_devices=_idle_among(devices, rows, values) if len(devices) > 1 else _NO_DEVICES,
         activities=_joined(timed, [value for value in values if value.meta]),

@@ -59,6 +59,9 @@ from presence_actors.core.vocabulary import (
 __all__ = ["ClientRequests"]
 
 _EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set the device's status"
+#: Frames that end something have no rate limit. Broadcasts have their own.
+_EXEMPT: Final = (Bye, Unset, Unsub, Unlisten, Speak, Broadcast)
+_USES: Final = (Set, Patch, Unset, Intent, Amend)
 
 
 class ClientRequests:
@@ -95,9 +98,8 @@ class ClientRequests:
         if session is None:
             gateway.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
             return
-        # Frames that end something are exempt. Broadcasts have their own limits.
-        is_exempt = isinstance(message, Bye | Unset | Unsub | Unlisten | Speak | Broadcast) or (
-            isinstance(message, Listen) and not session.is_native  # It is part of a stock join.
+        is_exempt = type(message) in _EXEMPT or (
+            not session.is_native and isinstance(message, Listen)  # It is part of a stock join.
         )
         if not is_exempt and (err := self._rate_refusal(connection)):
             request = getattr(message, "id", None)
@@ -108,7 +110,7 @@ class ClientRequests:
         is_restatement = connection.is_restatement(
             message, gateway.now, drift_ms_max=gateway.knobs.drift_ms_max
         )
-        if isinstance(message, Set | Patch | Unset | Intent | Amend) and not is_restatement:
+        if isinstance(message, _USES) and not is_restatement:
             gateway.registry.note_use(session, age_ms=message.age_ms)
         elif isinstance(message, Speak) and typing_in(message):
             gateway.registry.note_use(session, age_ms=0)
