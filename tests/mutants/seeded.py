@@ -385,7 +385,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from the replica's vector instead of the client's cursor",
-        "presence_actors/core/gateway/topics/subscriptions.py",
+        "presence_actors/core/gateway/topics/publishing.py",
         "theirs, keys = pending.cursor, view",
         "theirs, keys = pending.cursor and self._upstream(view).progress.vectors[PRESENCE], view",
         _RESUME,

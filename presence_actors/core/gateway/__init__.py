@@ -18,8 +18,8 @@ A change goes out to a replica, and comes back like a change of any other gatewa
 2. `set_entry` in `sessions.registry` makes a row in the room, or in the user's own topic. The rows
    of a new session wait for the user's intent, until `_release_entries`.
 3. `ShardQueue` in `upstream.shard` keeps the row, and the machine's `_tick` sends it.
-4. The row returns to `_on_changed` in `machine`, and `merge` in `topics.subscriptions` stores it.
-5. On a tick, `publish` there sends a room's diff (`take_diff` in `topics.rooms`), or a user's
+4. The row returns to `_on_changed` in `machine`, and `merge` in `topics.merging` stores it.
+5. On a tick, `topics.publishing` sends a room's diff (`take_diff` in `topics.rooms`), or a user's
    status to the friends (`Audiences` in `topics.statuses`).
 
 A change of the code must keep the rules listed in `machine`, and must not do I/O or read a clock.

@@ -65,6 +65,8 @@ from presence_actors.core.gateway.http.commands import Commands
 from presence_actors.core.gateway.http.queries import Queries
 from presence_actors.core.gateway.measures import GatewayMeasures
 from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.topics.merging import Merger
+from presence_actors.core.gateway.topics.publishing import Publisher
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.gateway.upstream.shard import Upstream
@@ -130,7 +132,10 @@ class GatewayMachine:
         self._queries = Queries(gateway, connections.watchers)
         self._commands = Commands(gateway, connections, self._permissions)
         self._loans = Loans(gateway)
+        self._merger = Merger(gateway, gateway.subscriptions)
+        self._publisher = Publisher(gateway, gateway.subscriptions)
         self._due = self._lease_due = now.instant
+        #: The timer of `_keep_up`, which also updates the doubts.
         self._upkeep = connections.doubts.timer
         #: The messages of the current tick, which go to each worker in one frame.
         self._outgoing: dict[NodeName, list[PeerMessage]] = {}
@@ -375,7 +380,7 @@ class GatewayMachine:
         """Store the rows, and tell the parts that depend on them or wait for their topics."""
         if changed.durable:
             self._permissions.note_records(changed.durable)
-        for view in self._gateway.subscriptions.merge(upstream, changed):
+        for view in self._merger.merge(upstream, changed):
             self._apply_records(view)
         if changed.loaded:
             self._connections.lists.note_loaded(changed.loaded)
@@ -477,7 +482,7 @@ class GatewayMachine:
 
     def _publish(self) -> None:
         """Send the frames of the topics that are due, and then the cursors of event streams."""
-        (topics, frames), connections = self._gateway.subscriptions.publish(), self._connections
+        (topics, frames), connections = self._publisher.publish(), self._connections
         self._queries.note_ticked(topics)
         connections.doubts.deliver(frames)
         for stream in connections.stream_cursors.take_due(frames):

@@ -12,7 +12,7 @@ import heapq
 import sys
 from collections.abc import Iterable, Sized
 from operator import itemgetter
-from typing import Any, Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BRIEF_STALL_MS
@@ -25,6 +25,11 @@ K = TypeVar("K", bound=int | str | tuple[object, ...])
 _STALE_ITEMS = 64
 _AT_ONCE = Instant(-sys.maxsize)
 NEVER = Instant(sys.maxsize)
+
+
+class _Table(Protocol):
+    def deadline(self) -> Instant | None: ...
+    def prune(self, until: Instant) -> None: ...
 
 
 class Timer:
@@ -40,7 +45,7 @@ class Timer:
         self, *, waiters: Sized | None = None, expires: bool = False, slices: int = 1
     ) -> None:
         self.waiters, self.expires, self.slices = waiters, expires, slices
-        self.tables: list[LeaseTable[Any]] = []
+        self.tables: list[_Table] = []
         self.at = self.woken = NEVER
 
     def wake(self, at: Instant | None = _AT_ONCE) -> None:

@@ -19,7 +19,7 @@ from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.core.gateway.sessions.registry import cause_of_close
 from presence_actors.core.gateway.sessions.session import Session
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.gateway.topics.subscriptions import StreamCursors
+from presence_actors.core.gateway.topics.publishing import StreamCursors
 from presence_actors.core.ids import ConnectionId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE, RECONNECTS_PER_SECOND

@@ -38,7 +38,6 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor, write_shard_cursor
 from presence_actors.core.shared.lease import LeaseTable, Timer
@@ -57,14 +56,14 @@ __all__ = [
 ]
 
 
-class IntentExpiry:
+class IntentExpiry(LeaseTable[Topic]):
     """Schedules a tick for a watched user when an intent, an activity or a last seen expires."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._last_seen_ms = context.knobs.last_seen_ms
         self.timer = Timer()
-        self._expiries: LeaseTable[Topic] = LeaseTable(self.timer)
+        super().__init__(self.timer)
 
     def note(self, view: TopicView, instead: Goodbye | None = None) -> None:
         """Schedule the topic for the next expiry of its intent or of an activity, if any.
@@ -92,15 +91,7 @@ class IntentExpiry:
     def _schedule(self, topic: Topic, wall: int) -> None:
         """Keep the earliest moment. Its tick schedules the next."""
         due = self._context.instant_of(wall)
-        self._expiries.renew(topic, min(due, self._expiries.expiry_of(topic) or due))
-
-    def release(self, topic: Topic) -> None:
-        """Stop tracking a topic."""
-        self._expiries.release(topic)
-
-    def take(self) -> list[Topic]:
-        """Return the next topics where an intent may have expired."""
-        return self._expiries.take_expired(self._context.now.instant, at_most=DUE_AT_ONCE)
+        self.renew(topic, min(due, self.expiry_of(topic) or due))
 
 
 def marked(status: StatusFrame, since: WallMs | None) -> StatusFrame:

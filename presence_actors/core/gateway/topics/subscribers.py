@@ -20,14 +20,7 @@ from presence_actors.core.shared.cursors import (
 )
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Leave, ViewFrame
 
-__all__ = [
-    "Mask",
-    "PendingSubscriber",
-    "ResumedSubscribers",
-    "TopicSubscribers",
-    "keep_pending",
-    "take_pending",
-]
+__all__ = ["Mask", "PendingSubscriber", "ResumedSubscribers", "TopicSubscribers", "keep_pending"]
 
 
 class PendingSubscriber:
@@ -132,21 +125,6 @@ class TopicSubscribers:
         for connection in connections:
             groups.setdefault(self.ranges.get(connection), []).append(connection)
         return [(group, keys) for keys, group in groups.items()]
-
-
-def take_pending(
-    pending: dict[ConnectionId, PendingSubscriber], now: Instant | None
-) -> dict[ConnectionId, PendingSubscriber]:
-    """Remove and return the subscribers that are due at `now`, or all if `now` is None."""
-    taken = {
-        connection: subscriber
-        for connection, subscriber in pending.items()
-        if now is None or (subscriber.until is not None and subscriber.until <= now)
-    }
-    for connection, subscriber in taken.items():
-        del pending[connection]
-        subscriber.until = None
-    return taken
 
 
 def keep_pending(

@@ -55,13 +55,13 @@ class TopicTable:
         self._context = context
         self._upstreams = upstreams
         self.timer = Timer()
-        self._views: dict[Topic, View] = {}
-        self._shards = [_ShardViews() for _ in upstreams]
+        self.by_topic: dict[Topic, View] = {}
+        self.shards = [_ShardViews() for _ in upstreams]
         #: When each topic is dropped, unless it is in use again by then.
         self._unwanted: LeaseTable[Topic] = LeaseTable(self.timer)
         self.intent_expiry = IntentExpiry(context)
         self.reporter = TopicReporter(context, upstreams, self.intent_expiry)
-        self.invisible = InvisibleUsers(context, shards=len(self._shards))
+        self.invisible = InvisibleUsers(context, shards=len(self.shards))
         #: The shards whose replica has yet to confirm the present round of their intents.
         self._unconfirmed: set[ShardId] = set()
         self._next_cleanup = self._next_refresh = Instant(0)
@@ -69,34 +69,35 @@ class TopicTable:
         self._chores = Sweeps(context.scheduler, self.timer)
 
     def __len__(self) -> int:
-        return len(self._views)
+        return len(self.by_topic)
 
     def get(self, topic: Topic) -> View | None:
         """Return the view of a topic, if it is in use or was recently."""
-        return self._views.get(topic)
+        return self.by_topic.get(topic)
 
     def room(self, topic: Topic) -> RoomView | None:
         """Return `get`, if the topic is a room."""
-        view = self._views.get(topic)
+        view = self.by_topic.get(topic)
         return view if isinstance(view, RoomView) else None
 
     def views(self) -> list[View]:
         """Return the views of all topics."""
-        return list(self._views.values())
+        return list(self.by_topic.values())
 
-    def _existing(self, topics: Iterable[Topic]) -> list[View]:
-        return [view for topic in topics if (view := self._views.get(topic)) is not None]
+    def existing(self, topics: Iterable[Topic]) -> list[View]:
+        """Return the views of those of these topics that have one."""
+        return [view for topic in topics if (view := self.by_topic.get(topic)) is not None]
 
     def topics_of(self, shard: ShardId) -> tuple[list[Topic], list[Topic]]:
         """Prepare a shard's views for a new attachment. Return the loaded and unloaded topics."""
         upstream = self._upstreams.by_shard[shard]
         topics: tuple[list[Topic], list[Topic]] = ([], [])
-        for view in self._shards[shard].all():
+        for view in self.shards[shard].all():
             # A replica that was unsynced or behind may not have sent all rows.
             if not upstream.health.reach.ready or upstream.progress.is_partial(view.topic):
                 view.loaded = False
             topics[not view.loaded].append(view.topic)
-        for room in self._shards[shard].rooms.values():
+        for room in self.shards[shard].rooms.values():
             room.reach_changed = True
         return topics
 
@@ -110,7 +111,7 @@ class TopicTable:
 
         Unlike `ShardHealth.is_synced`, this ignores the restart grace period.
         """
-        return view.loaded and self._upstream(view).health.reach.ready
+        return view.loaded and self.upstream(view).health.reach.ready
 
     def is_invisible(self, namespace: str, user: str) -> bool:
         """Return whether a replica has reported a user as invisible, whatever is watched here."""
@@ -127,7 +128,7 @@ class TopicTable:
 
         Skips this gateway's own live entries, which are announced anyway.
         """
-        mine, views = self._context.node, self._shards[shard]
+        mine, views = self._context.node, self.shards[shard]
         for view in views.with_entries.values() if which == PRESENCE else views.all():
             for row in view.rows[which].values():
                 if not theirs.covers(row.origin, row.stamp) and not (
@@ -144,7 +145,7 @@ class TopicTable:
 
     def want(self, topic: Topic) -> View:
         """Return the view of a topic, and request it if it is new. Call `settle` when done."""
-        return self._views.get(topic) or self._open(topic)
+        return self.by_topic.get(topic) or self._open(topic)
 
     def want_room(self, topic: Topic) -> RoomView:
         """Return `want` for a room."""
@@ -156,7 +157,7 @@ class TopicTable:
 
     def want_users(self, topics: Iterable[Topic]) -> list[UserView]:
         """Return `want` for each user of a list."""
-        get = self._views.get
+        get = self.by_topic.get
         return cast("list[UserView]", [get(topic) or self._open(topic) for topic in topics])
 
     def pin(self, topic: Topic) -> View:
@@ -168,19 +169,19 @@ class TopicTable:
 
     def unpin(self, topic: Topic) -> None:
         """Undo one `pin`."""
-        view = self._views[topic]
+        view = self.by_topic[topic]
         view.pins -= 1
         self.settle(view)
 
     def _open(self, topic: Topic) -> View:
         upstream = self._upstreams.of(topic)
         upstream.queue.watch(topic)
-        views = self._shards[upstream.shard]
+        views = self.shards[upstream.shard]
         if is_of_user(topic):
-            user = self._views[topic] = views.users[topic] = UserView(topic, upstream.shard)
+            user = self.by_topic[topic] = views.users[topic] = UserView(topic, upstream.shard)
             return user
         namespace = Namespace(topic.partition("/")[0])
-        room = self._views[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
+        room = self.by_topic[topic] = views.rooms[topic] = views.with_entries[topic] = RoomView(
             topic,
             upstream.shard,
             outlasts_ms=self._context.knobs.outlasts_ms,
@@ -191,13 +192,13 @@ class TopicTable:
         return room
 
     def _close(self, view: View) -> None:
-        topic, views = view.topic, self._shards[view.shard]
-        for table in (self._views, views.rooms, views.users, views.with_entries):
+        topic, views = view.topic, self.shards[view.shard]
+        for table in (self.by_topic, views.rooms, views.users, views.with_entries):
             table.pop(topic, None)
         if isinstance(view, RoomView):
             view.close()
         self.intent_expiry.release(topic)
-        self._upstream(view).queue.unwatch(topic)
+        self.upstream(view).queue.unwatch(topic)
 
     def settle(self, view: TopicView) -> None:
         """Schedule the topic to be dropped, if it is unused."""
@@ -218,7 +219,7 @@ class TopicTable:
         interval_ms = refresh_ms(self._context.knobs)
         self._next_refresh = self._context.after(interval_ms)
         now = self._context.now
-        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+        for upstream, views in zip(self._upstreams, self.shards, strict=True):
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))
             is_quiet = now.wall - stamp_wall(newest) > interval_ms
             if views.rooms and upstream.health.is_current and is_quiet:
@@ -232,7 +233,7 @@ class TopicTable:
         now, knobs = self._context.now, self._context.knobs
         self._next_cleanup = Instant(now.instant + knobs.horizon_ms // ROUNDS_PER_HORIZON)
         self._unconfirmed = set()
-        for upstream, views in zip(self._upstreams, self._shards, strict=True):
+        for upstream, views in zip(self._upstreams, self.shards, strict=True):
             if self.invisible.intents_of(upstream.shard) and not self._upstreams.silence.since:
                 self._unconfirmed.add(upstream.shard)
                 upstream.queue.request_vectors()
@@ -242,13 +243,13 @@ class TopicTable:
             self._chores.add(("cleanup", upstream.shard), views.with_entries.values(), visit)
 
     def _clean(self, before: Stamp, view: View) -> int:
-        work, table = 2 + len(view.rows[PRESENCE]) // ROWS_PER_WORK, self._shards[view.shard]
+        work, table = 2 + len(view.rows[PRESENCE]) // ROWS_PER_WORK, self.shards[view.shard]
         view.drop_tombstones(before)
         if table.users.get(view.topic) is view and not view.rows[PRESENCE]:
             table.with_entries.pop(view.topic, None)
         return work
 
-    def _note_settled(self, shard: ShardId, before: WallMs) -> None:
+    def note_settled(self, shard: ShardId, before: WallMs) -> None:
         """Take a replica's word that the intents up to this time have taken effect everywhere."""
         self.reporter.settled[shard] = max(before, self.reporter.settled.get(shard, before))
         if shard in self._unconfirmed:
@@ -260,5 +261,6 @@ class TopicTable:
         self.invisible.age(shard, intent)
         return 1
 
-    def _upstream(self, view: TopicView) -> Upstream:
+    def upstream(self, view: TopicView) -> Upstream:
+        """Return the upstream of a topic's shard."""
         return self._upstreams.by_shard[view.shard]

@@ -7,8 +7,8 @@ import pytest
 from crdt import Origin, Stamp, VersionVector
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
-from presence_actors.core.gateway.topics import subscriptions
-from presence_actors.core.gateway.topics.subscriptions import MARK_INTERVAL_MS
+from presence_actors.core.gateway.topics import publishing
+from presence_actors.core.gateway.topics.publishing import MARK_INTERVAL_MS
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
@@ -121,7 +121,7 @@ def test_marks_are_sent_at_most_once_per_second() -> None:
 def test_a_mark_too_long_for_a_header_is_not_sent(monkeypatch, excess: int, count: int) -> None:
     """A client that resumes without a mark gets everything again."""
     cursor = "x" * (EVENT_ID_CHARACTERS_MAX + excess)
-    monkeypatch.setattr(subscriptions, "write_cursor", lambda _: cursor)
+    monkeypatch.setattr(publishing, "write_cursor", lambda _: cursor)
     assert len(marks(watches(Stage(), Sub(topics=["room:lobby"])))) == count
 
 
