@@ -121,8 +121,7 @@ class Delivery:
         encoded: dict[Adapter, bytes] = {}
         message, enqueue = effect.message, self._write_queue.add
         if isinstance(message, Snap):
-            recipients = (clients.get(connection) for connection in effect.connections)
-            self._slow_readers.excuse(recipients, self._limits())
+            self._slow_readers.excuse(map(clients.get, effect.connections), self._limits())
         last, data, binary = None, b"", False
         for client in map(clients.get, effect.connections):
             if client is None or client.closing:
@@ -132,10 +131,9 @@ class Delivery:
                 self.write(client, message)
                 continue
             if adapter is not last:
-                cached = encoded.get(adapter)
-                if cached is None:
-                    cached = encoded[adapter] = adapter.encode(message)
-                data, binary, last = cached, adapter.binary, adapter
+                if adapter not in encoded:
+                    encoded[adapter] = adapter.encode(message)
+                data, binary, last = encoded[adapter], adapter.binary, adapter
             if client.dirty:
                 client.conn.write(data, binary=binary)
             elif client.backlog_min is None and not client.conn.is_backed_up:
@@ -148,9 +146,8 @@ class Delivery:
             type(message) is Welcome and self._write_queue.is_long
         )
         if is_urgent or (isinstance(message, Snap) and not message.last):
-            for connection in effect.connections:
-                if connection in clients:
-                    clients[connection].conn.flush()
+            for client in filter(None, map(clients.get, effect.connections)):
+                client.conn.flush()
 
     def deliver_broadcast(self, effect: PassOn) -> None:
         """Deliver a broadcast. Slow readers miss it, since it is not worth a backlog."""
@@ -254,8 +251,7 @@ class WriteQueue:
             self._flushing = False
 
     def _flush_slice(self, clients: list[Client]) -> None:
-        ring = self._ring_for(len(clients))
-        if ring is not None:
+        if ring := self._ring_for(len(clients)):
             self._flush_through_ring(clients, ring)
             return
         for client in clients:

@@ -20,7 +20,7 @@ import os
 import platform
 import socket
 from array import array
-from typing import Final, Self
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -119,12 +119,6 @@ class SendRing:
         self._base = self._arena.ctypes.data
         #: Set if the kernel refuses a whole call. The ring must not be used after that.
         self.broken: OSError | None = None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Release the ring."""

@@ -20,7 +20,7 @@ def ring() -> Iterator[SendRing]:
     found = find_ring()
     if found is None:
         pytest.skip("io_uring is unavailable")
-    with found:
+    with contextlib.closing(found):
         yield found
 
 
@@ -118,5 +118,5 @@ def test_there_is_no_ring_if_io_uring_is_forbidden(library: _Library) -> None:
 def test_setup_retries_without_flags_on_an_older_kernel(ring: SendRing, library: _Library) -> None:
     """The flags require Linux 6.1."""
     library.numbers = [errno.EINVAL]
-    with SendRing():
+    with contextlib.closing(SendRing()):
         assert library.numbers == []
