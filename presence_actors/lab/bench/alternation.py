@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from presence_actors.lab.bench.figures import Figure
-from presence_actors.lab.bench.meters import Meter, Usage
+from presence_actors.lab.bench.meters import Meter, Usage, in_turn
 from presence_actors.lab.bench.plan import Plan, Turns
 from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import Skipped
@@ -29,8 +29,6 @@ __all__ = ["alternate"]
 
 #: A longer section of idle clients shows nothing new.
 _IDLE_S_MAX: Final = 10.0
-#: A server drops a client that has not answered by its next ping, which a busy machine can cause.
-_SERVER_HEARTBEAT_S_MIN: Final = 1.0
 
 
 def alternate(
@@ -68,10 +66,10 @@ def alternate(
         for side in sides:
             side.crowd.warm_up()
         found: list[dict[str, list[Figure]]] = [{} for _ in sides]
-        for run in range(1, turns.runs + 1):
+        for run in range(turns.runs):
             for name, section in sections.items():
-                step(f"run {run} of {turns.runs}: {name}")
-                for side, figures in zip(sides, found, strict=True):
+                step(f"run {run + 1} of {turns.runs}: {name}")
+                for side, figures in in_turn(run, zip(sides, found, strict=True)):
                     for figure in section(side):
                         figures.setdefault(f"{name}, {figure.name}", []).append(figure)
     ours, theirs = found[0], found[1] if len(found) > 1 else {}
@@ -90,28 +88,17 @@ def alternate(
 class _Side(NamedTuple):
     """A running system with its clients."""
 
-    system: System
     meter: Meter
     crowd: Crowd
-    #: Runs a second instance with this interval of heartbeats.
-    again: Callable[[float], contextlib.AbstractContextManager[_Side]]
 
 
 @contextlib.contextmanager
-def _started(
-    system: System,
-    heartbeat_s: float | None = None,
-    *,
-    plan: Plan,
-    folder: Path,
-    generator: list[str],
-) -> Iterator[_Side]:
-    again = partial(_started, system, plan=plan, folder=folder, generator=generator)
+def _started(system: System, *, plan: Plan, folder: Path, generator: list[str]) -> Iterator[_Side]:
     with (
-        system.start(Path(tempfile.mkdtemp(dir=folder)), heartbeat_s=heartbeat_s) as running,
+        system.start(Path(tempfile.mkdtemp(dir=folder))) as running,
         running_crowd(generator, system, running, plan) as crowd,
     ):
-        yield _Side(system, Meter(running), crowd, again)
+        yield _Side(Meter(running), crowd)
 
 
 _Section = Callable[[_Side], Iterator[Figure]]
@@ -157,10 +144,4 @@ def _changes(rate: float, seconds: float, side: _Side) -> Iterator[Figure]:
 
 def _heartbeats(interval_s: float, seconds: float, side: _Side) -> Iterator[Figure]:
     idle, _ = _at_rest(side, seconds)
-    with contextlib.ExitStack() as stack:
-        if side.system.heartbeat.from_server:
-            # The interval is then a setting of the server's start.
-            interval_s = max(interval_s, _SERVER_HEARTBEAT_S_MIN)
-            side = stack.enter_context(side.again(interval_s))
-        cpu_us = side.crowd.heartbeat_us(interval_s, idle)
-    yield Figure("CPU", 1, cpu_us, "us")
+    yield Figure("CPU", 1, side.crowd.heartbeat_us(interval_s, idle), "us")

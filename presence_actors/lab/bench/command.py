@@ -25,6 +25,9 @@ _ONLY: Final = typer.Option(
 )
 _WORKLOAD: Final = typer.Option(help="Measure only the day, or only busy rooms. Default: both.")
 _USERS: Final = typer.Option(help="Online users of the day. Default: 5000, or 1000 with --quick.")
+_NODES: Final = typer.Option(min=2, max=8, help="Servers of each system in the day. Default: 2.")
+_FRIENDS: Final = typer.Option(min=1, max=500, help="Friends of each user. Default: 100.")
+_CELEBRITY: Final = typer.Option("--celebrity", help="All watch one user, who changes every 5 s.")
 _REPEAT: Final = typer.Option(min=1, help="Run the day this many times, and report medians.")
 _NO_CAPS: Final = typer.Option("--no-caps", help="The day's clients announce no capabilities.")
 _PROFILES: Final = typer.Option(
@@ -69,6 +72,9 @@ def bench(  # noqa: PLR0913  # one per option
     only: Annotated[list[str] | None, _ONLY] = None,
     workload: Annotated[Workload | None, _WORKLOAD] = None,
     users: Annotated[int | None, _USERS] = None,
+    nodes: Annotated[int | None, _NODES] = None,
+    friends: Annotated[int | None, _FRIENDS] = None,
+    celebrity: Annotated[bool, _CELEBRITY] = False,
     repeat: Annotated[int | None, _REPEAT] = None,
     no_caps: Annotated[bool, _NO_CAPS] = False,
     profiles: Annotated[bool, _PROFILES] = False,
@@ -93,8 +99,8 @@ def bench(  # noqa: PLR0913  # one per option
     from presence_actors.lab.bench.comparison import compare
 
     files, rates = _Files(json_file, markdown), rate or []
-    of_day = _words(users=users, repeat=repeat, watch=watch)
-    of_day += ["--no-caps"] * no_caps + ["--profiles"] * profiles
+    of_day = _words(users=users, nodes=nodes, friends=friends, repeat=repeat, watch=watch)
+    of_day += ["--celebrity"] * celebrity + ["--no-caps"] * no_caps + ["--profiles"] * profiles
     if alternate:
         _refuse(of_day + _words(workload=workload), "--alternate")
         usual = plans.QUICK_ALTERNATING if quick else plans.FULL_ALTERNATING
@@ -114,7 +120,15 @@ def bench(  # noqa: PLR0913  # one per option
     day_plan = None
     if workload is not Workload.ROOMS:
         day_plan = _day_plan(
-            quick=quick, users=users, repeat=repeat, no_caps=no_caps, profiles=profiles, watch=watch
+            plans.QUICK_DAY if quick else plans.FULL_DAY,
+            users=users,
+            nodes=nodes,
+            friends=friends,
+            celebrity=celebrity,
+            repeats=repeat,
+            caps=() if no_caps else None,
+            profiles=profiles,
+            watch_s=float(watch) if watch else None,
         )
     plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
     files.require_writable()
@@ -222,28 +236,13 @@ def _systems(names: list[str], *, rooms: bool) -> "list[System]":
     return [system for system in SYSTEMS if system.name in (names or known)]
 
 
-def _day_plan(
-    *,
-    quick: bool,
-    users: int | None,
-    repeat: int | None,
-    no_caps: bool,
-    profiles: bool,
-    watch: int | None,
-) -> "DayPlan":
-    from presence_actors.lab.bench.plan import FULL_DAY, QUICK_DAY
-
-    usual = QUICK_DAY if quick else FULL_DAY
-    if users is not None:
-        _require_whole_rooms("--users", users, usual.room_size)
-    return msgspec.structs.replace(
-        usual,
-        users=users or usual.users,
-        repeats=repeat or usual.repeats,
-        caps=() if no_caps else usual.caps,
-        profiles=profiles,
-        watch_s=float(watch or usual.watch_s),
-    )
+def _day_plan(usual: "DayPlan", **fields: object) -> "DayPlan":
+    given = {name: value for name, value in fields.items() if value is not None}
+    plan = msgspec.structs.replace(usual, **given)
+    _require_whole_rooms("--users", plan.users, plan.room_size)
+    if plan.friends >= plan.users * plan.accounts_per_user:
+        raise UsageError(f"--friends {plan.friends}: too few accounts", remedy="use more --users")
+    return plan
 
 
 def _require_whole_rooms(option: str, count: int, room_size: int) -> None:

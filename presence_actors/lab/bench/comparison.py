@@ -120,7 +120,7 @@ def _day_left_out(day: Day | None, systems: Sequence[System]) -> list[str]:
     if others := [system.title for system in DAY_SYSTEMS if system.name not in chosen]:
         lines.append(f"The day of {'; '.join(others)}: not named by --only")
     if others := [system.title for system in systems if system.name not in chosen]:
-        lines.append(f"The day of {'; '.join(others)}: it needs friend lists and two servers")
+        lines.append(f"The day of {'; '.join(others)}: it needs friend lists and several servers")
     if day and not day.plan.dropped_share:
         lines.append("Sessions that end without bye: their grace period is too long for --quick")
     return lines

@@ -20,7 +20,7 @@ import msgspec
 
 from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.day_schedule import Schedule
-from presence_actors.lab.bench.meters import Meter, Processes, busy_cpu_s
+from presence_actors.lab.bench.meters import Meter, Processes, busy_cpu_s, in_turn
 from presence_actors.lab.bench.programs import SOURCES, child_process, require_program
 from presence_actors.lab.bench.results import (
     Day,
@@ -128,7 +128,7 @@ def measure_day(
     repeats = schedule.plan.repeats
     outcomes = [DayOutcome(name=one.name, title=one.title, setup=one.setup) for one in systems]
     for done in range(repeats):
-        for system, outcome in zip(systems, outcomes, strict=True):
+        for system, outcome in in_turn(done, zip(systems, outcomes, strict=True)):
             if len(outcome.runs) == done:
                 _Run(outcome, schedule, step).record(system, deadline)
     for outcome in outcomes:
@@ -168,16 +168,15 @@ class _Run:
                 self._note(status, f"{error} ({self._section})")
         else:
             self._outcome.runs.append(run)
-            if run.wrong_clients:
-                self._note(
-                    "wrong state",
-                    f"{run.watched_s:.0f} s after the kill, {run.wrong_clients:,} clients had a "
-                    f"wrong state, and {run.away_clients:,} of them were not back",
-                )
+            when = f"{run.watched_s:.0f} s after the kill"
+            if run.away_clients:
+                self._note("not back", f"{when}, {run.away_clients:,} clients were not back")
+            elif run.wrong_clients:
+                self._note("wrong state", f"{when}, {run.wrong_clients:,} clients were wrong")
 
     def _note(self, status: Status, reason: str) -> None:
-        """Record a problem. A run that is left out must not hide an earlier wrong state."""
-        if self._outcome.status == "measured" or status != "left out":
+        """Record a problem. A lesser one must not hide an earlier wrong state."""
+        if self._outcome.status == "measured" or status not in ("left out", "not back"):
             self._outcome.status, self._outcome.reason = status, reason
 
     def _begin(self, section: str) -> None:
@@ -189,6 +188,7 @@ class _Run:
         if time.monotonic() > deadline:
             raise Skipped(_OUT_OF_TIME)
         self._begin("starting")
+        plan, sessions = self._plan, self._schedule.sessions
         key = secrets.token_hex(32)
         with (
             tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
@@ -198,9 +198,8 @@ class _Run:
             # It starts first, since Node.js may be missing, and stops first, to spare a drain.
             running_day_load(min(deadline, time.monotonic() + _RUN_S_MAX)) as load,
         ):
-            running = servers.enter_context(system.run(Path(folder), key.encode()))
+            running = servers.enter_context(system.run(Path(folder), key.encode(), plan.nodes))
             self._outcome.versions = running.versions
-            plan, sessions = self._plan, self._schedule.sessions
             load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles)
             time.sleep(plan.warm_up_s)
             return self._measure(running, load)
@@ -232,6 +231,7 @@ class _Run:
         self._begin("a server is killed")
         watched_s, storm_load_cpu_s = self._storm(running, load)
         after, storm = load.checksums(), load.tally()
+        differing = sum(a != b for a, b in zip(after, schedule.after_storm, strict=True))
         return DayRun(
             figures=DayFigures(
                 false_offline_unmarked=storm.offline_unmarked,
@@ -249,7 +249,7 @@ class _Run:
                 change_p50_ms=statistics.median(day.changes_ms) if day.changes_ms else None,
             ),
             checksum=digest([*before, *after]),
-            wrong_clients=sum(a != b for a, b in zip(after, schedule.after_storm, strict=True)),
+            wrong_clients=0 if storm.waiting else differing,
             away_clients=storm.waiting,
             watched_s=watched_s,
             day_setbacks=day.setbacks,
@@ -268,12 +268,12 @@ class _Run:
         killed_at = time.monotonic()
         os.kill(running.server_ids[0], signal.SIGKILL)
         load.run("play", self._schedule.storm)
-        while (away := int(load.run("waiting"))) and time.monotonic() < killed_at + plan.back_s_max:
+        while int(load.run("waiting")) and time.monotonic() < killed_at + plan.back_s_max:
             time.sleep(_POLL_S)
         cpu_s = load.cpu.used().cpu_s
         end = killed_at + max(plan.watch_s, load.tally().listed_s + plan.calm_s)
         time.sleep(max(0, end - time.monotonic()))
-        if not away:
+        if not int(load.run("waiting")):
             self._settle(load, self._schedule.after_storm)
         return time.monotonic() - killed_at, cpu_s
 

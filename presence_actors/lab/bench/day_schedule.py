@@ -19,6 +19,8 @@ __all__ = ["Event", "Period", "Schedule", "Session", "make_schedule"]
 
 _OFFLINE, _ONLINE, _AWAY = 1, 2, 3
 _MODULUS: Final = 2**32
+#: At a server that survives the kill.
+_CELEBRITY_SEAT: Final = 1
 
 
 class Session(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,6 +88,7 @@ class _World:
         self._rng = rng = random.Random(seed)
         self._everyone = list(range(plan.users * plan.accounts_per_user))
         self._unseen = rng.sample(self._everyone, len(self._everyone))
+        self._celebrities = [self._unseen[-1 - _CELEBRITY_SEAT]] * plan.celebrity
         self._statuses = [_OFFLINE] * len(self._everyone)
         self._second_seats = rng.sample(range(plan.users), plan.users)
         self.sessions: list[Session] = []
@@ -93,12 +96,13 @@ class _World:
 
     def _start(self, seat: int) -> int:
         plan, user = self._plan, self._unseen.pop()
-        drawn = self._rng.sample(self._everyone, plan.friends + 1)
-        friends = [other for other in drawn if other != user][: plan.friends]
+        drawn = self._celebrities + self._rng.sample(self._everyone, plan.friends + 1)
+        friends = [other for other in dict.fromkeys(drawn) if other != user][: plan.friends]
         size = plan.room_size
         rooms = [f"room:a{seat // size}", f"room:b{self._second_seats[seat] // size}"]
         self._statuses[user] = _ONLINE
-        self.sessions.append(Session(user=user, server=seat % 2, friends=friends, rooms=rooms))
+        server = seat % plan.nodes
+        self.sessions.append(Session(user=user, server=server, friends=friends, rooms=rooms))
         return len(self.sessions) - 1
 
     def advance(
@@ -110,9 +114,14 @@ class _World:
         # The first ends are the dropped ones, so that their grace periods end within the period.
         drops = round(ends * dropped_share)
         times = sorted((rng.uniform(0, seconds), at < ends) for at in range(ends + changes))
-        seats = rng.sample(range(plan.users), len(times))
+        seats = [one for one in range(plan.users) if not plan.celebrity or one != _CELEBRITY_SEAT]
+        turns = list(zip(times, rng.sample(seats, len(times)), strict=True))
+        if plan.celebrity:
+            gap_s = plan.celebrity_interval_s
+            count = math.ceil(seconds / gap_s)
+            turns += [((at * gap_s, False), _CELEBRITY_SEAT) for at in range(count)]
         events = []
-        for (at_s, is_end), seat in zip(times, seats, strict=True):
+        for (at_s, is_end), seat in sorted(turns):
             session = self._seats[seat]
             user = self.sessions[session].user
             if is_end:

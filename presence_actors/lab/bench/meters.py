@@ -12,7 +12,7 @@ import subprocess
 import time
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 import psutil
@@ -28,11 +28,13 @@ __all__ = [
     "busy_cpu_s",
     "commit_of",
     "cores",
+    "in_turn",
     "this_machine",
 ]
 
 
 _LIBC: Final = ctypes.CDLL(None)
+_T = TypeVar("_T")
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -143,6 +145,15 @@ def _proportional_bytes(process_ids: Iterable[int]) -> int:
 
 #: Other programs that use a larger share of a core get a warning.
 OTHER_SHARE_MAX: Final = 0.1
+
+
+def in_turn(run: int, systems: Iterable[_T]) -> list[_T]:
+    """Reverse the order in every other run. Otherwise a drifting machine would favour one system.
+
+    >>> in_turn(0, "ab"), in_turn(1, "ab")
+    (['a', 'b'], ['b', 'a'])
+    """
+    return list(systems)[:: -1 if run % 2 else 1]
 
 
 def cores() -> int:

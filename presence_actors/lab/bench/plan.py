@@ -92,6 +92,11 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     users: int = 5_000
     accounts_per_user: int = 10
     friends: int = 100
+    #: Whether one user is in every list, stays online, and changes status at this interval.
+    celebrity: bool = False
+    celebrity_interval_s: float = 5.0
+    #: The servers of each system.
+    nodes: int = 2
     room_size: int = 20
     #: The mean length of a session, and the mean time between a user's changes of status.
     session_s: float = 1_200.0

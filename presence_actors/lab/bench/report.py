@@ -18,6 +18,7 @@ from presence_actors.lab.bench.results import (
     Day,
     DayFigures,
     DayOutcome,
+    DayRun,
     Figures,
     HighestRate,
     Limit,
@@ -290,7 +291,9 @@ _ROWS: Final = {
 def _day_grids(day: Day) -> Iterator[Grid]:
     """Yield the medians, each run if there are several, and the checksums."""
     plan = day.plan
-    title = f"A day of {plan.users:,} users, then kill -9 of one of two servers"
+    title = f"A day of {plan.users:,} users, then kill -9 of one of {plan.nodes} servers"
+    title += f"; {plan.friends:,} friends each"
+    title += ", one of them the same for all" if plan.celebrity else ""
     title += "" if plan.caps else "; clients without caps"
     title += "; with profiles and activities" if plan.profiles else ""
     title += f"; medians of {plan.repeats} runs" if plan.repeats > 1 else ""
@@ -305,11 +308,15 @@ def _day_grids(day: Day) -> Iterator[Grid]:
         "Checksum of all clients' friends and rooms, before the kill and at the end",
         ["System", "Clients", "Schedule", "Result"],
         [
-            [one.title, checksum, expected, "equal" if checksum == expected else "WRONG"]
+            [one.title, checksum, expected, result]
             for one in day.systems
-            for checksum in dict.fromkeys(run.checksum for run in one.runs)
+            for checksum, result in {run.checksum: _result(run) for run in one.runs}.items()
         ],
     )
+
+
+def _result(run: DayRun) -> str:
+    return "not back" if run.away_clients else "WRONG" if run.wrong_clients else "equal"
 
 
 def _value(figures: DayFigures, name: str) -> str:
@@ -329,7 +336,7 @@ def _each(one: DayOutcome, name: str) -> str:
 def _day_warnings(one: DayOutcome) -> Iterator[str]:
     """Yield the reasons to distrust a system's figures, or why it has none."""
     subject = f"{one.title}, the day"
-    if one.status in ("wrong state", "failed"):
+    if one.status != "measured":
         yield f"{subject}: {one.reason}"
     for run in one.runs:
         if causes := [f"{count:,} × {cause}" for cause, count in run.day_setbacks.items()]:

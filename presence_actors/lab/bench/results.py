@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 
-Status = Literal["measured", "wrong state", "failed", "left out"]
+Status = Literal["measured", "wrong state", "not back", "failed", "left out"]
 
 
 class Skipped(Exception):
@@ -76,7 +76,8 @@ class DayRun(msgspec.Struct, frozen=True, kw_only=True):
     figures: DayFigures
     #: The digest of what all clients believed before the kill and at the end.
     checksum: str
-    #: At the end: the clients with a wrong belief, and those of them without a list.
+    #: At the end: the clients with a wrong belief, and those without a list. While any is away,
+    #: none counts as wrong, because its friends rightly differ from the schedule.
     wrong_clients: int
     away_clients: int
     #: From the kill to the end.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import platform
+import re
 import secrets
 import shutil
 import socket
+import sys
+import sysconfig
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
@@ -102,14 +104,14 @@ class System(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
-    """A service with friend lists on two servers, which speaks the native protocol."""
+    """A service with friend lists on several servers, which speaks the native protocol."""
 
     #: As in `System`.
     name: str
     title: str
     setup: str
-    #: Like `System.run`. It takes a temporary folder and the key that signs the clients' tokens.
-    run: Callable[[Path, bytes], AbstractContextManager[Running]]
+    #: Like `System.run`. It takes a temporary folder, the tokens' key and the number of servers.
+    run: Callable[[Path, bytes, int], AbstractContextManager[Running]]
 
 
 # --- this service ---------------------------------------------------------------------------------
@@ -142,8 +144,16 @@ def running_of(cluster: ScratchCluster) -> Running:
         process_ids=sorted(cluster.process_ids()),
         ray_process_ids=sorted(cluster.ray_process_ids()),
         server_ids=list(gateways.values()),
-        versions={"Python": platform.python_version(), "Ray": metadata.version("ray")},
+        versions={"Python": _python_build(), "Ray": metadata.version("ray")},
     )
+
+
+def _python_build() -> str:
+    """Name the interpreter's build, since an optimised one is faster at the same version."""
+    flags = " ".join(map(str, sysconfig.get_config_vars("CONFIG_ARGS", "PY_CORE_CFLAGS")))
+    marks = {"PGO": "-fprofile-use|--enable-optimizations", "LTO": "-flto|--with-lto"}
+    found = " and ".join(name for name, mark in marks.items() if re.search(mark, flags))
+    return f"{sys.version} ({found or 'no PGO or LTO'} in its recorded flags)"
 
 
 OURS: Final = System(
@@ -174,8 +184,8 @@ OURS_APART: Final = msgspec.structs.replace(
 OURS_DAY: Final = DaySystem(
     name=OURS.name,
     title=OURS.title,
-    setup=f"{OURS.setup} The cluster restarts the killed node.",
-    run=lambda _build_dir, token_key: _running_ours(token_key=token_key),
+    setup="The defaults of presence up, with a node per server. Ray restarts the killed node.",
+    run=lambda _build_dir, token_key, nodes: _running_ours(token_key=token_key, nodes=nodes),
 )
 
 
@@ -195,13 +205,13 @@ def running_redis(build_dir: Path, *further: str) -> Iterator[tuple[int, int]]:
 
 @contextlib.contextmanager
 def _running_with_redis(
-    server: list[str], argument: str, build_dir: Path, *packages: str
+    server: list[str], argument: str, build_dir: Path, *packages: str, count: int = 2
 ) -> Iterator[Running]:
-    """Run one Redis, and two Node.js servers that get its port and the argument."""
+    """Run one Redis, and Node.js servers that get its port and the argument."""
     with contextlib.ExitStack() as stack:
         redis_port, redis_id = stack.enter_context(running_redis(build_dir))
         command = [*server, str(redis_port), argument]
-        servers = [stack.enter_context(child_process(command)) for _ in range(2)]
+        servers = [stack.enter_context(child_process(command)) for _ in range(count)]
         yield Running(
             ports=[int(wait_for_line(one, "node")) for one in servers],
             process_ids=[*(one.pid for one in servers), redis_id],
@@ -211,19 +221,18 @@ def _running_with_redis(
         )
 
 
-def _running_ws(program: str, build_dir: Path, argument: str) -> AbstractContextManager[Running]:
+def _running_ws(
+    program: str, build_dir: Path, argument: str, count: int = 2
+) -> AbstractContextManager[Running]:
     require_program("redis-server")
-    return _running_with_redis(build_node(program, build_dir), argument, build_dir, "ws")
+    server = build_node(program, build_dir)
+    return _running_with_redis(server, argument, build_dir, "ws", count=count)
 
 
-def _running_ws_rooms(setup: Setup) -> AbstractContextManager[Running]:
-    return _running_ws("node_redis", setup.build_dir, str(round(setup.heartbeat_s * 1_000)))
-
-
-def _running_ws_day(build_dir: Path, token_key: bytes) -> AbstractContextManager[Running]:
-    key_file = build_dir / "token.key"
+def _running_ws_day(folder: Path, token_key: bytes, count: int) -> AbstractContextManager[Running]:
+    key_file = folder / "token.key"
     key_file.write_bytes(token_key)
-    return _running_ws("node_redis_day", build_dir, str(key_file))
+    return _running_ws("node_redis_day", folder, str(key_file), count)
 
 
 NODE_REDIS: Final = System(
@@ -235,19 +244,15 @@ NODE_REDIS: Final = System(
         "The entries of a crashed server stay in Redis."
     ),
     dialect="native",
-    heartbeat=Heartbeat(
-        description="a WebSocket ping from the server, to all clients at once, and its pong",
-        interval_s=30.0,
-        from_server=True,
-    ),
-    run=_running_ws_rooms,
+    heartbeat=_OUR_HEARTBEAT,
+    run=lambda setup: _running_ws("node_redis", setup.build_dir, str(Knobs().client_lease_ms)),
 )
 
 NODE_REDIS_DAY: Final = DaySystem(
     name=NODE_REDIS.name,
     title=NODE_REDIS.title,
     setup=(
-        "Two Node.js servers, and Redis with an expiring key and a channel per user. No replica, "
+        "Node.js servers, and one Redis with an expiring key and a channel per user. No replica, "
         "grace period, devices, blocks or storage. The killed server stays down."
     ),
     run=_running_ws_day,

@@ -80,9 +80,16 @@ def test_a_server_that_loses_changes_gets_no_figures(day_with):
 
 def test_clients_without_their_lists_are_not_back(day_with):
     outcome, expected = day_with("if (request.id > 1) return;", back_s_max=1.5)
-    assert (outcome.status, outcome.medians.all_back_s) == ("wrong state", None)
-    assert "10 of them were not back" in outcome.reason
+    assert (outcome.status, outcome.medians.all_back_s) == ("not back", None)
+    assert "10 clients were not back" in outcome.reason
     assert outcome.runs[0].checksum != expected
+    assert outcome.runs[0].wrong_clients == 0
+
+
+@pytest.mark.long
+def test_clients_that_are_back_with_another_status_are_wrong(day_with):
+    outcome, _ = day_with('if (request.session) request.status = "dnd";', patience_s=2, nodes=3)
+    assert (outcome.status, outcome.runs[0].away_clients) == ("wrong state", 0)
 
 
 @pytest.mark.long
@@ -116,9 +123,11 @@ def test_a_list_comes_in_frames_of_either_kind_and_marks_come_in_either_form():
     assert evaluate(script, [frame for frame, _ in steps]) == [result for _, result in steps]
 
 
-def test_the_generator_waits_and_chooses_servers_like_the_bundled_clients():
+@pytest.mark.parametrize("count", [2, 8])
+def test_the_generator_waits_and_chooses_servers_like_the_bundled_clients(count):
     script = """
-    const policy = new (require("./reconnect.cjs").ReconnectPolicy)(0, () => given.draws.pop());
+    const { ReconnectPolicy } = require("./reconnect.cjs");
+    const policy = new ReconnectPolicy(0, given.count, () => given.draws.pop());
     let now = 0;
     JSON.stringify(given.retries.map((retryMs) => {
       const waitMs = policy.noteLost(now, retryMs);
@@ -126,9 +135,10 @@ def test_the_generator_waits_and_chooses_servers_like_the_bundled_clients():
     }))
     """
     rng = random.Random(0)
-    draws, retries = [rng.random() for _ in range(40)], [0, 700, 0] * 6
-    found = evaluate(script, {"draws": draws, "retries": retries})
-    policy, now = ReconnectPolicy(["0", "1"], Knobs(), SimpleNamespace(random=draws.pop)), 0
+    draws, retries = [rng.random() for _ in range(200)], [0, 700, 0] * 6 + [*[0] * 17, 9] * 3
+    found = evaluate(script, {"draws": draws, "retries": retries, "count": count})
+    urls = [*map(str, range(count))]
+    policy, now = ReconnectPolicy(urls, Knobs(), SimpleNamespace(random=draws.pop)), 0
     for retry_ms, attempt in zip(retries, found, strict=True):
         policy.error = Err(code=ErrorCode.RATE_LIMITED, message="", retry_after_ms=retry_ms)
         wait_ms = policy.note_lost(now, drained=False)

@@ -1,6 +1,6 @@
 // The baseline presence service: `ws` servers that share their rooms through one Redis.
 //
-//   node node_redis.cjs REDIS_PORT PING_INTERVAL_MS
+//   node node_redis.cjs REDIS_PORT LEASE_MS
 //
 // Prints its port, and exits at the end of its input. A room is a Redis hash of entries and a
 // channel of the same name. The server speaks the part of the native protocol that the load
@@ -10,7 +10,7 @@ const { once } = require("node:events");
 const Redis = require("ioredis");
 const { WebSocketServer } = require("ws");
 
-const PING_INTERVAL_MS = Number(process.argv[3]);
+const LEASE_MS = Number(process.argv[3]);
 
 const redis = new Redis({ host: "127.0.0.1", port: Number(process.argv[2]) });
 // A subscribed connection cannot send other commands.
@@ -80,6 +80,9 @@ function serve(socket) {
       case "hello":
         key = request.token.replace(/^dev:/, "");
         break;
+      case "ping":
+        socket.send(JSON.stringify({ type: "pong", t: request.t, server_ms: Date.now() }));
+        break;
       case "set": {
         const entry = { ref, key, status: "online", device: "desktop", since: Date.now(), meta };
         entries.set(topic, entry);
@@ -100,9 +103,9 @@ function serve(socket) {
   }
 
   socket.isAlive = true;
-  socket.on("pong", () => (socket.isAlive = true));
   socket.on("error", () => socket.terminate());
   socket.on("message", async (data) => {
+    socket.isAlive = true;
     try {
       await handle(JSON.parse(data));
     } catch (error) {
@@ -120,14 +123,13 @@ async function main() {
   const server = new WebSocketServer({ host: "127.0.0.1", port: 0, perMessageDeflate: false });
   server.on("connection", serve);
   server.on("listening", () => console.log(server.address().port));
-  // Closes connections that did not answer the previous ping.
+  // Closes connections that have sent nothing for a whole lease.
   setInterval(() => {
     for (const socket of server.clients) {
-      if (socket.isAlive) socket.ping();
-      else socket.terminate();
+      if (!socket.isAlive) socket.terminate();
       socket.isAlive = false;
     }
-  }, PING_INTERVAL_MS);
+  }, LEASE_MS);
 }
 
 process.stdin.on("end", () => process.exit(0)).resume();

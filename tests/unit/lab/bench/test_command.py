@@ -20,6 +20,8 @@ from tests.command_line import run_here
         ("--workload rooms --no-caps", "--no-caps does not apply to --workload rooms"),
         ("--alternate --users 20", "--users does not apply to --alternate"),
         ("--alternate --only ours", "--only ours: no such part"),
+        ("--users 20 --friends 200", "too few accounts"),
+        ("--alternate --nodes 4", "--nodes does not apply to --alternate"),
         ("--profiles", "add --only ours"),
         ("--runs 2", "--runs needs --alternate"),
         ("--json {folder}", "cannot be written"),

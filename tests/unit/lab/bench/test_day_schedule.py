@@ -19,5 +19,14 @@ def test_sessions_end_and_change_at_the_planned_rates_and_none_ends_after_the_ki
     assert list(rooms.values()) == [20] * 10
 
 
+def test_users_spread_over_the_nodes_and_all_watch_a_celebrity_who_stays():
+    schedule = make_schedule(DayPlan(users=20, seconds=360, nodes=4, celebrity=True), 0)
+    assert Counter(one.server for one in schedule.sessions[:20]) == dict.fromkeys(range(4), 5)
+    celebrity = schedule.sessions[1]
+    assert [one for one in schedule.sessions if celebrity.user not in one.friends] == [celebrity]
+    assert {len(set(one.friends)) for one in schedule.sessions} == {100}
+    assert [one.action for one in schedule.day.events if one.session == 1] == ["change"] * 72
+
+
 def test_the_seed_decides_the_schedule():
     assert make_schedule(PLAN, 1) == make_schedule(PLAN, 1) != make_schedule(PLAN, 2)

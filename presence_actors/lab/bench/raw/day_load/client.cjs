@@ -14,7 +14,7 @@ class Client {
     this.token = token;
     this.crowd = crowd;
     this.beliefs = new Beliefs(friends, rooms, crowd);
-    this.policy = new ReconnectPolicy(server);
+    this.policy = new ReconnectPolicy(server, crowd.ports.length);
     this.status = this.helloStatus = "online";
     this.connection = this.timer = this.session = this.since = undefined;
     this.isWelcomed = this.hasEnded = false;

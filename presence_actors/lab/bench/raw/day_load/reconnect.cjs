@@ -1,14 +1,16 @@
-// The policy of `core/session/connection.py`, for two servers and the default settings.
-const QUICK_MS = 1_000;
-const GREETING_MS = 3_750;
+// The policy of `core/session/connection.py`, for two or more servers and the default settings.
+const GRACE_MS = 15_000;
+const QUICK_MS_MAX = 1_000;
 const GREETING_MS_MAX = 20_000;
 const JITTER_MS = 10_000;
 const PERIOD_MS_MAX = 60_000;
 
 class ReconnectPolicy {
-  constructor(server, random = Math.random) {
-    /** 0 or 1: the server that is in use, or is tried next. */
+  constructor(server, count, random = Math.random) {
+    /** The index of the server that is in use, or is tried next. */
     this.server = server;
+    this.count = count;
+    this.greetingMs = Math.floor(GRACE_MS / (2 * count));
     this.random = random;
     this.attempts = this.firstAt = this.roundAt = 0;
   }
@@ -16,20 +18,24 @@ class ReconnectPolicy {
   /** Counts an attempt, and returns how long it may take until the welcome. */
   begin(now) {
     if (this.attempts === 0) this.firstAt = now;
-    if (this.attempts % 2 === 0) this.roundAt = now;
-    return Math.min(GREETING_MS * 2 ** (this.attempts++ >> 1), GREETING_MS_MAX);
+    if (this.attempts % this.count === 0) this.roundAt = now;
+    const rounds = Math.floor(this.attempts++ / this.count);
+    return Math.min(this.greetingMs * 2 ** rounds, GREETING_MS_MAX);
   }
 
   /** Chooses the next server, and returns the wait before the next attempt. */
   noteLost(now, retryAfterMs) {
-    const rounds = this.attempts >> 1;
+    const { count } = this;
+    const quickMs = Math.min(QUICK_MS_MAX, this.greetingMs);
+    const rounds = Math.floor(this.attempts / count);
     let waitMs = retryAfterMs;
-    if (rounds === 0 || this.attempts % 2 === 0) {
+    if (rounds === 0 || this.attempts % count === 0) {
       const periodMs = Math.min(JITTER_MS + 2 * (this.roundAt - this.firstAt), PERIOD_MS_MAX);
-      const boundMs = Math.min(QUICK_MS * 2 ** rounds, periodMs - (now - this.roundAt));
-      waitMs += Math.floor(this.random() * Math.max(boundMs, QUICK_MS));
+      const boundMs = Math.min(quickMs * 2 ** rounds, periodMs - (now - this.roundAt));
+      waitMs += Math.floor(this.random() * Math.max(boundMs, quickMs));
     }
-    this.server = this.attempts === 2 ? Math.floor(this.random() * 2) : 1 - this.server;
+    const next = this.attempts === count ? Math.floor(this.random() * count) : this.server + 1;
+    this.server = next % count;
     return waitMs;
   }
 }
