@@ -1169,6 +1169,11 @@ class Client extends Emitter {
     if (code === DRAINED) this.#closeHint.jitter_ms ??= JITTER_MS
     const hasExpired = this.#closeHint.code === "token_expired"
     const wait = reaction === "ask" ? this.#tokens.noteRefusal(hasExpired) : this.#waitMs()
+    if (this.#closeHint.retry_after_ms) {
+      // A gateway is alive, so the backoff ends, and the second round begins anew.
+      this.#attempts = Math.min(this.#attempts, this.#urls.length)
+      this.#firstAt = now()
+    }
     const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
     this.#closeHint = {}
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
@@ -1251,9 +1256,9 @@ class Client extends Emitter {
       this.#closeHint
     const quick = Math.min(this.#withinGrace(QUICK_MS), this.#graceMs / 10)
     const bound =
-      jitter === undefined
+      jitter === undefined && !after
         ? this.#backoffMs(quick)
-        : Math.max(quick, Math.min(jitter, (this.#graceMs * 2) / 3))
+        : Math.max(quick, Math.min(jitter ?? 0, (this.#graceMs * 2) / 3))
     return least + this.#options.random() * bound
   }
 

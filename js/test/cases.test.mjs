@@ -30,7 +30,10 @@ const socketsOf = (gateway) =>
 
     constructor() {
       gateway.socket = this
-      queueMicrotask(() => (gateway.isDown ? this.onclose({ code: 1006 }) : this.onopen()))
+      const retry_after_ms = gateway.failures?.shift()
+      if (retry_after_ms) this.tell({ type: "err", code: "rate_limited", message: "no", retry_after_ms })
+      const fails = gateway.isDown || retry_after_ms !== undefined
+      queueMicrotask(() => (fails ? this.onclose({ code: retry_after_ms ? 4529 : 1006 }) : this.onopen()))
     }
 
     close() {}
@@ -128,6 +131,10 @@ const play = async (steps, mock) => {
     },
     backend: (name) => (backend = BACKENDS[name]),
     activities: (answer) => (gateway.activities = answer),
+    attempts: async (failures) => {
+      Object.assign(gateway, { failures: [...failures] }).socket.onclose({ code: 1006 })
+      while (gateway.failures.length) await pass(STEP_MS)
+    },
     outage: async (ms, { caps = gateway.caps }) => {
       Object.assign(gateway, { isDown: true, caps }).socket.onclose({ code: 1006 })
       await pass(ms)

@@ -58,7 +58,7 @@ class ReconnectPolicy:
     A *round* tries each known gateway once. The first round fits into the grace period, so that
     subscribers do not notice the interruption. The backoff lies between rounds, so that a dead
     gateway costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all
-    reconnect at the same moment.
+    reconnect at the same moment. A gateway that names a retry delay is alive, and ends the backoff.
 
     Args:
         urls: The gateways to try, in this order. Others are learnt later.
@@ -73,7 +73,7 @@ class ReconnectPolicy:
         self._rng = rng
         #: The gateway that is in use, or is tried next.
         self.url = urls[0]
-        #: Attempts since the last established connection.
+        #: Attempts since the last established connection. A retry delay leaves at most a round.
         self.attempts = 0
         #: When the first of them began, and when the current round began.
         self._first_at = self._round_at = Instant(0)
@@ -148,6 +148,9 @@ class ReconnectPolicy:
     def note_lost(self, now: Instant, *, drained: bool) -> int:
         """Move on after a lost connection or a failed attempt, and return the wait in ms."""
         wait_ms = self.wait_ms(now, self.goaway, self.error, drained=drained)
+        if self.error is not None and self.error.retry_after_ms:
+            # The second round begins anew, since the first has too little patience for a storm.
+            self.attempts, self._first_at = min(self.attempts, len(self.urls)), now
         named = self.goaway.gateways[:1] if self.goaway is not None else []
         self.goaway = self.error = None
         # Only a gateway that was in use chooses the next. Otherwise two that drain would send the
@@ -174,8 +177,10 @@ class ReconnectPolicy:
             if goaway is not None:
                 min_ms = max(min_ms, goaway.retry_in_ms)
                 bound_ms = min(bound_ms, goaway.jitter_ms)
+        elif min_ms:
+            bound_ms = quick_ms
         elif rounds and tried:
-            return min_ms  # The backoff before this round has spread the clients.
+            return 0  # The backoff before this round has spread the clients.
         else:
             # Rounds begin at most this far apart, which `Knobs.returns_ms` relies on.
             period_ms = self._knobs.reconnect_jitter_ms + 2 * (self._round_at - self._first_at)

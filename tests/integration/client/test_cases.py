@@ -64,6 +64,7 @@ class Gateway(Connector):
         super().__init__(*arguments, **options)
         self.caps, self.down_until, self.activities = ["messages", "own"], 0, "ok"
         self.sent, self.hellos, self.accepted, self.permitted = [], [], set(), {}
+        self.failures = []
 
     def post(self, event) -> None:
         asyncio.get_running_loop().call_soon(self._post, event)
@@ -73,12 +74,17 @@ class Gateway(Connector):
 
     def open(self, url: str) -> None:
         self.accepted, self.permitted = set(), {}
-        is_down = server_ms() < self.down_until
+        retry_ms = self.failures.pop(0) if self.failures else 0
+        is_down = retry_ms is None or server_ms() < self.down_until
+        self.retry_ms = retry_ms
         self.post(ConnectFailed(url, "down") if is_down else ConnectionOpened(url))
 
     def send(self, message) -> None:
         self.sent.append(frame := json.loads(encode_client(message)))
-        if frame["type"] == "hello":
+        if self.retry_ms:
+            self.tell(type="err", code="rate_limited", message="no", retry_after_ms=self.retry_ms)
+            self.post(ConnectionLost(4529, "no"))
+        elif frame["type"] == "hello":
             self.hellos.append(frame)
             spans = {"heartbeat_ms": 25_000, "lease_ms": 60_000, "grace_ms": 15_000}
             session = {"session": "s1", "user": "alice", "resume": message.resume, "since": 1}
@@ -166,6 +172,8 @@ class Case:
                     self.backend.mode = mode
                 case {"outage": span_ms}:
                     await self._outage(span_ms, step.get("caps", self.gateway.caps))
+                case {"attempts": failures}:
+                    await self._fail_attempts(failures)
                 case {"activities": answer}:
                     self.gateway.activities = answer
                 case {"background": is_hidden}:
@@ -178,6 +186,12 @@ class Case:
                     for name, expected in step["expect"].items():
                         self._check(name, expected)
             await asyncio.sleep(0.001)
+
+    async def _fail_attempts(self, failures: list[int | None]) -> None:
+        self.gateway.failures = [*failures]
+        self.gateway.post(ConnectionLost(1006, "lost"))
+        while self.gateway.failures:  # noqa: ASYNC110  # as the table says
+            await asyncio.sleep(0.1)
 
     async def _outage(self, span_ms: int, caps: list[str]) -> None:
         self.gateway.down_until, self.gateway.caps = server_ms() + span_ms, caps

@@ -29,7 +29,11 @@ class ReconnectPolicy {
     const quickMs = Math.min(QUICK_MS_MAX, this.greetingMs);
     const rounds = Math.floor(this.attempts / count);
     let waitMs = retryAfterMs;
-    if (rounds === 0 || this.attempts % count === 0) {
+    if (retryAfterMs) {
+      waitMs += Math.floor(this.random() * quickMs);
+      this.attempts = Math.min(this.attempts, count);
+      this.firstAt = now;
+    } else if (rounds === 0 || this.attempts % count === 0) {
       const periodMs = Math.min(JITTER_MS + 2 * (this.roundAt - this.firstAt), PERIOD_MS_MAX);
       const boundMs = Math.min(quickMs * 2 ** rounds, periodMs - (now - this.roundAt));
       waitMs += Math.floor(this.random() * Math.max(boundMs, quickMs));
