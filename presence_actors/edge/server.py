@@ -216,7 +216,7 @@ class EdgeServer:
             http=http,
             fair_queue=self._driver.fair_queue,
             proxies=self._proxies,
-            on_expired=self._driver.admission.note_turned_away,
+            on_expired=self._endpoints.upgrades.turn_away,
         )
         return self._router
 

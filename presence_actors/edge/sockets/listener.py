@@ -17,6 +17,7 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.edge.driver.admission import Lane
 from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.sockets.websocket import (
+    DISCARD_MS,
     Admitted,
     SocketRequest,
     UpgradeCheck,
@@ -53,12 +54,6 @@ _SEND_BUFFER_BYTES: Final = 64 * 1024
 
 #: Time for the head of the first request to arrive. Beyond: the connection is aborted.
 _HEAD_MS: Final = 10_000
-#: The answer to a handshake that has waited too long. Through aiohttp, it would cost more than one.
-#: It takes no retry slot, since few WebSocket clients can read the header.
-_BUSY: Final = (
-    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n"
-    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
-)
 #: Called with the transport, the WebSocket key, the data after the request, and the admission.
 TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
 
@@ -201,7 +196,8 @@ class PortRouter:
         http: The protocol factory for all other connections.
         fair_queue: Schedules the upgrade checks.
         proxies: The trusted proxies.
-        on_expired: Called for each handshake that has waited too long.
+        on_expired: Returns the answer to a handshake that has waited too long. It gets None if the
+            client has gone, or asks for no WebSocket.
         head_ms: The timeout for the head of the first request.
     """
 
@@ -213,7 +209,7 @@ class PortRouter:
         http: Callable[[], asyncio.Protocol],
         fair_queue: FairQueue,
         proxies: Proxies,
-        on_expired: Callable[[], None],
+        on_expired: Callable[[SocketRequest | None], bytes],
         head_ms: int = _HEAD_MS,
     ) -> None:
         self.checks = checks
@@ -306,11 +302,10 @@ class _Unrouted(asyncio.BufferedProtocol):
             self._hand_over(request.key, decision)
 
     def _expire(self) -> None:
-        self._router.on_expired()
-        if not self._is_gone():
-            transport = self._detach()
-            transport.write(_BUSY)
-            transport.close()
+        answer = self._router.on_expired(None if self._is_gone() else self._request())
+        if (transport := self._transport) is not None and not transport.is_closing():
+            transport.write(answer)
+            self._timer = asyncio.get_running_loop().call_later(DISCARD_MS / 1_000, transport.close)
 
     def _is_gone(self) -> bool:
         """Return whether the connection is closed, even if `connection_lost` has yet to run."""

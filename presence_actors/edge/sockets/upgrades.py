@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode
 from presence_actors.edge.auth.headers import bearer, is_loopback_host
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -22,12 +22,18 @@ from presence_actors.edge.http.responses import failure
 from presence_actors.edge.sockets.aiohttp_connection import serve_socket
 from presence_actors.edge.sockets.listener import PortRouter
 from presence_actors.edge.sockets.websocket import (
+    BINARY,
+    CLOSE,
+    TEXT,
     TOO_MANY,
     Admitted,
     Refused,
+    SocketRequest,
     UpgradeCheck,
     UpgradeRequest,
+    data_frame,
     offered_protocols,
+    upgrade_response,
 )
 from presence_actors.wire import native, native_msgpack
 
@@ -39,6 +45,10 @@ _NATIVE: Final[dict[str, Adapter]] = {
     native_msgpack.SUBPROTOCOL: native_msgpack.MsgpackAdapter(),
 }
 _BUSY: Final = 503
+_BUSY_RESPONSE: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n"
+    b"Content-Length: 0\r\nConnection: close\r\n\r\n"
+)
 _FORBIDDEN: Final = 403
 _TOO_MANY: Final = 429
 #: The version of RFC 6455. aiohttp would also accept two drafts.
@@ -118,6 +128,25 @@ class Upgrades:
                 conn, adapter=adapter, address=address, authorization=bearer(authorization)
             ),
             is_orderly_close=_never,
+        )
+
+    def turn_away(self, request: SocketRequest | None) -> bytes:
+        """Return the whole answer to an overdue handshake, which spares a socket library's work.
+
+        A browser cannot tell a 503 from a dead gateway, so a native client is told in a frame.
+        """
+        admission = self._driver.admission
+        decision = request and self.check_native(request)
+        if not (request and isinstance(decision, Admitted) and decision.protocol):
+            admission.note_turned_away()
+            return _BUSY_RESPONSE
+        adapter, retry_ms = _NATIVE[decision.protocol], admission.assign_retry()
+        admission.note_turned_away(retry_ms)
+        err = Err(code=ErrorCode.RATE_LIMITED, message=TOO_MANY.message, retry_after_ms=retry_ms)
+        return (
+            upgrade_response(request.key, decision.protocol)
+            + data_frame(BINARY if adapter.binary else TEXT, adapter.encode(err))
+            + data_frame(CLOSE, CloseCode.TOO_MANY.to_bytes(2))
         )
 
     def stock_refusal(self, request: UpgradeRequest) -> Refused | None:

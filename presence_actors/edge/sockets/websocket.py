@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 import struct
 from collections.abc import Callable, Collection
@@ -39,6 +41,7 @@ __all__ = [
     "offered_protocols",
     "read_upgrade",
     "truncate_reason",
+    "upgrade_response",
 ]
 
 #: The maximum size of an upgrade's head. Beyond: it is not parsed here.
@@ -52,6 +55,7 @@ _LINE: Final = re.compile(r"GET (/[!-~]*) HTTP/1\.1")
 _FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)\r\n")
 _FIELDS: Final = re.compile(f"(?:{_FIELD.pattern})*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
+_KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 TEXT: Final = 0x1
 BINARY: Final = 0x2
@@ -230,6 +234,15 @@ def _is_upgrade(headers: CIMultiDict[str]) -> bool:
         and headers.get("Content-Length", "0") == "0"
         and "Transfer-Encoding" not in headers
     )
+
+
+def upgrade_response(key: str, protocol: str) -> bytes:
+    """Return the response that opens a WebSocket (section 4.2.2)."""
+    digest = hashlib.sha1(key.encode() + _KEY_SUFFIX, usedforsecurity=False).digest()
+    return (
+        b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+        b"Sec-WebSocket-Accept: %b\r\nSec-WebSocket-Protocol: %b\r\n\r\n"
+    ) % (base64.b64encode(digest), protocol.encode())
 
 
 def data_frame(opcode: int, payload: bytes) -> bytes:

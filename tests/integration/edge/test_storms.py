@@ -12,6 +12,7 @@ from presence_actors.core.vocabulary import Hello
 from presence_actors.edge.driver import driver
 from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.wire import native, native_msgpack
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import Gateway, Play
 
@@ -200,17 +201,27 @@ async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
         await first.close()
 
 
+@pytest.mark.parametrize("codec", [native, native_msgpack])
 async def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
-    monkeypatch: pytest.MonkeyPatch,
+    codec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each reading of the queue's clock is a second later than the last."""
     monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=count().__next__))
 
-    async with Gateway() as gateway:
-        crowd = [await RawSocket.connect(gateway) for _ in range(8)]
-        for raw in crowd:
-            raw.send(upgrade(gateway))
-        answers = [await raw.response() for raw in crowd]
-        kinds = {(status, headers.get("retry-after")) for status, headers in answers}
-        assert kinds == {(101, None), (503, "1")}
-        assert gateway.machine.told(ClientTurnedAway)
+    async with Gateway(limits=EdgeLimits(admissions_per_s=1)) as gateway:
+        gateway.driver.fair_queue.holds_handshakes = lambda: True
+        connect = gateway.http.ws_connect
+        ours = partial(connect, f"{gateway.url}/ws", protocols=[codec.SUBPROTOCOL])
+        async with ours() as socket:
+            await socket.send_json({"type": "hello"})
+            err = codec.decode_server((await socket.receive()).data)
+            assert (err.code, err.retry_after_ms) == ("rate_limited", 1_000)
+            assert (await socket.receive()).data == 4529
+        (awaited,) = gateway.machine.told(ClientTurnedAway)
+        assert awaited.retry_after_ms >= 1_000
+
+        stock = partial(connect, f"{gateway.url}/socket/websocket?token=dev:a&vsn=2.0.0")
+        for other in (stock, partial(ours, origin="https://other.example")):
+            with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+                await other()
+            assert (refused.value.status, refused.value.headers["Retry-After"]) == (503, "1")

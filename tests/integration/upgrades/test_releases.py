@@ -18,6 +18,8 @@ import pytest
 from presence_actors import Leave, Message, RemoteProtocolError, Update
 from presence_actors.backend import Backend
 from presence_actors.client.blocking import PresenceClient, connect
+from presence_actors.edge.driver import arrivals
+from presence_actors.edge.driver.admission import AdmissionGate
 from presence_actors.embedded import Server
 from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
@@ -254,6 +256,17 @@ def test_the_old_examples_run_with_either_python_client_against_this_gateway(old
             for example in examples[: 1 + examples[1].exists()]:  # 0.1.0 has no messages.
                 command = [sys.executable, example, server.url]
                 subprocess.run(command, env=environment, timeout=COMMAND_S, check=True)
+
+
+def test_an_old_client_returns_after_its_handshake_was_turned_away(old, monkeypatch):
+    monkeypatch.setattr(arrivals, "_HANDSHAKE_S_MAX", 0)
+    holds = [True]
+    monkeypatch.setattr(AdmissionGate, "is_saturated", lambda _self: holds and holds.pop())
+    with Server(token_key=None) as server:
+        command = [sys.executable, old.project / "examples/many_devices.py", server.url]
+        environment = {**os.environ, "PYTHONPATH": str(old.project)}
+        subprocess.run(command, env=environment, timeout=COMMAND_S, check=True)
+    assert not holds
 
 
 @pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)

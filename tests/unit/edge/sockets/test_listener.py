@@ -62,7 +62,7 @@ class House:
             http=self.make_http,
             fair_queue=FairQueue(per_turn=2),
             proxies=Proxies(["203.0.113.0/24"]),
-            on_expired=lambda: None,
+            on_expired=lambda _request: b"",
             head_ms=head_ms,
         )
 
