@@ -39,5 +39,7 @@ def host_seats(
         if seat.role == "worker":
             hosted[seat] = HostedWorker(process, settings, ticker, first=first)
         else:
-            hosted[seat] = HostedGateway(process, seat, settings, ticker, own_worker, limits)
+            hosted[seat] = HostedGateway(
+                process, seat, settings, ticker, own_worker, limits, first=first
+            )
     return hosted
