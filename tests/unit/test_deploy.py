@@ -27,6 +27,9 @@ def test_machines_have_the_settings_of_a_local_ray() -> None:
         "RAY_AUTH_TOKEN_PATH",
         "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER",
         "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S",
+        "RAY_gcs_pull_resource_loads_period_milliseconds",
+        "RAY_object_manager_timer_freq_ms",
+        "RAY_raylet_report_resources_period_milliseconds",
     }
     for name in local.keys() - only_local:
         assert RAY_SETTINGS.get(name) == local[name], name

@@ -72,6 +72,10 @@ _SETTINGS: Final = {
     "RAY_raylet_check_gc_period_milliseconds": "5000",
     "RAY_kill_idle_workers_interval_ms": "2000",
     "RAY_local_fs_monitor_interval_ms": "5000",
+    # One machine has no others to report its resources to, or to fetch objects from.
+    "RAY_raylet_report_resources_period_milliseconds": "2000",
+    "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
+    "RAY_object_manager_timer_freq_ms": "2000",
     # Otherwise the head reports to Ray's developers that usage statistics are disabled.
     "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",
