@@ -264,7 +264,14 @@ class ColumnarMap:
             StampTooFar, BaseNotSeen: As in `apply`.
         """
         self.require_acceptable(base, new, clock, wall_ms)
-        self.advance(new, _NO_ROWS, self.entries.log.position)
+        self.cover(new)
+
+    def cover(self, new: VersionVector) -> None:
+        """Advance the vector without a check. The map must have all writes up to ``new``."""
+        if self._pending_origins:
+            self.advance(new, _NO_ROWS, self.entries.log.position)
+        else:
+            self.vector = self.vector.merge(new)
 
     def require_whole(self, new: VersionVector, whole: Iterable[Origin]) -> tuple[Origin, ...]:
         """Return the origins to replace. Raise if ``new`` is behind this map for any of them."""

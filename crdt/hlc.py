@@ -95,7 +95,7 @@ class HybridClock:
             StampTooFar: The stamp is ahead of ``wall_ms`` by more than the drift bound.
         """
         _require_wall(wall_ms, "HybridClock.observe")
-        if stamp_wall(stamp) > wall_ms + self._drift_ms_max:
+        if stamp >> COUNTER_BITS > wall_ms + self._drift_ms_max:
             raise StampTooFar(stamp, wall_ms, self._drift_ms_max)
         self._wall_ms_seen = max(self._wall_ms_seen, wall_ms)
         self._last = max(self._last, stamp)
@@ -108,16 +108,16 @@ class HybridClock:
         """
         _require_wall(wall_ms, "HybridClock.promise")
         self._wall_ms_seen = max(self._wall_ms_seen, wall_ms)
-        self._last = max(self._last, pack_stamp(wall_ms, 0))
+        self._last = max(self._last, Stamp(wall_ms << COUNTER_BITS))
         return self._last
 
     def _advance(self, wall_ms: int, count: int) -> Stamp:
         """Advance by ``count`` stamps and return the first."""
         _require_wall(wall_ms, "HybridClock.tick")
         wall_ms_seen = max(self._wall_ms_seen, wall_ms)
-        first = max(pack_stamp(wall_ms, 0), self._last + 1)
+        first = max(wall_ms << COUNTER_BITS, self._last + 1)
         last = first + count - 1
-        if stamp_wall(Stamp(last)) > min(wall_ms_seen + self._drift_ms_max, WALL_MS_MAX):
+        if last >> COUNTER_BITS > min(wall_ms_seen + self._drift_ms_max, WALL_MS_MAX):
             raise StampTooFar(Stamp(last), wall_ms, self._drift_ms_max)
         self._wall_ms_seen = wall_ms_seen
         self._last = Stamp(last)

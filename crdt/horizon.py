@@ -26,6 +26,7 @@ must still exist when B syncs with C. With a shorter retention, ended rows can r
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 from crdt.errors import CrdtError
@@ -147,9 +148,11 @@ class OriginLiveness:
         for origin, stamp in after.pairs():
             if stamp > before[origin]:
                 age_ms = wall_ms - stamp_wall(stamp)
-                late = age_ms > self._horizon.drift_ms_max
-                active_ms = instant_ms - age_ms if late else instant_ms
-                self._active_ms[origin] = max(active_ms, self._active_ms.get(origin, active_ms))
+                if age_ms <= self._horizon.drift_ms_max:
+                    self._active_ms[origin] = instant_ms
+                else:
+                    at_ms = instant_ms - age_ms
+                    self._active_ms[origin] = max(at_ms, self._active_ms.get(origin, at_ms))
 
     def meet(self, origin: Origin, *, instant_ms: int) -> None:
         """Start measuring an origin's silence at ``instant_ms``, unless it is already tracked."""
@@ -162,7 +165,7 @@ class OriginLiveness:
 
     def first(self, origins: Iterable[Origin], *, default: int) -> int:
         """Return the earliest last activity of these origins, or ``default`` if none has one."""
-        return min((self._active_ms.get(one, default) for one in origins), default=default)
+        return min(map(self._active_ms.get, origins, repeat(default)), default=default)
 
     def beyond(self, vector: VersionVector, *, instant_ms: int) -> list[Origin]:
         """Return the origins of a vector that have been silent for the horizon, sorted."""

@@ -139,9 +139,9 @@ class VersionVector:
 
     def dominates(self, other: VersionVector) -> bool:
         """Return whether every component is greater than or equal to that of ``other``."""
-        if other is self:
-            return True
         mine = self._components
+        if mine == other._components:
+            return True
         for origin, stamp in other._components.items():  # noqa: SIM110 - `all` is three times slower
             if mine.get(origin, 0) < stamp:
                 return False

@@ -169,7 +169,7 @@ MUTANTS: Final = (
     Mutant(
         "claim the components of a zone whose rows are withheld",
         _ROUNDS,
-        "seen=(_without_zones(seen[0], peer.hears), _without_zones(seen[1], peer.hears)),",
+        "seen=(_without_zones(seen[PRESENCE], known), _without_zones(seen[DURABLE], known)),",
         "seen=seen,",
         _RELAYS,
         "third_zone_relays",

@@ -425,12 +425,9 @@ class ReplicaMachine:
         if gossip.is_idle_round(now):
             self._upkeep(now)
             reports, delays = self._liveness.reports(), self._liveness.delays()
+            awaited_s = self._liveness.awaited_s(now) if self._liveness.silent else None
             messages = gossip.promises(
-                reports,
-                now,
-                ready=context.is_ready,
-                delays=delays,
-                awaited_s=self._liveness.awaited_s(now),
+                reports, now, ready=context.is_ready, delays=delays, awaited_s=awaited_s
             )
         else:
             messages = gossip.deltas(now, ready=context.is_ready)

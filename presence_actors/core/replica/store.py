@@ -40,7 +40,7 @@ from crdt.horizon import Horizon, OriginLiveness
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
+from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise
 from presence_actors.core.shared.cursors import has_other_incarnation, is_departed, is_stale
 from presence_actors.errors import InvariantBroken
 
@@ -141,9 +141,10 @@ class ShardStore:
 
         Bare origins are included. Their last activity comes from the sender of their first rows.
         """
-        vector = self.maps[PRESENCE].columns.vector
-        until, count = self._all_trusted
-        if which != PRESENCE or (now.instant < until and len(vector) == count and not self._bare):
+        if which != PRESENCE:
+            return []
+        vector, (until, count) = self.presence.columns.vector, self._all_trusted
+        if now.instant < until and len(vector) == count and not self._bare:
             return []
         oldest = self._liveness.first(vector.origins(), default=-STAMP_MAX)
         self._all_trusted = oldest + self._horizon.horizon_ms, len(vector)
@@ -183,7 +184,7 @@ class ShardStore:
 
     def trusted(self, which: int, now: Now) -> VersionVector:
         """Return the vector to report to peers, which omits origins beyond the horizon."""
-        vector = self.maps[which].vector
+        vector = self.maps[which].columns.vector
         beyond = self.beyond(which, now)
         return vector.without(beyond) if beyond else vector
 
@@ -474,6 +475,21 @@ class ShardStore:
             return None
         return result
 
+    def take_promise(self, which: int, promise: GossipPromise, now: Now) -> bool:
+        """Merge a promise that only advances trusted origins. Return False if it needs `merge`."""
+        columns, seen = self.maps[which].columns, promise.seen[which]
+        before = columns.vector
+        if self.beyond(which, now) or not seen.origins() <= before.origins():
+            return False
+        try:
+            self.clock.observe(promise.clock, now.wall)
+            columns.take_promise(promise.bases[which], seen, promise.clock, now.wall)
+        except CrdtError:
+            return False
+        if which == PRESENCE:
+            self._liveness.note(before, seen, instant_ms=now.instant, wall_ms=now.wall)
+        return True
+
     def observe(self, clock: Stamp, now: Now) -> bool:
         """Advance our clock to a peer's. Return False if that is refused as too far ahead."""
         try:
@@ -496,12 +512,13 @@ class ShardStore:
             return None
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
-        self._apply_rows(PRESENCE, (), _EMPTY_VECTOR, own, now)
+        presence, durable = self.presence.columns, self.durable.columns
+        self._liveness.note(presence.vector, own, instant_ms=now.instant, wall_ms=now.wall)
+        presence.cover(own)
         # Silence is measured on the presence map. The other gets a promise once in each period, at
         # the same time in all shards, so that their vectors become equal.
-        is_due = stamp // _DURABLE_PERIOD > self.durable.vector[self._origin] // _DURABLE_PERIOD
-        if is_due or both_maps:
-            self._apply_rows(DURABLE, (), _EMPTY_VECTOR, own, now)
+        if both_maps or stamp // _DURABLE_PERIOD > durable.vector[self._origin] // _DURABLE_PERIOD:
+            durable.cover(own)
         return stamp
 
     def is_current(self, seen: VersionVector) -> bool:
@@ -697,6 +714,10 @@ class OriginResync:
         self._began = Instant(0)
         #: Origins that had rows skipped here because they were considered dead and forgotten.
         self._skipped: set[Origin] = set()
+
+    def is_idle(self) -> bool:
+        """Return whether no origin is being replaced or was skipped, so that no range matters."""
+        return not (self._received or self._skipped)
 
     def continues(
         self, after: int, origins: Collection[Origin], now: Instant, *, expires_ms: int

@@ -377,18 +377,21 @@ class WorkerMachine:
             self._due = due
 
     def _receive(
-        self, shard: ShardId, sender: NodeId, message: PeerMessage, stream: Stream | None = None
+        self,
+        shards: Iterable[ShardId],
+        sender: NodeId,
+        message: PeerMessage,
+        stream: Stream | None = None,
     ) -> bool:
-        """Pass a message to one replica. Return False if it or the attachment is missing."""
-        replica = self._replicas.get(shard)
-        if replica is None:
-            return False
-        is_attached = replica.receive(
-            sender, message, self._now, stream, self._clocks.late_ms(sender)
-        )
-        due = self._deadlines[shard] = replica.deadline()
-        self._tick_by(due)
-        return is_attached
+        """Pass a message to replicas. Return False at the first missing replica or attachment."""
+        late_ms = self._clocks.late_ms(sender)
+        for shard in shards:
+            replica = self._replicas.get(shard)
+            if replica is None or not replica.receive(sender, message, self._now, stream, late_ms):
+                return False
+            due = self._deadlines[shard] = replica.deadline()
+            self._tick_by(due)
+        return True
 
     def _tick(self, batch: _Batch) -> None:
         now, disk = self._now, self._disk
@@ -416,7 +419,7 @@ class WorkerMachine:
         deadlines = (
             self._starts_by,
             self._history.deadline(),
-            *self._deadlines.values(),
+            min(self._deadlines.values(), default=None),
             self._streams.deadline(now.instant),
             None if disk is None else disk.deadline(now),
         )
@@ -429,16 +432,17 @@ class WorkerMachine:
             if not self._authorship.admits(sender, message):
                 continue
             match message:
-                case GossipDelta() | GossipAck():
-                    self._on_gossip(message.shard, message.sender or sender, message)
+                case GossipDelta():
+                    self._on_gossip([message.shard], message.sender or sender, message)
+                case GossipAck():
+                    self._receive([message.shard], message.sender or sender, message)
                 case Broadcasts():
-                    self._receive(message.shard, sender, message)
+                    self._receive([message.shard], sender, message)
                 case Segment():
                     self._on_segment(sender, message, batch)
                 case GossipPromise():
                     self._clocks.note(sender, message.timing)
-                    for shard in message.shards:
-                        self._on_gossip(shard, message.sender or sender, message)
+                    self._on_gossip(message.shards, message.sender or sender, message)
                 case Beat():
                     self._on_beat(sender, message, batch)
                 case Loan():
@@ -456,19 +460,17 @@ class WorkerMachine:
         batch.take(self._authorship.take_reports())
 
     def _on_gossip(
-        self, shard: ShardId, sender: NodeId, gossip: GossipDelta | GossipPromise | GossipAck
+        self, shards: Iterable[ShardId], sender: NodeId, gossip: GossipDelta | GossipPromise
     ) -> None:
-        replica = self._replicas.get(shard)
-        if replica is None:
+        now, authorship = self._now, self._authorship
+        if not self._zones.has_others and zone_of(sender) == zone_of(self._node):
+            self._receive(filter(self._replicas.__contains__, shards), sender, gossip)
             return
-        if isinstance(gossip, GossipAck):
-            self._receive(shard, sender, gossip)
-        elif (
-            screened := self._authorship.screened(sender, gossip, replica, self._now)
-        ) is not None:
-            self._receive(shard, sender, screened)
-        if self._zones.has_others and isinstance(gossip, GossipPromise):
-            self._authorship.note_promise(sender, gossip, replica, self._now)
+        for replica in filter(None, map(self._replicas.get, shards)):
+            if (screened := authorship.screened(sender, gossip, replica, now)) is not None:
+                self._receive([replica.shard], sender, screened)
+            if isinstance(gossip, GossipPromise):
+                authorship.note_promise(sender, gossip, replica, now)
 
     def _on_reports(self, sender: NodeId, reports: list[ZoneReport], batch: _Batch) -> None:
         zones = len(self._zones.reports())
@@ -494,7 +496,7 @@ class WorkerMachine:
             if replica is not None and not replica.may_stamp(now):
                 return  # The gateway repeats the segment, or moves to another worker.
         for body in stream.receive(segment, now.instant):
-            if not self._receive(body.shard, sender, body, stream):
+            if not self._receive([body.shard], sender, body, stream):
                 stream.is_open = False
                 batch.take([Send(name_of(sender), [self._beat_ack(sender, stream)])])
                 return
@@ -509,9 +511,7 @@ class WorkerMachine:
         stream = self._streams.note_message(sender, beat.stream, self._now.instant)
         if stream is not None and stream.is_open:
             self._tick_by(stream.deadline())  # Retransmissions stop while a gateway is silent.
-        for shard in beat.shards:
-            if stream is not None and stream.is_open:
-                stream.is_open = self._receive(shard, sender, beat, stream)
+            stream.is_open = self._receive(beat.shards, sender, beat, stream)
         can_wait = self._streams.defers_answer(sender, beat, self._now.instant)
         if not can_wait or (stream is not None and not stream.is_open):
             batch.take([Send(name_of(sender), [self._beat_ack(sender, stream, beat)])])
@@ -594,9 +594,7 @@ def _signed(effects: Iterable[WorkerEffect], replica: NodeId) -> Iterator[Worker
 def _add_promise(promises: list[GossipPromise], promise: GossipPromise) -> None:
     """Add a shard's promise to a recent one that differs only in its shards, or append it."""
     for earlier in promises[-_PROMISES_COMPARED:]:
-        # The records' vector differs most often.
-        is_alike = promise.seen[DURABLE] == earlier.seen[DURABLE]
-        if is_alike and msgspec.structs.replace(promise, shards=earlier.shards) == earlier:
+        if msgspec.structs.replace(promise, shards=earlier.shards) == earlier:
             earlier.shards.update(promise.shards)
             return
     promises.append(promise)

@@ -93,7 +93,7 @@ class GatewayLiveness:
 
     def _note_heard(self, contact: _Contact, at: int, late_ms: int, now: Now) -> None:
         contact.at, contact.late_ms = at, late_ms
-        if now.instant - at < self._after_ms:
+        if contact.silent_since is not None and now.instant - at < self._after_ms:
             contact.note(Finding.IN_TIME, now)
 
     def note_reports(
@@ -111,10 +111,12 @@ class GatewayLiveness:
         """
         link_ms -= link_ms % self._step_ms
         for report in reports:
-            contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
-            if contact is None or (report.beat or 0) > now.wall:
-                continue  # No honest counter is that great, and none could overtake it.
             since, beat = report.silent_since, report.beat
+            contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
+            if contact is None or (beat or 0) > now.wall:
+                continue  # No honest counter is that great, and none could overtake it.
+            if beat and beat <= contact.beat and since is None and not contact.late_ms:
+                continue  # No news, as in the echo of our own report.
             late_ms = link_ms + (delays.get(report.gateway, 0) if delays else 0)
             if late_ms >= self._after_ms and not contact.beat and self.is_dead(report.gateway):
                 # No better news will come, so it gets no time to be heard.
@@ -209,7 +211,7 @@ class GatewayLiveness:
     def awaited_s(self, now: Now) -> dict[NodeId, int]:
         """Return for how long the clients of each dead gateway have been awaited."""
         dead = ((g, one) for g, one in self._contacts.items() if one.state is PeerState.DEAD)
-        return {g: (now.instant - one.since) // 1_000 for g, one in dead} if self.silent else {}
+        return {g: (now.instant - one.since) // 1_000 for g, one in dead}
 
     def note_awaited(self, awaited_s: Mapping[NodeId, int], now: Now) -> None:
         """Take over a peer's wait. Otherwise a rolling restart would begin it again."""

@@ -17,6 +17,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
+import msgspec
+
 from crdt import Origin, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, stamp_wall
 from presence_actors.config import Knobs
@@ -45,30 +47,10 @@ _NO_POSITION: Final = Position(0)
 class Peer:
     """Another replica of the same shard."""
 
-    __slots__ = (
-        "bridges",
-        "has_sent_records",
-        "heard_at",
-        "heard_stamp",
-        "hears",
-        "is_eager",
-        "is_late",
-        "is_slow",
-        "is_standby",
-        "kept",
-        "lacks_records",
-        "last_message_at",
-        "node",
-        "ready",
-        "receives_from_us",
-        "requested_at",
-        "transfers",
-        "wants",
-    )
-
     def __init__(self, knobs: Knobs, numbers: Iterable[int] = (0, 0)) -> None:
         #: The peer's current incarnation. None until its first message.
         self.node: NodeId | None = None
+        self.is_local = False
         self.last_message_at: Instant | None = None
         #: False if the peer's last gossip was a greeting. A link may fail in one direction only.
         self.receives_from_us = False
@@ -100,7 +82,7 @@ class Peer:
     def note_seen(self, sender: NodeId, which: int, seen: VersionVector) -> bool:
         """Call `Transfer.note_seen`, with the components that the peer reports only in promises."""
         transfer = self.transfers[which]
-        if transfer.acked is not None:
+        if self.hears and transfer.acked is not None:
             # Otherwise the origins that the peer merely leaves out would restart the transfer.
             transfer.acked = _without_zones(transfer.acked, self.hears)
         whole = seen if self.wants is None else seen.merge(self.wants[which])
@@ -186,8 +168,8 @@ class Gossip:
                 self._former[name] = Peer(self._knobs, (one.number for one in peer.transfers))
         self._local, self._remote = [], {}
         for name, peer in self._peers.items():
-            zone = zone_of(name)
-            group = self._local if zone == self._zone else self._remote.setdefault(zone, [])
+            peer.is_local = zone_of(name) == self._zone
+            group = self._local if peer.is_local else self._remote.setdefault(zone_of(name), [])
             group.append((name, peer))
         # An overdue round stays overdue. Otherwise the replica would not notice its own stall.
         self.next_round = min(self.next_round, now.instant)
@@ -227,7 +209,7 @@ class Gossip:
             peer.kept, peer.lacks_records, peer.is_standby = Stamp(0), True, False
             peer.hears, peer.wants = (), None
             self.want_round(now)
-        if zone_of(node) in self._remote and self._is_silent(peer, now):
+        if not peer.is_local and self._is_silent(peer, now):
             self._note_return(zone_of(node), now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
@@ -366,7 +348,7 @@ class Gossip:
         a partition. While a zone has no lasting bridge, every replica probes it. Every replica also
         answers remote peers that probe our zone or bridge to it.
         """
-        recipients = self._local.copy() if self._remote else self._local
+        recipients = self._local.copy()
         for zone, peers in self._remote.items():
             lasting = [one for one in self._bridging_peers(zone, now) if one not in self.retiring]
             probes = zone in bridges or not lasting
@@ -414,13 +396,13 @@ class Gossip:
         bridges = self.bridges(now)
         for name, peer in self._recipients(bridges, now):
             is_eager, peer.is_eager = peer.is_eager, False
-            if not (is_eager or zone_of(name) == self._zone) or self._is_silent(peer, now):
+            if not (is_eager or peer.is_local) or self._is_silent(peer, now):
                 continue
             if peer.is_standby and self._is_standby(name, bridges, now):
                 continue
             for which, transfer in enumerate(peer.transfers):
                 if transfer.lags(self._store.maps[which]):
-                    step = self._next_range(name, which, now, idle=False)
+                    step = self._next_range(peer, which, now, idle=False)
                     if step is not None:
                         messages.append((name, self._delta(name, which, step, now, ready=ready)))
         return messages
@@ -437,82 +419,81 @@ class Gossip:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
-        ours, relayed = self._for_other_zones(reports) if self._remote else (reports, [])
-        seen = (self._store.trusted(PRESENCE, now), self._store.durable.vector)
-        # An unsynced replica is synced by one peer's vector, which must then have all zones.
-        heard = self._heard_zones(reports, now) if ready and self._remote else []
+        seen = (self._store.trusted(PRESENCE, now), self._store.durable.columns.vector)
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
             presence, durable = peer.transfers
-            is_silent = self._is_silent(peer, now)
+            if is_silent := peer.is_silent(now.instant, self._silence_ms):
+                presence.interrupt()
+                durable.interrupt()
             greets = is_silent or presence.acked is None or durable.acked is None
-            is_standby, is_local = self._is_standby(name, bridges, now), zone_of(name) == self._zone
-            positions = [_NO_POSITION, _NO_POSITION]
-            for which, transfer in enumerate(peer.transfers):
-                if is_silent:
-                    transfer.interrupt()
-                if greets:
-                    continue
-                # An unsynced peer needs a promise of both maps, to learn that it has caught up.
-                is_news = which == PRESENCE or not peer.ready or self._has_records_for(peer, now)
-                is_sent = is_news and not (is_standby and peer.is_standby)
-                step = self._next_range(name, which, now, idle=True) if is_sent else None
-                if step is not None and step.number:
-                    messages.append((name, self._delta(name, which, step, now, ready=ready)))
-                positions[which] = (
-                    Position(transfer.accepted)
-                    if step is None or step.number
-                    else Position(transfer.accepted, step.follows, step.stretch)
-                )
-            hears = () if is_local else tuple(zone for zone in heard if zone != zone_of(name))
+            is_standby = not peer.is_local and self._is_standby(name, bridges, now)
+            positions = [Position(presence.accepted), Position(durable.accepted)]
+            if greets:
+                positions = [_NO_POSITION, _NO_POSITION]
+            elif not (is_standby and peer.is_standby):
+                for which in self._maps_to_promise(peer, now):
+                    step = self._next_range(peer, which, now, idle=True)
+                    if step is not None and step.number:
+                        messages.append((name, self._delta(name, which, step, now, ready=ready)))
+                    elif step is not None:
+                        accepted = positions[which].accepted
+                        positions[which] = Position(accepted, step.follows, step.stretch)
             promise = GossipPromise(
                 receiver=None if greets else peer.node,
                 clock=self._store.clock.last,
                 bases=(presence.acked or _NO_VECTOR, durable.acked or _NO_VECTOR),
-                seen=(_without_zones(seen[0], peer.hears), _without_zones(seen[1], peer.hears)),
+                seen=seen,
                 ready=ready,
-                holders=reports if is_local else ours,
-                relayed=[] if is_local else _relayed_to(peer, relayed),
-                lacks_records=self.lacks_records,
+                holders=reports,
                 bridges=bridges,
                 shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
                 kept=self._kept_of(peer) if name in self.retiring else Stamp(0),
-                hears=hears,
-                wants=None if is_local else _wants(seen, (self._zone, zone_of(name), *hears)),
+                lacks_records=self.lacks_records,
                 is_standby=is_standby,
                 late_ms=delays or {},
-                awaited_s=awaited_s if awaited_s and is_local else {},
+                awaited_s=awaited_s or {},
                 hears_late=peer.is_late,
             )
+            if not peer.is_local:
+                promise = self._for_other_zone(promise, name, now)
             messages.append((name, promise))
         return messages
 
-    def _has_records_for(self, peer: Peer, now: Now) -> bool:
-        withheld = self._withheld(peer, DURABLE, now)
-        return not peer.transfers[DURABLE].is_settled(self._store.durable, withheld)
+    def _maps_to_promise(self, peer: Peer, now: Now) -> tuple[int, ...]:
+        """Return the maps with news. An unsynced peer needs both, to learn that it is level."""
+        withheld = self._withheld(peer, DURABLE, now) if peer.hears else _NO_VECTOR
+        is_settled = peer.transfers[DURABLE].is_settled(self._store.durable, withheld)
+        return (PRESENCE,) if is_settled and peer.ready else (PRESENCE, DURABLE)
 
-    def _for_other_zones(
-        self, reports: list[GatewayReport]
-    ) -> tuple[list[GatewayReport], list[GatewayReport]]:
-        """Return the reports on our zone's gateways, and those on the others' live ones."""
-        ours = [one for one in reports if zone_of(one.gateway) == self._zone]
+    def _for_other_zone(self, promise: GossipPromise, name: NodeName, now: Now) -> GossipPromise:
+        """Return a promise as a peer in another zone gets it."""
+        known, reports, seen = self._peers[name].hears, promise.holders, promise.seen
+        # An unsynced replica is synced by one peer's vector, which must then have all zones.
+        heard = self._heard_zones(reports, now) if promise.ready else []
+        hears = tuple(zone for zone in heard if zone != zone_of(name))
+        wants = [_without_zones(vector, (self._zone, zone_of(name), *hears)) for vector in seen]
         alive = (one for one in reports if one.silent_since is None)
-        return ours, [one for one in alive if zone_of(one.gateway) != self._zone]
+        return msgspec.structs.replace(
+            promise,
+            seen=(_without_zones(seen[PRESENCE], known), _without_zones(seen[DURABLE], known)),
+            holders=[one for one in reports if zone_of(one.gateway) == self._zone],
+            relayed=[one for one in alive if zone_of(one.gateway) not in (self._zone, *known)],
+            hears=hears,
+            wants=tuple(wants) if any(wants) else None,
+            awaited_s={},
+        )
 
     def _kept_of(self, peer: Peer) -> Stamp:
         """Return the peer's stamp that both our presence map and our saved records cover."""
         origin, (presence, durable) = Origin(peer.node or ""), self._store.vectors
         return min(presence[origin], (durable if self.saved is None else self.saved)[origin])
 
-    def _next_range(self, name: NodeName, which: int, now: Now, *, idle: bool) -> Range | None:
+    def _next_range(self, peer: Peer, which: int, now: Now, *, idle: bool) -> Range | None:
         """Read the log. A peer in another zone must answer, since it may send us no promises."""
-        peer = self._peers[name]
+        source, withheld = self._store.maps[which], self._withheld(peer, which, now)
         return peer.transfers[which].next_range(
-            self._store.maps[which],
-            self._withheld(peer, which, now),
-            now.instant,
-            idle=idle,
-            urgent=zone_of(name) != self._zone,
+            source, withheld, now.instant, idle=idle, urgent=not peer.is_local
         )
 
     def _delta(
@@ -546,17 +527,6 @@ def _without_zones(vector: VersionVector, zones: Collection[ZoneId]) -> VersionV
     return vector.without(origin for origin in vector.origins() if zone_of(origin) in zones)
 
 
-def _wants(
-    seen: tuple[VersionVector, VersionVector], heard: Collection[ZoneId]
-) -> tuple[VersionVector, VersionVector] | None:
-    presence, durable = (_without_zones(vector, heard) for vector in seen)
-    return (presence, durable) if presence or durable else None
-
-
-def _relayed_to(peer: Peer, reports: list[GatewayReport]) -> list[GatewayReport]:
-    return [report for report in reports if zone_of(report.gateway) not in peer.hears]
-
-
 class GossipReceiver:
     """Merges the deltas of peers in order, and answers them. Its state is in each `Transfer`.
 
@@ -585,13 +555,16 @@ class GossipReceiver:
     def unpack(
         self, peer: Peer, sender: NodeId, promise: GossipPromise, which: int
     ) -> GossipDelta | None:
-        """Record what a promise reports of one map, and return its empty delta, if it has one."""
-        context = self._context
+        """Take what a promise says of one map. Unless that is routine, return its empty delta."""
+        context, transfer = self._context, peer.transfers[which]
         position, seen = promise.shards[context.shard][which], promise.seen[which]
         self.note_progress(peer, sender, which, seen, position.accepted)
         if position.stretch is None:
             if which == PRESENCE and not self._store.observe(promise.clock, context.now):
-                self._report_refusal(peer.transfers[which], sender)
+                self._report_refusal(transfer, sender)
+            return None
+        is_routine = peer.is_local and context.is_ready and transfer.is_in_step(position.follows)
+        if is_routine and self._store.take_promise(which, promise, context.now):
             return None
         return GossipDelta(
             shard=context.shard,

@@ -173,9 +173,14 @@ class Transfer:
 
     def is_settled(self, source: LWWMap, withheld: VersionVector) -> bool:
         """Return whether the peer has confirmed all that we have, so that a promise is no news."""
-        is_sent = self._after == source.log_position and self._withheld == withheld
-        acked = self.acked
-        return is_sent and acked is not None and acked.merge(withheld).dominates(source.vector)
+        acked, ours = self.acked, source.columns.vector
+        if acked is None or self._after != source.log_position or self._withheld != withheld:
+            return False
+        return acked == ours or acked.merge(withheld).dominates(ours)
+
+    def is_in_step(self, follows: int) -> bool:
+        """Return whether the peer's next range follows no gap, refusal or unfinished resync."""
+        return follows in (0, self.accepted) and not self.refused and self.resync.is_idle()
 
     def next_range(
         self, source: LWWMap, withheld: VersionVector, now: Instant, *, idle: bool, urgent: bool
