@@ -92,8 +92,8 @@ class Peer:
 class Gossip:
     """Tracks the peers of one replica, and builds the messages of each round.
 
-    A round is due after a change, but at least `gossip_interval_ms` after the last one with rows.
-    Silent peers receive only greetings.
+    A round is due after a change, but at least `gossip_interval_ms` after an urgent delta.
+    Otherwise a large repair would leave no time for clients. Silent peers receive only greetings.
 
     Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
     name among those that receive from the other zone. The other replicas get the changes from it.
@@ -499,7 +499,8 @@ class Gossip:
     def _delta(
         self, name: NodeName, which: int, step: Range, now: Now, *, ready: bool
     ) -> GossipDelta:
-        self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
+        if step.urgent:
+            self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
         peer = self._peers[name]
         transfer, rows = peer.transfers[which], step.rows
         return GossipDelta(

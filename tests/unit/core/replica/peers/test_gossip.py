@@ -229,7 +229,7 @@ def test_answers_from_or_to_other_incarnations_are_ignored(
 
 
 def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
-    """Only a recent round with rows delays the next. Each idle round schedules the next one."""
+    """Only an urgent delta delays the next round. Each idle round schedules the next one."""
     replica = Replica()
     replica.hear(W1, 0)
     rounds = replica.gossip
@@ -241,7 +241,13 @@ def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
     assert rounds.next_round == KNOBS.gossip_idle_ms
     replica.delta(10)
     rounds.want_round(at(11))
-    assert rounds.next_round == 10 + KNOBS.gossip_interval_ms
+    assert rounds.next_round == 11
+    replica.hear(W1, 900)
+    assert rounds.is_idle_round(at(900))
+    (_, repeated), _ = [one for one in rounds.promises([], at(900), ready=True) if one[0] == "a/w1"]
+    assert isinstance(repeated, GossipDelta)
+    rounds.want_round(at(901))
+    assert rounds.next_round == 900 + KNOBS.gossip_interval_ms
 
 
 def test_removed_peers_are_forgotten_and_the_others_keep_their_state() -> None:
