@@ -433,15 +433,14 @@ class LWWMap:
     def missing_list(self, seen: VersionVector, *, after: int) -> list[Row]:
         """Return all rows of `missing` as a list, which is cheaper for a few rows."""
         entries = self._entries
+        if after == entries.log.position:
+            return []
         numbers = entries.log.few_beyond(after, most=entries.log.position)
         if numbers is None:
             numbers = self.columns.missing_rows(seen, after=after)[0].tolist()
         # Often the peer has sent these rows itself, so they are tested before they are built.
-        names, origins, stamps = (
-            entries.origins.names,
-            entries.table.origins_at,
-            entries.table.stamps_at,
-        )
+        names, table = entries.origins.names, entries.table
+        origins, stamps = table.origins_at, table.stamps_at
         return [entries.row(one) for one in numbers if stamps[one] > seen[names[origins[one]]]]
 
     def pack(self, delta: Delta) -> PackedDelta:

@@ -125,8 +125,8 @@ MUTANTS: Final = (
     Mutant(
         "expire leases right after a stall",
         _REPLICA,
-        "if not self._stall_guard.is_active(now.instant) and not is_calm:",
-        "if not is_calm:",
+        "if not self._stall_guard.is_active(now.instant):",
+        "if True:",
         _MACHINE,
         "stall",
     ),

@@ -14,7 +14,7 @@ from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.replica.reachability import Orphans
+from presence_actors.core.replica.reachability import Orphans, Reachability
 from presence_actors.core.replica.records import user_records
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Bye, StatusFrame, Unsub
@@ -103,6 +103,7 @@ def test_i7_reports_a_departed_user_that_stays_unreachable(
         SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant + 3_600_000)
     )
     monkeypatch.setattr(Orphans, "reach", doubtful)
+    monkeypatch.setattr(Reachability, "is_calm", lambda *_: False)
     device.client.vanish()
     device.go(Gone.VANISHED, swarm.world.elapsed_ms)
     swarm.world.run(20_000)

@@ -122,7 +122,7 @@ class ReplicaMachine:
 
         #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
         self.awaits_handover = has_disk
-        #: `GatewayLiveness.lag_ms` at the last idle round.
+        #: `GatewayLiveness.lag_ms` at the last idle round. Up to one beat, any contact counts.
         self.lag_ms = 0
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
@@ -440,14 +440,17 @@ class ReplicaMachine:
         self.departure.advance(self._liveness.silent, now)
         for attachment in self._attached:
             self._liveness.note_attached(attachment, now, is_synced=self._context.is_ready)
-        self.lag_ms = self._liveness.lag_ms(now, self._store.has_entries)
-        is_calm = not self._writer.deferred_ends and self._reachability.is_calm(self.lag_ms)
-        if not self._stall_guard.is_active(now.instant) and not is_calm:
-            self._sweep()
+        self.lag_ms = age_ms = self._liveness.age_ms(now)
+        if age_ms > self._context.knobs.gateway_beat_ms:
+            self.lag_ms = self._liveness.lag_ms(now, self._store.has_entries)
+        if not self._stall_guard.is_active(now.instant):
+            self._attached.expire(now)
+            if self._writer.deferred_ends or not self._reachability.is_calm(age_ms):
+                self._sweep()
         self._expire_records()
 
     def _sweep(self) -> None:
-        """Expire gateway leases, end orphaned entries, and update readiness and reachability."""
+        """Find silent gateways, end orphaned entries, and update readiness and reachability."""
         overdue = self._reachability.expire_gateways()
         if may_stamp := self._store.is_clock_usable(self._context.now):
             self._end_orphans(overdue)

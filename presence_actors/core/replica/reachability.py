@@ -106,8 +106,8 @@ class Reachability:
         #: {other zone: from when it may count as silent}, and the zones that are retired.
         self.zones: dict[ZoneId, Instant] = {}
         self.retired: list[ZoneId] = []
-        #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
-        self._calm_until = 0
+        #: Set by a sweep that found nothing silent. Cleared when the next round must sweep.
+        self._is_whole = False
         #: The attachments that get their first reach from the next sweep.
         self._untold: list[AttachedGateway] = []
 
@@ -115,7 +115,7 @@ class Reachability:
         """Send a new attachment the reach, unless that would end its doubt with old news."""
         if is_outdated and self._context.reach.ready:
             self._untold.append(attachment)
-            self._calm_until = 0
+            self._is_whole = False
         else:
             attachment.gather_reach(self._context.reach)
 
@@ -130,7 +130,7 @@ class Reachability:
         wait_ms = context.knobs.unreachable_after_ms if was_ready else 0
         due = Instant(context.now.instant + wait_ms)
         self.zones = {zone: self.zones.get(zone, due) for zone in sorted(event.zones)}
-        self.retired, self._calm_until = event.retired, 0
+        self.retired, self._is_whole = event.retired, False
 
     def note_promise(self, sender: NodeId, promise: GossipPromise, late_ms: int) -> None:
         """Merge a peer's reports on gateways."""
@@ -140,21 +140,21 @@ class Reachability:
         self._liveness.note_reports(
             reports, context.now, is_level=is_level, link_ms=late_ms, delays=promise.late_ms
         )
-        self._liveness.note_awaited(promise.awaited_s, context.now)
+        if promise.awaited_s:
+            self._liveness.note_awaited(promise.awaited_s, context.now)
         self._has_reports |= promise.ready and is_level
 
-    def is_calm(self, gateway_lag_ms: int) -> bool:
-        """Return whether a sweep would find no silence that cannot wait until `_calm_until`."""
+    def is_calm(self, gateways_ms: int) -> bool:
+        """Return whether a sweep would find nothing, given the longest silence of a gateway."""
         context, knobs = self._context, self._context.knobs
-        if context.now.instant >= self._calm_until:
+        if not self._is_whole or gateways_ms >= knobs.gateway_lease_ms:
             return False
         silence_ms = context.now.instant - context.store.oldest_activity(self._gossip.known())
-        return silence_ms < knobs.peer_silence_ms and gateway_lag_ms < knobs.gateway_lease_ms
+        return silence_ms < knobs.peer_silence_ms
 
     def expire_gateways(self) -> list[NodeId]:
         """Find the silent gateways, and return those of our zone whose clients are overdue."""
         now = self._context.now
-        self._attached.expire(now)
         self.orphans.note_holders(now)
         return self._liveness.sweep(now, self._context.store.has_entries)
 
@@ -173,9 +173,8 @@ class Reachability:
         )
         if is_alone and not context.is_ready:
             reach = msgspec.structs.replace(reach, awaits_records=True)
-        has_trouble = reach.origins or self.zones or reach.holders
-        is_whole = reach.ready and may_stamp and not has_trouble
-        self._calm_until = now.instant + (context.knobs.peer_silence_ms if is_whole else 0)
+        has_trouble = reach.origins or self.zones or reach.holders or self._gossip.unmet()
+        self._is_whole = reach.ready and may_stamp and not has_trouble
         self._set_reach(reach)
         while self._untold:
             self._untold.pop().gather_reach(reach)
@@ -197,8 +196,6 @@ class Orphans:
         knobs: The timeouts.
         started: When this incarnation started.
     """
-
-    __slots__ = ("_gateways", "_knobs", "_node", "_origin", "_resting", "_started", "_store")
 
     def __init__(
         self,

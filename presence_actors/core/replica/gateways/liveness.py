@@ -16,7 +16,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, ZoneId, is_newer, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
@@ -61,6 +61,8 @@ class GatewayLiveness:
         self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
         self._step_ms: Final = max(1, knobs.gossip_idle_ms // _STEPS_PER_ROUND)
         self._contacts: dict[NodeId, _Contact] = {}
+        #: {name: the last report on its incarnation that was dropped most recently}.
+        self._dropped: dict[NodeName, GatewayReport] = {}
         #: The roster of each zone that is not retired; None for a zone of an earlier release.
         self._rosters: dict[ZoneId, Roster | None] = {zone: None}
         #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
@@ -112,7 +114,7 @@ class GatewayLiveness:
         link_ms -= link_ms % self._step_ms
         for report in reports:
             since, beat = report.silent_since, report.beat
-            contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
+            contact = self._contacts.get(report.gateway) or self._meet_reported(report, now)
             if contact is None or (beat or 0) > now.wall:
                 continue  # No honest counter is that great, and none could overtake it.
             if beat and beat <= contact.beat and since is None and not contact.late_ms:
@@ -148,6 +150,11 @@ class GatewayLiveness:
             contact.silent_since, contact.late_ms = since, 0
             contact.note(Finding.TIMED_OUT, now)
 
+    def _meet_reported(self, report: GatewayReport, now: Now) -> _Contact | None:
+        """Meet a gateway, except by an echo. Otherwise two replicas would revive it in turn."""
+        is_echo = report == self._dropped.get(name_of(report.gateway))
+        return None if is_echo else self._meet(report.gateway, now)
+
     def _meet(self, gateway: NodeId, now: Now) -> _Contact | None:
         if zone_of(gateway) in self._rosters and len(self._contacts) < GATEWAYS_TRACKED_MAX:
             self._contacts[gateway] = _Contact(now.instant)
@@ -155,6 +162,10 @@ class GatewayLiveness:
 
     def __contains__(self, gateway: NodeId) -> bool:
         return gateway in self._contacts
+
+    def age_ms(self, now: Now) -> int:
+        """Return the age of the oldest contact."""
+        return now.instant - min([one.at for one in self._contacts.values()] or [now.instant])
 
     def lag_ms(self, now: Now, has_entries: Callable[[NodeId], bool]) -> int:
         """Return the age of the oldest contact that matters, and is not yet in `silent`."""
@@ -198,6 +209,9 @@ class GatewayLiveness:
             is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
             if is_over and not has_entries(gateway):
                 del self._contacts[gateway]
+                if len(self._dropped) >= GATEWAYS_TRACKED_MAX:
+                    self._dropped.clear()
+                self._dropped[name_of(gateway)] = GatewayReport(gateway, None, contact.beat)
                 continue
             self.silent[gateway] = contact.silent_since or now.wall
             if is_overdue and zone_of(gateway) == self._zone:
