@@ -520,7 +520,7 @@ MUTANTS: Final = (
     Mutant(
         "save intents only with the periodic save",
         "presence_actors/core/replica/disk_writer.py",
-        "if self._has_failed or not self._urgent():",
+        "if self._has_failed or not self._urgent:",
         "if True:",
         "tests/simulation/test_disks.py",
         "after_100_ms",

@@ -53,9 +53,6 @@ class SavedUpTo(NamedTuple):
     vector: VersionVector = _NOTHING_SEEN
 
 
-_NOTHING_SAVED: Final = SavedUpTo()
-
-
 def changes_since(
     replica: ReplicaMachine, key: ShardKey, saved: SavedUpTo, *, limit: int, with_sessions: bool
 ) -> tuple[ShardChanges, SavedUpTo]:
@@ -91,6 +88,8 @@ class DiskWriter:
         self._replicas = replicas
         self._shards = shards
         self._saved: dict[ShardId, SavedUpTo] = {}
+        #: {shard: its urgent position}, until the file has reached that.
+        self._urgent: dict[ShardId, int] = {}
         #: What the file will have after the save that is under way; None if there is none.
         self._saving: dict[ShardId, SavedUpTo] | None = None
         #: When the last save began.
@@ -117,7 +116,7 @@ class DiskWriter:
 
     def forget(self, shard: ShardId) -> None:
         """Stop following a replica that the worker has dropped."""
-        for table in (self._saved, self._saving or {}, self._deleting, self._purging):
+        for table in (self._saved, self._saving or {}, self._urgent, self._deleting, self._purging):
             table.pop(shard, None)
 
     def clear(self, key: ShardKey, now: Now) -> None:
@@ -128,6 +127,11 @@ class DiskWriter:
     def note_loaded(self, shard: ShardId) -> None:
         """Record that a replica has just been loaded, so that the file has all its records."""
         self._saved[shard] = SavedUpTo(self._replicas[shard].maps()[DURABLE].log_position)
+
+    def note_urgent(self, shard: ShardId, position: int) -> None:
+        """Save a shard's records soon, unless the file has them up to this position."""
+        if not self.has_saved(shard, position):
+            self._urgent[shard] = position
 
     def start_over(self, now: Now) -> None:
         """Save everything again, because the file is new or was out of reach."""
@@ -150,6 +154,7 @@ class DiskWriter:
             self._end_purge(now, is_saved=is_saved)
         if is_saved:
             self._saved.update(saving)
+            self._urgent = {s: at for s, at in self._urgent.items() if not self.has_saved(s, at)}
             del self._cleared[: len(save.cleared)]
             self._owes_purge = (self._owes_purge or bool(save.cleared)) and not save.purges
             for one in save.changes:
@@ -191,7 +196,7 @@ class DiskWriter:
         """Return when the next save is due, or None while one is under way."""
         if self._saving is not None:
             return None
-        if self._has_failed or not self._urgent():
+        if self._has_failed or not self._urgent:
             return self._next_whole
         return min(self._next_whole, Instant(self._began + SAVE_URGENT_MS))
 
@@ -206,7 +211,7 @@ class DiskWriter:
         self._began, self._saving, self._deleting = now.instant, {}, {}
         changes: list[ShardChanges] = []
         room = SAVED_ROWS_MAX
-        for shard in dict.fromkeys([*self._urgent(), *(self._replicas if is_whole else ())]):
+        for shard in dict.fromkeys([*self._urgent, *(self._replicas if is_whole else ())]):
             one, self._saving[shard] = changes_since(
                 self._replicas[shard],
                 ShardKey(self._shards, shard),
@@ -239,10 +244,3 @@ class DiskWriter:
             if (erasure := self._replicas[one.key.shard].erasure).unpurged is not None
             and one.sessions is not None
         }
-
-    def _urgent(self) -> list[ShardId]:
-        return [
-            shard
-            for shard, replica in self._replicas.items()
-            if replica.urgent_position > self._saved.get(shard, _NOTHING_SAVED).records
-        ]

@@ -401,6 +401,7 @@ class HandoverReceiver:
             if batch.completes:
                 replica.note_records_complete()
             self._adopted[sender] = _Adopted(batch.number, batch.shard, replica.urgent_position)
+            self._writer.note_urgent(batch.shard, replica.urgent_position)
 
     def note_moved(self) -> None:
         """Start over after a replica has come or gone. Senders repeat unacknowledged batches."""

@@ -408,6 +408,8 @@ class WorkerMachine:
             self._deadlines[shard] = replica.deadline()
             if replica.is_sending:
                 self._sending[shard] = None
+            if disk is not None and (position := replica.urgent_position):
+                disk.writer.note_urgent(shard, position)
         batch.take(self._streams.take_segments(now.instant))
         for gateway, beat in () if self._unstarted else beats:
             batch.take([Send(name_of(gateway), [self._beat_ack(gateway, None, beat)])])
