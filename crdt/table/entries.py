@@ -48,6 +48,7 @@ class Entries:
     Attributes:
         table: The columns.
         log: All and only the rows in use.
+        topics: The rows by the hash of their topic.
         origins: The interned origins.
         holders: The interned holders.
         live_count: The number of rows that are not tombstones.
@@ -57,12 +58,12 @@ class Entries:
         "_by_holder",
         "_hasher",
         "_index",
-        "_topics",
         "holders",
         "live_count",
         "log",
         "origins",
         "table",
+        "topics",
     )
 
     def __init__(self, hasher: KeyHasher, *, capacity: int = 0) -> None:
@@ -74,7 +75,7 @@ class Entries:
         self.holders = Names[str]("")
         self.live_count = 0
         self._index = KeyIndex(self.table.heads, words=STAMP_WORD, capacity=capacity)
-        self._topics = TopicIndex(rows=rows * 5 // 4)
+        self.topics = TopicIndex(rows=rows * 5 // 4)
         self._by_holder = GroupIndex(rows=rows * 11 // 8, groups=16)
 
     def __len__(self) -> int:
@@ -83,7 +84,7 @@ class Entries:
     @property
     def nbytes(self) -> int:
         """The size of all columns and indexes in bytes, excluding referenced objects."""
-        parts = (self.table, self.log, self._index, self._topics, self._by_holder)
+        parts = (self.table, self.log, self._index, self.topics, self._by_holder)
         return sum(part.nbytes for part in parts)
 
     def reserve(self, count: int) -> None:
@@ -95,8 +96,8 @@ class Entries:
         rows = self.table.end + count
         if rows > self.log.capacity:
             self.log.reserve(rows * 3 // 2)
-        if rows > self._topics.capacity:
-            self._topics.reserve(rows * 3 // 2)
+        if rows > self.topics.capacity:
+            self.topics.reserve(rows * 3 // 2)
         if rows > self._by_holder.capacity:
             self._by_holder.reserve(rows=rows * 3 // 2)
 
@@ -135,7 +136,7 @@ class Entries:
 
     def topic_rows(self, topic: str) -> list[int]:
         """Return the rows of a topic, including tombstones, unordered."""
-        rows = self._topics.rows_of(self._hasher.topic_word(topic))
+        rows = self.topics.rows_of(self._hasher.topic_word(topic))
         ids = self.table.ids
         if ids is None or not rows:
             return rows
@@ -308,7 +309,7 @@ class Entries:
         place = HEAD_WORDS * row
         table.head_at[place], table.head_at[place + 1] = words
         self._index.insert_one(words[1], row)
-        table.topics[row] = self._topics.add_one(row, words[0])
+        table.topics[row] = self.topics.add_one(row, words[0])
         self.note_birth(row, 1)
         table.set_id(row, key)
         return row
@@ -324,7 +325,7 @@ class Entries:
         table.put_keys(rows, keys)
         self._index.insert(keys, rows)
         where = run_of(rows) or rows
-        table.topics[where] = self._topics.add(rows, np.ascontiguousarray(keys[:, 0]))
+        table.topics[where] = self.topics.add(rows, np.ascontiguousarray(keys[:, 0]))
         self.note_birth(where, count)
         if ids is not None:
             table.set_ids(rows, ids)
@@ -442,7 +443,7 @@ class Entries:
         if len(taken):
             no_holders = np.empty(0, dtype=np.int64)
             self._leave_holders(rows.take(taken), stored.take(taken), keep=no_holders)
-        self._topics.remove(rows, table.topics.take(rows).astype(np.int64))
+        self.topics.remove(rows, table.topics.take(rows).astype(np.int64))
         self._index.delete(table.keys_of(rows), rows)
         self.log.discard(rows)
         table.free(rows)

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
@@ -28,6 +29,8 @@ _ONE_BY_ONE: Final = 16
 _PASS: Final = 1 << 15
 _BUCKETS_MIN: Final = 4
 _HALVES: Final = 2 * _SLOTS
+#: Reads the tags of one bucket. Each slot is two halves: the row, then the tag.
+_TAGS: Final = Struct("4xI" * _SLOTS)
 #: This multiplier and shift pack four bytes of 0 or 1 into a 4-bit number.
 _PACK_MULTIPLIER: Final = np.uint32(0x01020408)
 _PACK_SHIFT: Final = np.uint32(24)
@@ -195,20 +198,15 @@ class KeyIndex:
 
     def find_one(self, first: int, last: int) -> int:
         """Return the row of a key of one or two words, or 0 if it is unknown."""
-        # Read each slot as two halves, row then tag, to keep the Python integers small.
-        tag = last >> 32 | 1
-        half_at, mask = self._half_at, self._mask_one
-        bucket = last & mask
+        tag, bucket = last >> 32 | 1, last & self._mask_one
         while True:
-            start = bucket * _HALVES + 1
-            for place in range(start, start + _HALVES, 2):
-                if half_at[place] == tag:
-                    row: int = half_at[place - 1]
-                    if self._last_at[row] == last and self._first_at[row] == first:
+            if tag in _TAGS.unpack_from(self._half_at, bucket * _TAGS.size):
+                for row in self._half_at[bucket * _HALVES : (bucket + 1) * _HALVES : 2]:
+                    if row and self._last_at[row] == last and self._first_at[row] == first:
                         return row
             if not self._over_at[bucket]:
                 return 0
-            bucket = (bucket + 1) & mask
+            bucket = (bucket + 1) & self._mask_one
 
     def _find_each(self, query: NDArray[np.uint64]) -> list[int]:
         return [self.find_one(key[0], key[-1]) for key in query.tolist()]
@@ -565,6 +563,10 @@ class TopicIndex:
     def reserve(self, rows: int) -> None:
         """Make room for row numbers below ``rows``."""
         self._groups.reserve(rows=rows)
+
+    def has(self, word: int) -> bool:
+        """Return whether a topic has rows."""
+        return self._index.find_one(word, word) > 0
 
     def rows_of(self, word: int) -> list[int]:
         """Return the rows of a topic, most recently added first."""

@@ -323,7 +323,8 @@ class ReplicaMachine:
         # Computed before the entries are written: a device that arrives with `invisible` was never
         # visible.
         intents = body.durable and self._records.for_intents(body.durable)
-        self._writer.write_entries(attachment, body.rows)
+        if body.rows:
+            self._writer.write_entries(attachment, body.rows)
         if body.durable:
             self._writer.write_urgent(intents)
             self._write_rules(attachment, body.durable)

@@ -111,6 +111,12 @@ class ShardStore:
         """Return whether a gateway holds any live entry."""
         return self.presence.columns.entries.holds_any(holder)
 
+    def may_have(self, topic: str) -> bool:
+        """Return False if neither map has a row of the topic."""
+        presence, durable = self.presence.columns, self.durable.columns
+        word = presence.hasher.topic_word(topic)
+        return presence.entries.topics.has(word) or durable.entries.topics.has(word)
+
     def is_clock_usable(self, now: Now) -> bool:
         """Return whether our wall clock is close enough to the newest observed stamp to stamp.
 

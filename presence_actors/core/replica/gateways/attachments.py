@@ -60,37 +60,6 @@ _RECENT_BEATS: Final = 1.25
 class AttachedGateway:
     """One gateway attached to one replica, with its lease, its entries and its unsent rows."""
 
-    __slots__ = (
-        "_erasures",
-        "_full_resync",
-        "_gone",
-        "_has_more",
-        "_loaded",
-        "_opening",
-        "_pending",
-        "_reach",
-        "_superseding",
-        "alone",
-        "beat",
-        "cursors",
-        "gateway",
-        "heard_at",
-        "intents_after",
-        "is_dirty",
-        "is_new",
-        "keys",
-        "last_message_at",
-        "late_ms",
-        "number",
-        "resumed_topics",
-        "settled_before",
-        "silent_since",
-        "stream",
-        "superseded",
-        "topics",
-        "whole",
-    )
-
     def __init__(
         self, gateway: NodeId, number: int, stream: Stream | None, last_message_at: Instant
     ) -> None:
@@ -198,6 +167,11 @@ class AttachedGateway:
             self.gather(PRESENCE, row)
         for row in records:
             self.gather(DURABLE, row)
+        self.is_dirty = True
+
+    def gather_empty(self, topic: Topic) -> None:
+        """Mark a topic without rows as loaded."""
+        self._loaded[topic] = None
         self.is_dirty = True
 
     def take_resumed_topics(self) -> list[Topic]:
@@ -431,7 +405,10 @@ class AttachedGateways:
         """Change the topics that a gateway watches, and buffer what it asks for."""
         for topic in body.watch:
             self.watch(attachment, topic)
-            attachment.gather_topic(topic, context.store.maps, NO_VECTORS)
+            if context.store.may_have(topic):
+                attachment.gather_topic(topic, context.store.maps, NO_VECTORS)
+            else:
+                attachment.gather_empty(topic)
         for topic in body.unwatch:
             self.unwatch(attachment, topic)
         if body.wants_vectors:
