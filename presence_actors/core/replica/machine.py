@@ -378,12 +378,8 @@ class ReplicaMachine:
             self._round()
         notifications = self._records.notifications
         notify_at = None if notifications is None else self._notify(notifications)
-        self._due = min(
-            self._gossip.next_round,
-            self._next_cleanup,
-            notify_at or self._next_cleanup,
-            self.erasure.deadline() or self._next_cleanup,
-        )
+        due = min(self._gossip.next_round, self._next_cleanup)
+        self._due = min(due, notify_at or due, self.erasure.deadline() or due)
         if self._writer.owes_old_intents and self._context.reach.ready:
             self._writer.send_old_intents()
         if self._attached.send_changes(self._context):
@@ -551,12 +547,7 @@ class ReplicaMachine:
     def peers(self, now: Now) -> list[PeerLag]:
         """Return the state and lag of the shard's other replicas."""
         return [
-            PeerLag(
-                name=name,
-                node=peer.node,
-                ready=peer.ready,
-                lag_ms=self._store.last_message_age_ms(name, now),
-            )
+            PeerLag(name, peer.node, peer.ready, self._store.last_message_age_ms(name, now))
             for name, peer in self._gossip
         ]
 

@@ -13,10 +13,9 @@ from typing import Final
 import msgspec
 
 from crdt import Origin, Row
-from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise, Reach
 from presence_actors.core.replica.context import Context
@@ -24,7 +23,6 @@ from presence_actors.core.replica.departure import Membership
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip, Peer
-from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.cursors import is_departed
 
 __all__ = ["Orphans", "Reachability", "Readiness"]
@@ -98,9 +96,7 @@ class Reachability:
         self._attached = attached
         self._liveness = liveness
         self._readiness = readiness
-        self.orphans = Orphans(
-            context.node, context.store, liveness, knobs=context.knobs, started=context.now.wall
-        )
+        self.orphans = Orphans(context, liveness)
         #: Whether a synced peer has said which gateways are silent, or none is expected to.
         self._has_reports = first
         #: {other zone: from when it may count as silent}, and the zones that are retired.
@@ -187,31 +183,15 @@ class Reachability:
 
 
 class Orphans:
-    """Answers a replica's queries about dead or unreachable nodes and their entries.
+    """Answers a replica's queries about dead or unreachable nodes and their entries."""
 
-    Args:
-        node: This incarnation of the worker.
-        store: The replica's maps.
-        gateways: The liveness of all gateways.
-        knobs: The timeouts.
-        started: When this incarnation started.
-    """
-
-    def __init__(
-        self,
-        node: NodeId,
-        store: ShardStore,
-        gateways: GatewayLiveness,
-        *,
-        knobs: Knobs,
-        started: WallMs,
-    ) -> None:
-        self._node: Final = node
-        self._origin: Final = Origin(node)
-        self._store: Final = store
+    def __init__(self, context: Context, gateways: GatewayLiveness) -> None:
+        self._node: Final = context.node
+        self._origin: Final = Origin(context.node)
+        self._store: Final = context.store
         self._gateways: Final = gateways
-        self._knobs: Final = knobs
-        self._started: Final = started
+        self._knobs: Final = context.knobs
+        self._started: Final = context.now.wall
         #: {worker that rests or has rested: when its rest ended, or None}.
         self._resting: dict[NodeName, Instant | None] = {}
 

@@ -578,10 +578,7 @@ class ShardStore:
         resync.note_rows(after, packed.rows, merged.lost)
         if delta.map == PRESENCE:
             self._liveness.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
-            for origin, count in live_counts(packed.rows, merged).items():
-                self._live_by_origin[origin] += count
-                if not self._live_by_origin[origin]:
-                    del self._live_by_origin[origin]
+            self._live_by_origin += live_counts(packed.rows, merged)
             for row in merged.dropped or ():
                 self._uncount(row)
         return merged
@@ -656,22 +653,18 @@ def result_of_batch(
     return MergeResult(list(changed), has_changed=True, gone=gone)
 
 
-def live_counts(rows: PackedRows, merged: Merged) -> dict[str, int]:
+def live_counts(rows: PackedRows, merged: Merged) -> Counter[str]:
     """Return the change in the number of live rows that a batch caused, by origin."""
-    counts: dict[str, int] = {}
-    replaced, places = merged.replaced, merged.places
-    if replaced is not None:
-        _add(counts, rows.origins, rows.origin_of.take(places)[rows.statuses.take(places) > 0], 1)
-        _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
+    counts = Counter[str]()
+    if (old := merged.replaced) is not None:
+        live = merged.places[rows.statuses.take(merged.places) > 0]
+        counts.update(_counted(rows.origins, rows.origin_of.take(live)))
+        counts.subtract(_counted(old.origins, old.origin_of[old.statuses > 0]))
     return counts
 
 
-def _add(
-    counts: dict[str, int], names: tuple[str, ...], name_of: NDArray[np.int64], factor: int
-) -> None:
-    for name, count in zip(names, np.bincount(name_of, minlength=len(names)).tolist(), strict=True):
-        if count:
-            counts[name] = counts.get(name, 0) + factor * count
+def _counted(names: tuple[str, ...], numbers: NDArray[np.int64]) -> dict[str, int]:
+    return {names[one]: count for one, count in enumerate(np.bincount(numbers).tolist()) if count}
 
 
 def _among(names: tuple[str, ...], chosen: frozenset[str]) -> NDArray[np.bool_]:
@@ -789,9 +782,6 @@ class OriginResync:
                 continue
             keys = rows.keys[origin_of == number]
             # A part may be retransmitted many times.
-            earlier = parts.get(after)
-            parts[after] = keys if earlier is None else _union(earlier, keys)
-
-
-def _union(earlier: NDArray[np.uint64], later: NDArray[np.uint64]) -> NDArray[np.uint64]:
-    return np.unique(np.concatenate([earlier, later]), axis=0)
+            if after in parts:
+                keys = np.unique(np.concatenate([parts[after], keys]), axis=0)
+            parts[after] = keys

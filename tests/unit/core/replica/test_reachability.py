@@ -7,9 +7,9 @@ import pytest
 from crdt import Origin, Row, Rows, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, ZoneId, name_of
-from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import PRESENCE, Roster
+from presence_actors.core.ids import NodeId, ShardId, ZoneId, name_of
+from presence_actors.core.messages import PRESENCE, Reach, Roster
+from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.replica.store import ShardStore
@@ -34,9 +34,10 @@ class Scene:
         merge(self.store, gossip(OURS, OLD, THEIRS, ABROAD), at(10))
         self.gateways = GatewayLiveness(ZoneId("a"), KNOBS)
         self.lists(Roster({G0: "x", G1: "y"}))
-        self.orphans = Orphans(
-            LATER, self.store, gateways=self.gateways, knobs=KNOBS, started=WallMs(WALL)
+        context = Context(
+            LATER, ShardId(0), KNOBS, self.store, at(0), True, Reach(True, {}, {}, {})
         )
+        self.orphans = Orphans(context, self.gateways)
 
     def lists(self, roster: Roster) -> None:
         self.gateways.note_cluster(ClusterChanged([], roster=roster), at(10))
