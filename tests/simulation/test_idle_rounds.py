@@ -1,4 +1,4 @@
-"""What the promises of a quiet zone say, and how often they are sent."""
+"""What the promises of a quiet zone say."""
 
 from __future__ import annotations
 
