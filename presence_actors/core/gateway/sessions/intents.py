@@ -58,6 +58,8 @@ class Intents:
         self._context = context
         self._upstreams = upstreams
         self._subscriptions = subscriptions
+        #: The dates of the intents of this millisecond, since their topics may not be loaded.
+        self._dates: dict[Topic, int] = {}
 
     def status(self, topic: Topic, user: UserId) -> IntentStatus:
         """Return the status that the user has chosen, as far as this gateway knows."""
@@ -111,9 +113,11 @@ class Intents:
             is_hidden = self.status(topic, user) == IntentStatus.INVISIBLE
             if is_hidden and current and made_at(current) + knobs.drift_ms_max >= wall:
                 return  # A repetition would take another turn, and so undo a later intent.
-        elif current is not None and made >= now.instant:
+        elif made >= now.instant:
+            self._dates = {one: at for one, at in self._dates.items() if at >= wall}
+            wall = self._dates[topic] = max(wall, self._dates.get(topic, 0) + 1)
             # A new intent follows all that arrived before it, regardless of clock skew.
-            wall = max(wall, made_at(current) + 1)
+            wall = max(wall, made_at(current) + 1 if current else 0)
         age_ms = now.wall - (min(wall, intent.made or wall) if restated else wall)
         if age_ms >= knobs.ended_intent_ms and intent.status != IntentStatus.INVISIBLE:
             return  # It may have lost to an intent that has been dropped since.
