@@ -3,7 +3,6 @@
 import asyncio
 import secrets
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import msgspec
 
@@ -15,14 +14,11 @@ from presence_actors.actors.local.addresses import bracketed, public_host
 from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import ClusterConfig
 from presence_actors.core.events import LeaseRenewed
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.instants import Instant
-from presence_actors.core.messages import Layout
-from presence_actors.core.shared.placement import members_of, retiring_from
-from presence_actors.core.views import GatewayView
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -34,28 +30,6 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.peer import SLICE_SUBJECT, SUBJECT
-
-_CATCH_UP_POLL_SECONDS: Final = 0.1
-
-
-def is_catching_up(
-    view: GatewayView, layout: Layout | None, own: NodeName | None, knobs: Knobs, age_ms: int
-) -> bool:
-    """Return whether a restarted gateway should still make its clients wait.
-
-    Until its `own` worker is synced, it would load each topic from a peer, and then again. A closed
-    shard is neither missing nor ready, so nobody waits for it. The wait ends within one round of a
-    client's attempts, because there may be no other gateway.
-    """
-    if age_ms >= knobs.grace_connection_ms // 2:
-        return False
-    if view.shards_missing and age_ms < knobs.startup_grace_ms:
-        return True
-    return layout is not None and any(
-        own in members_of(one.shard, layout) and own not in retiring_from(one.shard, layout)
-        for one in view.attachments
-        if one.ready and one.worker != own
-    )
 
 
 class HostedGateway(HostedSeat):
@@ -69,8 +43,6 @@ class HostedGateway(HostedSeat):
         ticker: Ticker,
         own_worker: NodeName | None,
         limits: EdgeLimits | None = None,
-        *,
-        first: bool = True,
     ) -> None:
         super().__init__(process)
         config = settings.config
@@ -98,8 +70,6 @@ class HostedGateway(HostedSeat):
             name=process.node,
             rings=config.io_uring,
         )
-        driver.admission.is_starting = not first
-        self._own_worker, self._knobs = own_worker, config.knobs
         process.drive(driver.host, machine.inspect)
         self.serve_inquiries(machine, self.seat_state)
         process.health.counters = self._refusals
@@ -124,16 +94,8 @@ class HostedGateway(HostedSeat):
         self._metrics = self._metrics_server(seat, settings)
 
     async def start(self) -> None:
-        """Listen for peers, and then for clients. After a restart, admit these once caught up."""
+        """Listen for peers, and then for clients."""
         await self.process.start(self._open)
-        admission = self._driver.admission
-        while admission.is_starting:
-            await asyncio.sleep(_CATCH_UP_POLL_SECONDS)
-            view, layout = self._machine.inspect(), self.directory().layout
-            age_ms = SystemClock().now().instant - self.process.born.instant
-            admission.is_starting = is_catching_up(
-                view, layout, self._own_worker, self._knobs, age_ms
-            )
 
     def drain(
         self,

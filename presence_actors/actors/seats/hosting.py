@@ -39,7 +39,5 @@ def host_seats(
         if seat.role == "worker":
             hosted[seat] = HostedWorker(process, settings, ticker, first=first)
         else:
-            hosted[seat] = HostedGateway(
-                process, seat, settings, ticker, own_worker, limits, first=first
-            )
+            hosted[seat] = HostedGateway(process, seat, settings, ticker, own_worker, limits)
     return hosted

@@ -217,8 +217,6 @@ class AdmissionGate:
         self._timer: asyncio.TimerHandle | None = None
         #: The machine knows of retries up to this time.
         self._reported_ms = 0.0
-        #: Set while a restarted gateway makes all handshakes wait.
-        self.is_starting = False
 
     @property
     def waiting(self) -> int:
@@ -227,7 +225,7 @@ class AdmissionGate:
 
     def is_saturated(self) -> bool:
         """Return whether a further handshake would be wasted at present."""
-        return self.is_starting or self._queue.is_saturated
+        return self._queue.is_saturated
 
     def enter(self, lane: Lane, admit: Callable[[], bool], refuse: Callable[[int], None]) -> None:
         """Call one of two functions, at once or within the client's patience.

@@ -220,7 +220,7 @@ class GatewayDriver:
             return "stopped"
         if self._drained:
             return "draining"
-        return self._machine.unready or ("starting" if self.admission.is_starting else None)
+        return self._machine.unready
 
     def refusal(self, address: str, *, waiting: int = 0) -> str | None:
         """Return why a new connection from this address is refused, or None.

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import ipaddress
 import logging
-import re
 import socket
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -55,8 +54,6 @@ _SEND_BUFFER_BYTES: Final = 64 * 1024
 
 #: Time for the head of the first request to arrive. Beyond: the connection is aborted.
 _HEAD_MS: Final = 10_000
-#: Only these requests wait as handshakes. Otherwise probes would fail while handshakes are held.
-_LASTING: Final = re.compile(rb"websocket|event-stream", re.IGNORECASE)
 #: Called with the transport, the WebSocket key, the data after the request, and the admission.
 TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
 
@@ -279,7 +276,7 @@ class _Unrouted(asyncio.BufferedProtocol):
             if len(data) > CLIENT_FRAME_BYTES_MAX:
                 self._transport.abort()
         elif is_whole(data):
-            if may_be_upgrade(data) and _LASTING.search(data):
+            if may_be_upgrade(data):
                 self._head_complete = True
                 self._stop_timer()
                 self._router.fair_queue.add_handshake(self._decide, self._expire)

@@ -201,18 +201,6 @@ async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
         await first.close()
 
 
-async def test_a_starting_gateway_is_unready_and_greets_its_waiting_clients_afterwards() -> None:
-    async with Gateway() as gateway:
-        gateway.driver.admission.is_starting = True
-        greeting = asyncio.create_task(gateway.greet())
-        while not (gateway.driver.connections or len(gateway.driver.fair_queue)):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        status, body, _ = await gateway.get("/readyz")
-        assert (status, body["reason"], gateway.driver.connections) == (503, "starting", 0)
-        gateway.driver.admission.is_starting = False
-        await greeting
-
-
 @pytest.mark.parametrize("codec", [native, native_msgpack])
 async def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
     codec, monkeypatch: pytest.MonkeyPatch
