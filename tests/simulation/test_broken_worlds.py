@@ -24,7 +24,7 @@ from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip
-from presence_actors.core.replica.reachability import Orphans
+from presence_actors.core.replica.reachability import Orphans, Reachability
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
@@ -247,6 +247,7 @@ def test_i7_reports_leaves_of_present_users(swarm: Swarm, monkeypatch: pytest.Mo
 
     assert pass_time(swarm, 10_000) == []
     monkeypatch.setattr(GatewayLiveness, "sweep", hasty)
+    monkeypatch.setattr(Reachability, "is_calm", lambda *_: False)
     # Otherwise the gateway's refutation would arrive before a leave is published.
     monkeypatch.setattr(PublishSchedule, "add", lambda own, view, **_: own.hurry(view.topic))
     messages = pass_time(swarm, 2_000)

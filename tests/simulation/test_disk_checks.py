@@ -49,7 +49,7 @@ def test_a_restart_with_an_older_disk_puts_the_older_file_back() -> None:
 
 
 def test_an_intent_that_is_saved_late_is_reported(monkeypatch) -> None:
-    monkeypatch.setattr(disk_writer.DiskWriter, "_urgent", lambda _self: [])
+    monkeypatch.setattr(disk_writer.DiskWriter, "note_urgent", lambda *_: None)
     assert "has not saved" in str(Run(swarm_with()).execute().violation)
 
 

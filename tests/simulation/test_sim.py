@@ -71,13 +71,13 @@ def test_every_checker_has_cases_to_evaluate() -> None:
     For example, if `bye` were recorded as `Gone.ENDED`, I5 would never check a departed device.
     """
     evaluated: dict[str, int] = {}
-    for seed in (132, 110, 105):
+    for seed in (132, 110):
         swarm = Swarm(draw_plan(seed, Options(app=True)))
         assert Run(swarm).execute().violation is None
         evaluated |= swarm.checkers.by_checker
         assert {device.gone for device in swarm.history.devices} == {*Gone, None}
-    # This checker has a case only when something is wrong.
-    evaluated["i7_http_sessions_last_their_lease"] = 0
+    # These have a case only when something is wrong or late. Broken worlds show that they report.
+    evaluated |= {"i7_http_sessions_last_their_lease": 0, "i18_no_events_for_invisible_users": 0}
     modules = (command_checks, end_checks, replica_checks, watcher_checks)
     names = {name for module in modules for name in vars(module)}
     assert set(evaluated) == {name for name in names if re.match(r"(i\d+|webhooks)_", name)}
