@@ -499,11 +499,12 @@ class Gossip:
         hears = tuple(zone for zone in heard if zone != zone_of(name))
         wants = [_without_zones(vector, (self._zone, zone_of(name), *hears)) for vector in seen]
         alive = (one for one in reports if one.silent_since is None)
+        direct = {self._zone, *known}
         return msgspec.structs.replace(
             promise,
             seen=(_without_zones(seen[PRESENCE], known), _without_zones(seen[DURABLE], known)),
             holders=[one for one in reports if zone_of(one.gateway) == self._zone],
-            relayed=[one for one in alive if zone_of(one.gateway) not in (self._zone, *known)],
+            relayed=[one for one in alive if zone_of(one.gateway) not in direct],
             hears=hears,
             wants=tuple(wants) if any(wants) else None,
             awaited_s={},
