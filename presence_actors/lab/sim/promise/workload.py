@@ -342,13 +342,15 @@ def _show_statuses(screen: Screen, at: int, statuses: Collection[StatusFrame]) -
     looks: dict[str, Look] = {one.user: look_of(one.status, one.as_of) for one in statuses}
     screen.show(at, STATUS, looks)
     is_in_doubt = bool({*looks.values()} - {Look.PRESENT, Look.ABSENT})
-    # {activity: whether its absence has a mark, where that is not the mark of the status}.
-    absences = {_GAME: is_in_doubt, _PUSH: False}
     for name in (_GAME, _MEETING, _PUSH):
         shown = looks.copy()
         for one in (one for one in statuses if looks[one.user] is not Look.NOTHING):
             has_it = one.activities.get(name) == {"of": one.user}
-            is_marked = not one.certain if has_it else absences.get(name, not one.certain)
+            is_marked = not one.certain
+            if not has_it and name == _GAME:
+                is_marked = is_in_doubt
+            elif not has_it and name == _PUSH and one.status == "offline":
+                is_marked = False  # Otherwise a hidden user could differ from an absent one.
             shown[one.user] = Look.of(is_listed=has_it, is_marked=is_marked)
         screen.show(at, f"{STATUS}+{name}", shown)
 
