@@ -231,6 +231,12 @@ class Queries:
         upstream = self._gateway.upstreams.of(view.topic)
         hidden, ours = blocks.hidden, subscriptions.published_vector(view)
         frame = subscriptions.reporter.view_frame(view, hidden)
+        # The entries are those of the room's last tick, at which it may not have been loaded.
+        was_starting = (
+            view.published.view is None or view.published.view.quality == Quality.STARTING
+        )
+        if was_starting and not subscriptions.is_settled(view):
+            frame = msgspec.structs.replace(frame, quality=Quality.STARTING)
         invisible = [leave for leave in view.invisible_leaves() if leave.key not in hidden]
         mark = mark_of(frame, *invisible, *([_BlocksMark(blocks.version)] if hidden else ()))
         # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.

@@ -393,3 +393,13 @@ def test_a_long_poll_for_a_starting_room_waits() -> None:
     )
     assert answers(stage.happens(again) + stage.passes(29_000)) == []
     assert len(answers(stage.passes(1_000))) == 1
+
+
+def test_a_room_that_loads_at_the_deadline_is_not_complete_and_empty() -> None:
+    stage = Stage()
+    stage.says(stage.enters(), Set(topic="room:lobby", meta={}))
+    stage.ticks()
+    asks(stage)
+    stage.at += KNOBS.snapshot_wait_ms - 5
+    ((room,),) = (answer.topics for answer in answers(stage.ticks()))
+    assert (room.quality, room.entries) == (Quality.STARTING, [])
