@@ -170,7 +170,7 @@ class ResumedTopics:
     def _next(self) -> Instant:
         knobs = self._context.knobs
         # Idle replicas have promised by then that they write no older stamps.
-        return self._context.after(knobs.drift_ms_max + 3 * knobs.gossip_idle_ms)
+        return self._context.after(knobs.drift_ms_max + 2 * knobs.gossip_idle_ms)
 
 
 # Frames by range and cursor.
