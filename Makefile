@@ -179,7 +179,7 @@ test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI and Ray Ser
 	$(RECIPES)/bin/python -m pytest -m "long and ray" tests/integration/backend $(ARGS)
 
 test-community: community-build  ## run the example app's own tests, and drive it in Chromium
-	PYTHONPATH=$(COMMUNITY) $(PYTEST) examples/community/test_*.py $(ARGS)
+	PYTHONPATH=$(COMMUNITY) PYTEST_ADDOPTS= $(PYTEST) examples/community/test_*.py $(ARGS)
 
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)

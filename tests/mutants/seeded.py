@@ -387,7 +387,8 @@ MUTANTS: Final = (
         "resume from the replica's vector instead of the client's cursor",
         "presence_actors/core/gateway/topics/publishing.py",
         "theirs, keys = pending.cursor, view",
-        "theirs, keys = pending.cursor and self._upstream(view).progress.vectors[PRESENCE], view",
+        "theirs, keys = pending.cursor and "
+        "self._topics.upstream(view).progress.vectors[PRESENCE], view",
         _RESUME,
         "misses_nothing",
     ),
