@@ -351,7 +351,10 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
             return row
         if stored is None or not stored.live:
             return None
-        hides = not is_synced and entry_intent(row.status) == IntentStatus.INVISIBLE
+        hides = entry_intent(row.status) == IntentStatus.INVISIBLE
+        if hides and is_synced:
+            # The choice may be outdated, so the entry stays. But it shows nothing new.
+            return row._replace(status=stored.status, value=stored.value)
         return row._replace(status=with_intent_of(row.status, (row if hides else stored).status))
     end = decode_end(row.value)
     if not end.unsure:

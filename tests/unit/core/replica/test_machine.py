@@ -22,6 +22,7 @@ from presence_actors.core.messages import (
     Reach,
 )
 from presence_actors.core.replica.store import MergeResult, ShardStore
+from presence_actors.core.replica.writer import resolve_unsure
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
@@ -330,6 +331,12 @@ def test_an_entry_written_under_a_later_attachment_detaches_its_gateway() -> Non
     stage.hears(W1, gossip(entry(attachment=2, origin=W1, topic=ALICE)))
     assert not stage.ended(HOME)
     assert not stage.accepts(G0, BEAT)
+
+
+def test_an_unsure_entry_of_an_invisible_device_shows_nothing_new() -> None:
+    status = pack_status(EntryStatus.DND, choice="invisible", unsure=True)
+    new = HOME._replace(epoch=HOME.epoch + 1, status=status, value=b"a new activity")
+    assert resolve_unsure(new, HOME) == HOME._replace(epoch=new.epoch)
 
 
 def test_an_unsure_entry_only_replaces_a_live_one() -> None:
