@@ -1,4 +1,4 @@
-"""What the promises of a quiet zone say."""
+"""What the promises of a quiet zone say, and how often they are sent."""
 
 from __future__ import annotations
 

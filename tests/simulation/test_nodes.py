@@ -259,7 +259,7 @@ def test_an_idle_node_sends_each_peer_one_promise_per_interval(*, restarts: bool
     frames = world.network.meter = Frames()
     world.run(20 * KNOBS.gossip_idle_ms)
     for link in ((W[0], W[1]), (W[1], W[0])):
-        assert frames.count(*link) == {GossipPromise: 10}
+        assert frames.count(*link) == {GossipPromise: 20}
 
 
 def test_a_very_long_pause_between_ticks_does_not_stop_expiry() -> None:

@@ -215,7 +215,6 @@ class ReplicaMachine:
                 else:
                     attachment.beat, attachment.heard_at = message.sent, now.instant
                     attachment.late_ms = late_ms
-                    self._gossip.keep_idle_round(now)
             case Attach():
                 if self.departure.is_closed or not self._on_attach(message, stream, late_ms):
                     return False
@@ -306,7 +305,6 @@ class ReplicaMachine:
         self._stall_guard.note(due=self._gossip.next_round, now=now)
         self._reachability.tell(attachment, is_outdated=self._stall_guard.input_age_ms(now) > 0)
         self._writer.owes_old_intents |= message.is_first
-        self._gossip.keep_idle_round(self._context.now)
         return True
 
     def _has_moved_on(self, message: Attach) -> bool:
@@ -446,9 +444,6 @@ class ReplicaMachine:
             self._attached.expire(now)
             if self._writer.deferred_ends or not self._reachability.is_calm(age_ms):
                 self._sweep()
-            elif age_ms < self._context.knobs.peer_silence_ms and not self._records.notifications:
-                # With webhooks, a peer that is taken for silent too soon would cause duplicates.
-                self._gossip.skip_idle_round(now)
         self._expire_records()
 
     def _sweep(self) -> None:

@@ -162,7 +162,7 @@ class ResumedTopics:
         for shard in self._polls.take_expired(now.instant):
             if any(view.resumed.is_ahead for view in self._rooms[shard].values()):
                 self._upstreams.by_shard[shard].queue.request_vectors()
-                self._polled[shard] = now.wall - 3 * self._context.knobs.gossip_idle_ms
+                self._polled[shard] = now.wall - 2 * self._context.knobs.gossip_idle_ms
                 self._polls.renew(shard, self._next())
             else:
                 del self._rooms[shard]

@@ -6,7 +6,7 @@ a restarted receiver could accept a late final part without having the earlier p
 Changes go out as deltas on the next tick. Every `gossip_idle_ms`, each peer also gets a *promise*:
 an empty delta of both maps up to our newest vectors, with our acknowledgements and our reports on
 gateways. A *greeting* is a promise that names no receiver. It is sent to a peer that is silent or
-has not reported its vectors yet. A calm pair of replicas skips rounds with no beat to report.
+has not reported its vectors yet.
 
 A peer in another zone gets nothing of the third zones that it hears itself: no rows, and therefore
 neither their components (A3) nor reports on their gateways.
@@ -130,7 +130,7 @@ class Gossip:
         #: Set while the shard may have records that are in no file which this replica has seen.
         self.lacks_records = False
         self.next_round = now.instant
-        self._next_promise = self._next_rows = self._skipped = now.instant
+        self._next_promise = self._next_rows = now.instant
         #: The silence timeout. It tolerates one late or lost idle round.
         self._silence_ms = max(knobs.peer_silence_ms, 2 * knobs.gossip_idle_ms)
 
@@ -171,7 +171,6 @@ class Gossip:
             peer.is_local = zone_of(name) == self._zone
             group = self._local if peer.is_local else self._remote.setdefault(zone_of(name), [])
             group.append((name, peer))
-        self.keep_idle_round(now)
         # An overdue round stays overdue. Otherwise the replica would not notice its own stall.
         self.next_round = min(self.next_round, now.instant)
 
@@ -191,28 +190,6 @@ class Gossip:
             self._next_promise = now.next_multiple(self._knobs.gossip_idle_ms, after_ms=JITTER_MS)
         self.next_round = self._next_promise
         return idle
-
-    def skip_idle_round(self, now: Now) -> None:
-        """Skip the next idle round if the gateways beat just then, so that it has none to report.
-
-        This needs one prompt peer at most. With more, a round may have their beats to relay.
-        """
-        knobs, peers = self._knobs, self._peers.values()
-        spare_ms = knobs.unreachable_after_ms - knobs.peer_silence_ms
-        if (
-            self._next_promise == now.next_multiple(knobs.gateway_beat_ms, after_ms=JITTER_MS)
-            and 2 * knobs.gossip_idle_ms <= min(knobs.gateway_beat_ms, knobs.resend_ms, spare_ms)
-            and len(peers) <= 1
-            and not self.retiring
-            and all(one.ready and not one.is_slow and self._is_connected(one, now) for one in peers)
-        ):
-            self._skipped = self._next_promise
-            self.next_round = self._next_promise = Instant(self._skipped + knobs.gossip_idle_ms)
-
-    def keep_idle_round(self, now: Now) -> None:
-        """Hold the skipped idle round after all, unless its time has passed."""
-        if now.instant < self._skipped - JITTER_MS:
-            self.want_idle_round(now, within_ms=self._skipped - now.instant)
 
     def note_message(
         self, node: NodeId, message: GossipDelta | GossipPromise, now: Now, late_ms: int = 0
@@ -245,8 +222,6 @@ class Gossip:
             peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
-            if is_requested:
-                self.keep_idle_round(now)
         return peer
 
     def _note_return(self, zone: ZoneId, now: Now) -> None:

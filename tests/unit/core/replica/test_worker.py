@@ -421,25 +421,13 @@ class Pair:
 def test_an_idle_worker_sends_one_promise_for_all_shards() -> None:
     """The promise advances the vectors in each shard, those of the durable map every 5 s."""
     pair = Pair()
-    frames = pair.passes(1_000, 1_000 + KNOBS.gateway_beat_ms)
+    frames = pair.passes(1_000, 1_000 + KNOBS.gossip_idle_ms)
     assert [[type(one) for one in frame] for frame in frames] == [[GossipPromise]] * 2
-    pair.passes(1_000 + KNOBS.gateway_beat_ms, 7_000)
+    pair.passes(1_000 + KNOBS.gossip_idle_ms, 7_000)
     for shard in ALL:
         replica = pair.workers[W1].replica(shard)
         assert replica is not None
         assert [one.vector[Origin(W0)] >= stamp(1_000) for one in replica.maps()] == [True, True]
-
-
-@pytest.mark.parametrize("beat_at", [1_800, 2_000, 2_100])
-def test_a_beat_is_reported_within_the_idle_interval(beat_at: int) -> None:
-    """Without a beat before it, the round at 2,000 is skipped."""
-    pair = Pair()
-    hear(pair.workers[W0], G0, segment(1, *map(attach, ALL)), now=1_000)
-    pair.passes(1_000, beat_at)
-    hear(pair.workers[W0], G0, Beat(1, ALL, at(beat_at).instant), now=beat_at)
-    frames = pair.passes(beat_at, beat_at + KNOBS.gossip_idle_ms + 1)
-    promises = [one for frame in frames for one in frame if isinstance(one, GossipPromise)]
-    assert beat_at in {report.beat for one in promises for report in one.holders}
 
 
 def test_a_change_costs_one_delta_and_its_shard_soon_shares_the_promise_again() -> None:
@@ -461,7 +449,7 @@ def test_shards_with_different_reports_do_not_share_a_promise() -> None:
     """Otherwise one shard's vectors or gateways would count for another."""
     pair = Pair()
     hear(pair.workers[W0], G0, segment(1, attach(ALL[1])), now=1_000)
-    promises = [one for one in tick(pair.workers[W0], 1_250) if isinstance(one, GossipPromise)]
+    promises = [one for one in tick(pair.workers[W0], 1_000) if isinstance(one, GossipPromise)]
     assert [(list(one.shards), len(one.holders)) for one in promises] == [
         ([ALL[0], *ALL[2:]], 0),
         ([ALL[1]], 1),

@@ -121,8 +121,7 @@ def test_a_pulse_has_as_many_frames_and_messages_as_in_the_simulator(pulse_ms):
     # The model has the promises of idle replicas in the cost of a replica.
     frames, promises = work["frame"] + work["pulse_frame"], work["promise"]
     assert frames <= 6 * counted["frames of the machines"] <= frames + promises
-    # It counts every idle round. A calm pair skips up to half, by when the beats arrive.
-    messages = work["link_message"] + work["pulse_message"] + promises * (0.5 + 1) / 2
+    messages = work["link_message"] + work["pulse_message"] + promises
     assert messages == pytest.approx(6 * counted["messages"], rel=0.1)
 
 
