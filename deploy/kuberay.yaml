@@ -27,7 +27,7 @@ spec:
       spec:
         containers:
           - name: ray
-            image: &image presence:0.2.0.dev0
+            image: &image presence:0.2.0
             envFrom: &ray-settings [{configMapRef: {name: presence-ray}}]
             env: &ray-overrides
               # KubeRay sets this to 600 s unless `env` has it, and `env` overrides `envFrom`.
@@ -143,7 +143,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: up
-          image: presence:0.2.0.dev0
+          image: presence:0.2.0
           command: [bash, -ec]
           args:
             - |
