@@ -138,7 +138,8 @@ class GatewayLiveness:
                 beat is not None
                 and beat >= contact.beat
                 and contact.state is PeerState.HEARD
-                and not (delays and report.gateway in delays)
+                # The lag may be the peer's own. Without any news, we cannot know better.
+                and not (contact.beat and delays and report.gateway in delays)
             ):
                 contact.beat = beat
                 self.note_silent(report.gateway, since, now)

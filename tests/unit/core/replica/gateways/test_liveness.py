@@ -149,3 +149,12 @@ def test_reports_on_unknown_gateways_take_bounded_memory() -> None:
     hears(found, 1, incarnation("c/g0"), *(incarnation("b/g0", n) for n in range(5_000)))
     assert len(found.reports()) == GATEWAYS_TRACKED_MAX
     assert incarnation("c/g0") not in found
+
+
+def test_a_silence_behind_a_lag_is_believed_only_of_a_gateway_that_was_never_heard() -> None:
+    """A restarted replica gets the gateway's old entries from the same peer."""
+    found = liveness()
+    hears(found, 10, G0)
+    reports = [GatewayReport(gateway, WallMs(WALL - 60_000), 10) for gateway in (G0, G1)]
+    found.note_reports(reports, at(20), is_level=True, delays={G0: 250, G1: 250})
+    assert silent(found, 20) == {G1: -60_000}
