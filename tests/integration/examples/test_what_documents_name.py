@@ -69,7 +69,7 @@ def test_each_test_and_story_that_a_document_names_exists() -> None:
 @pytest.mark.parametrize(
     ("document", "heading"),
     [
-        ("docs/semantics.md", "What it promises"),
+        ("docs/internals/failure-model.md", "Guarantees"),
         ("ARCHITECTURE.md", "Invariants"),
         ("docs/internals/failure-model.md", "Faults"),
         ("docs/internals/failure-model.md", "Known bugs of other systems"),
