@@ -1,6 +1,7 @@
 """Calibrates the costs of `presence plan` on real clusters, and checks them on other sizes.
 
 Run it on an idle machine. It rewrites the package's costs and the measurements in `plan_runs.json`.
+Each cluster is saved as it ends, and `--clusters NAME` measures one again.
 """
 
 from __future__ import annotations
@@ -10,12 +11,15 @@ import os
 import platform
 import statistics
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
+import psutil
+from msgspec.structs import replace
 
 from benchmarks.plan_trials import CALIBRATION, CHECKS, Run, Sample, measure
 from benchmarks.runner import RunContext, Runner
@@ -23,7 +27,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
-from presence_actors.errors import UsageError
+from presence_actors.errors import PresenceError, UsageError
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.meters import commit_of, this_machine
 from presence_actors.lab.bench.results import InvalidRun
@@ -40,7 +44,7 @@ from presence_actors.lab.capacity.model import (
 _ROOT: Final = Path(__file__).parent.parent
 COSTS_FILE: Final = _ROOT / "presence_actors" / "lab" / "capacity" / FILE_NAME
 RUNS_FILE: Final = _ROOT / "benchmarks" / "plan_runs.json"
-
+_TRIALS: Final = CALIBRATION | CHECKS
 
 #: {resource: the greatest error of a prediction, relative to the measured value}.
 TOLERANCES: Final[dict[Resource, float]] = {
@@ -67,20 +71,22 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True):
     commit: str
     date: str
     scan_us: float
-    calibration: list[Run]
-    checks: list[Run]
+    calibration: dict[str, Run] = {}
+    checks: dict[str, Run] = {}
 
     @property
     def is_busy(self) -> bool:
-        """Whether most runs of CPU shared the machine. The nodes then fall behind their load."""
-        shares = [run.machine_share for run in self.calibration if "cpu_us" in run.idle.use]
+        """Whether most runs shared the machine. The nodes then fall behind their load."""
+        shares = [
+            run.machine_share for run in self.calibration.values() if "cpu_us" in run.idle.use
+        ]
         return statistics.median(shares) > _IDLE_SHARE_MAX
 
 
 class Comparison(NamedTuple):
     """A prediction for a check, and the measured value."""
 
-    run: Run
+    check: str
     resource: Resource
     predicted: float
     measured: float
@@ -98,8 +104,8 @@ class Comparison(NamedTuple):
 
 def costs_of(measured: Measurements) -> Costs:
     """Return the costs that the calibration gives. The checks add only their sizes."""
-    runs = measured.calibration
-    works = [work_of(run, one) for run in (*runs, *measured.checks) for one in run.samples]
+    runs = list(measured.calibration.values())
+    works = [work_of(run, one) for run in (*runs, *measured.checks.values()) for one in run.samples]
     return Costs(
         machine=measured.machine + (", busy with other work" if measured.is_busy else ""),
         commit=measured.commit,
@@ -117,50 +123,88 @@ def costs_of(measured: Measurements) -> Costs:
     )
 
 
-def compare(costs: Costs, checks: Sequence[Run]) -> Iterator[Comparison]:
-    """Yield the prediction and the measurement of each resource in each check."""
-    for run in checks:
+def compare(costs: Costs, checks: Mapping[str, Run]) -> Iterator[Comparison]:
+    """Yield the prediction and the measurement of each resource in each check.
+
+    A prediction is told how much the nodes batched, because here they also wait for shared cores.
+    """
+    for check, run in checks.items():
         for sample in run.samples:
             for name, used in sample.use.items():
-                yield Comparison(run, name, costs.total(name, work_of(run, sample)), used)
+                yield Comparison(check, name, costs.total(name, work_of(run, sample)), used)
 
 
-def _measure_all(step: Callable[[str], None]) -> Measurements:
-    machine = this_machine()
+def _begin(earlier: Path | None) -> Measurements:
+    """Return measurements without a run, or those of a file that are to be continued."""
+    machine, commit = this_machine(), commit_of(_ROOT) or "unknown"
+    if earlier is not None and earlier.exists():
+        measured = _read(earlier)
+        # The results of the earlier run are enough to make the checkout dirty.
+        is_same = commit.removesuffix("-dirty") in measured.commit
+        return measured if is_same else replace(measured, commit=f"{measured.commit}, {commit}")
     return Measurements(
         machine=f"{machine.cores} cores of {machine.cpu}, Python {platform.python_version()}",
-        commit=commit_of(_ROOT) or "unknown",
+        commit=commit,
         date=dt.datetime.now(dt.UTC).date().isoformat(),
         scan_us=measure_scan_us(),
-        calibration=[measure(trial, step) for trial in CALIBRATION],
-        checks=[measure(trial, step) for trial in CHECKS],
     )
+
+
+def _measure(names: Sequence[str] | None, path: Path) -> None:
+    """Measure these clusters, or all, and save each. One that fails is left out of the file."""
+    measured, report = _begin(path if names else None), partial(print, flush=True)
+    for name in names or _TRIALS:
+        runs, began = measured.checks if name in CHECKS else measured.calibration, time.monotonic()
+        report(name)
+        try:
+            runs[name] = measure(_TRIALS[name], report)
+            report(f"  took {time.monotonic() - began:.0f} s")
+        except (InvalidRun, PresenceError, OSError, psutil.Error) as error:
+            runs.pop(name, None)
+            report(f"  failed: {error}")
+        _write(path, measured)
+
+
+def _read(path: Path) -> Measurements:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Measurements)
+    except (OSError, msgspec.DecodeError) as error:
+        raise UsageError(f"cannot read {path}: {error}", remedy="measure all clusters") from error
 
 
 def _write(path: Path, value: msgspec.Struct) -> None:
     path.write_bytes(msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n")
-    print(f"wrote {path}")
+
+
+def _require(trials: Iterable[str], runs: Mapping[str, Run]) -> None:
+    if missing := [name for name in trials if name not in runs]:
+        raise InvalidRun(f"measurements are missing; add them with --clusters {' '.join(missing)}")
 
 
 def calibration(context: RunContext) -> Iterator[Figure]:
     """Write the costs, and yield each prediction beside its measurement. Fail if one misses."""
-    path = context.options.costs
-    if path is not None and (path.is_dir() or not os.access(path.parent, os.W_OK)):
+    path = context.options.costs or COSTS_FILE
+    if path.is_dir() or not os.access(path.parent, os.W_OK):
         raise UsageError(f"{path} cannot be written", remedy="name a file in a writable folder")
-    if context.options.refit:
-        measured = msgspec.json.decode(RUNS_FILE.read_bytes(), type=Measurements)
-    else:
-        measured = _measure_all(context.step)
-        if path is None:
-            _write(RUNS_FILE, measured)
+    runs_path = RUNS_FILE if path == COSTS_FILE else path.with_suffix(".runs.json")
+    if not context.options.refit:
+        _measure(context.options.clusters, runs_path)
+    measured = _read(runs_path)
+    _require(CALIBRATION, measured.calibration)
     costs, missed = costs_of(measured), []
-    _write(path or COSTS_FILE, costs)
+    _write(path, costs)
+    print(f"wrote {path}, from {runs_path}")
     for one in compare(costs, measured.checks):
         title, unit, size = _TITLES[one.resource]
-        name = f"{one.run.samples[0].workload.users:,} users, {title}"
+        name = f"{one.check}, {title} ({one.error:+.0%})"
         yield Figure(name, 1, one.predicted / size, unit, one.measured / size)
         if not one.is_met:
-            missed.append(f"{name} ({one.error:+.0%}, allowed {TOLERANCES[one.resource]:.0%})")
+            missed.append(f"{name}, allowed {TOLERANCES[one.resource]:.0%}")
+    for check, run in measured.checks.items():
+        for sample in run.samples:
+            busy = costs.busy_share(sample.workload, run.size)
+            yield Figure(f"{check}, time in batches", 1, 100 * busy, "%", 100 * sample.busy)
+    _require(CHECKS, measured.checks)
     if missed:
         raise InvalidRun(f"predictions beyond their tolerance: {'; '.join(missed)}")
 
@@ -179,7 +223,7 @@ def work_of(run: Run, sample: Sample, *, age_s: float | None = None) -> Work:
     """Return the model's counts for a section, by default at its end."""
     age_s = sample.age_s if age_s is None else age_s
     knobs = Knobs(gateway_beat_ms=run.beat_ms)
-    return count_work(sample.workload, run.size, age_s=age_s, knobs=knobs)
+    return count_work(sample.workload, run.size, busy=sample.busy, age_s=age_s, knobs=knobs)
 
 
 def fit_units(measured: Sequence[Run], *, scan_us: float) -> dict[Resource, dict[str, float]]:
@@ -272,6 +316,14 @@ def measure_scan_us(*, nodes: int = 200) -> float:
 
 if __name__ == "__main__":
     runner = Runner("The capacity model, against measurements", [calibration], quick=None)
-    runner.add_argument("--costs", type=Path, help="write the costs here, and change no other file")
-    runner.add_argument("--refit", action="store_true", help="use the stored measurements")
+    runner.add_argument("--costs", type=Path, help="write the costs here, and the runs beside them")
+    part = runner.add_mutually_exclusive_group()
+    part.add_argument("--refit", action="store_true", help="use the stored measurements")
+    part.add_argument(
+        "--clusters",
+        nargs="+",
+        choices=_TRIALS,
+        metavar="NAME",
+        help="measure only these, and keep the stored others: %(choices)s",
+    )
     runner.run()

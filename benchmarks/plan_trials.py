@@ -5,22 +5,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import random
 import time
+import urllib.request
+from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psutil
-import uvloop
 from msgspec.structs import replace
+from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.crowd import Socket, frames_of
+from benchmarks.own_process import OwnProcess
 from crdt import Rows, VersionVector
 from presence_actors.actors.backup import restore
+from presence_actors.actors.directory import LinkSample
 from presence_actors.config import Knobs
 from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.replica.records.user_records import last_seen_record
+from presence_actors.core.shared.histogram import BOUNDS_MS
 from presence_actors.core.stored import Restored, Sessions, ShardKey, StoredShard
 from presence_actors.core.vocabulary import (
     STATUSES_CAP,
@@ -33,17 +40,18 @@ from presence_actors.core.vocabulary import (
     Sub,
 )
 from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.capacity.model import Resource, Size, Workload
 from presence_actors.lab.clusters import ScratchCluster, scratch_cluster
 from presence_actors.runtime.clock import SystemClock
 
-__all__ = ["CALIBRATION", "CHECKS", "Run", "Sample", "measure"]
+__all__ = ["CALIBRATION", "CHECKS", "Run", "Sample", "Trial", "measure"]
 
 # --- the clients of a workload --------------------------------------------------------------------
 
 #: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
-_CONNECTING_MAX: Final = 40
+_CONNECTING_MAX: Final = 80
 _CONNECT_S: Final = 60.0
 _FIRST_FRAMES: Final = (b'{"type":"welcome"', b'{"type":"snap"', b'{"type":"statuses"')
 
@@ -61,18 +69,22 @@ class _Device:
 class Population:
     """The devices of a workload. Rooms, watched users and gateways are chosen at random.
 
-    `name` keeps the users and rooms apart from those of other populations.
+    `name` keeps the users and rooms apart from those of other populations. Several processes can
+    share a population: each then has its `part` of the devices and of the rates.
     """
 
-    def __init__(self, name: str, workload: Workload, ports: Sequence[int]) -> None:
-        self._ports = ports
-        self._rng = rng = random.Random(name)
+    def __init__(
+        self, name: str, workload: Workload, ports: Sequence[int], part: int = 0, parts: int = 1
+    ) -> None:
+        self._ports, self._parts = ports, parts
+        # All parts must draw the same rooms, but act at different times.
+        rng, self._rng = random.Random(name), random.Random(f"{name}/{part}")
         #: The bytes of all frames so far, in both directions.
         self.bytes = 0
         self._failure = ""
         self._numbers = itertools.count()
         self._reconnects: set[asyncio.Task[None]] = set()
-        self._slots = asyncio.Semaphore(_CONNECTING_MAX)
+        self._slots = asyncio.Semaphore(_CONNECTING_MAX // parts)
         total = workload.users + workload.offline_users
         names = [f"{name}-user-{number}" for number in range(max(total, workload.stored_users))]
         users, self._offline = names[: workload.users], names[workload.users : total]
@@ -86,7 +98,7 @@ class Population:
         watched = {user: rng.sample(users, int(workload.watched)) for user in users}
         self._devices = [
             _Device(user, rooms[user], watched[user])
-            for user in users
+            for user in users[part::parts]
             for _ in range(int(workload.devices))
         ]
 
@@ -103,7 +115,9 @@ class Population:
             self._change_status: workload.users * workload.status_changes_per_s,
             self._reconnect: workload.connects_per_s,
         }
-        await asyncio.gather(*(self._repeat(act, rate) for act, rate in actions.items() if rate))
+        await asyncio.gather(
+            *(self._repeat(act, rate / self._parts) for act, rate in actions.items() if rate)
+        )
 
     async def settle(self) -> None:
         """Wait for the reconnects under way.
@@ -153,6 +167,17 @@ class Population:
         task.add_done_callback(self._reconnects.discard)
 
     async def _open(self, device: _Device) -> None:
+        try:
+            async with self._slots, asyncio.timeout(_CONNECT_S):
+                while not self._failure:
+                    if await self._attempt(device):
+                        return
+                    await asyncio.sleep(self._rng.random())
+        except TimeoutError:
+            self._failure = f"a client could not connect within {_CONNECT_S:.0f} s"
+
+    async def _attempt(self, device: _Device) -> bool:
+        """Connect once. Return False if a gateway that is short of time turns the client away."""
         # Each session has other offline friends, as the session of another user would.
         watched = device.watched + self._rng.sample(self._offline, self._offline_watched)
         # Waiting for the snapshots keeps a backlog from inflating the nodes' memory.
@@ -164,23 +189,24 @@ class Population:
             if awaited and payload.startswith(_FIRST_FRAMES):
                 awaited -= 1
                 if not awaited:
+                    device.socket = socket
                     ready.set()
-            elif payload.startswith(b'{"type":"err"'):
+            elif payload.startswith(b'{"type":"err"') and not (
+                awaited and b"retry_after_ms" in payload
+            ):
                 self._failure = f"a gateway refused a request: {payload.decode()}"
 
         def on_lost(code: int) -> None:
+            ready.set()
             if device.socket is socket:
                 self._failure = f"a client was disconnected with the close code {code}"
 
         socket = Socket(on_frame, on_lost)
-        try:
-            async with self._slots, asyncio.timeout(_CONNECT_S):
-                await socket.open(self._rng.choice(self._ports))
-                self._send(socket, *_first_requests(device, watched))
-                await ready.wait()
-                device.socket = socket
-        except OSError as error:
-            self._failure = f"a client could not connect: {error!r}"
+        with contextlib.suppress(OSError):
+            await socket.open(self._rng.choice(self._ports))
+            self._send(socket, *_first_requests(device, watched))
+            await ready.wait()
+        return not awaited
 
     def _send(self, socket: Socket | None, *messages: ClientMessage) -> None:
         assert socket is not None
@@ -199,16 +225,53 @@ def _first_requests(device: _Device, watched: list[str]) -> list[ClientMessage]:
     return requests
 
 
+class _Load:
+    """One process's part of the populations of a trial. It runs in an `OwnProcess`."""
+
+    _playing: asyncio.Task[None]
+
+    def __init__(self, part: int, parts: int) -> None:
+        self._part = part, parts
+        self._populations: dict[Workload, Population] = {}
+
+    async def add(self, clients: Workload, ports: list[int]) -> list[str]:
+        """Create a population, and return its stored users."""
+        name = f"p{len(self._populations)}"
+        self._populations[clients] = Population(name, clients, ports, *self._part)
+        return self._populations[clients].stored
+
+    async def connect(self, clients: Workload) -> None:
+        await self._populations[clients].connect()
+        await self._populations[clients].settle()
+
+    async def play(self, workload: Workload) -> None:
+        self._playing = asyncio.create_task(self._populations[_at_rest(workload)].play(workload))
+
+    async def count_bytes(self) -> int:
+        return sum(one.bytes for one in self._populations.values())
+
+    async def rest(self) -> None:
+        self._playing.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._playing
+        for population in self._populations.values():
+            await population.settle()
+
+
 # --- measuring ------------------------------------------------------------------------------------
 
 #: Lets batches and caches reach their steady state before a section.
-_WARM_UP_S: Final = 0.5
+_WARM_UP_S: Final = 0.75
 #: Lets a new cluster finish its first saves and syncs.
 _START_S: Final = 1.5
 _IDLE_S: Final = 3.0
+_NOBODY: Final = Workload(users=0)
 #: A cluster is quiet when its CPU use is below this multiple of its idle use.
 _QUIET: Final = 1.5
-_SETTLE_S_MAX: Final = 20.0
+_SETTLE_S_MAX: Final = 10.0
+#: Each client takes an open file, and one of the 28,000 local ports that lead to its gateway.
+#: No gateway of a trial has more clients than this either.
+_CLIENTS_PER_PROCESS: Final = 13_000
 
 
 class Trial(NamedTuple):
@@ -228,6 +291,8 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     #: How long the workload ran, with its warm-up.
     age_s: float
     use: dict[Resource, float]
+    #: The share of the clients' requests that waited for a batch.
+    busy: float
     #: How much the memory grew while the clients connected, and then while the workload ran.
     #: The first is None if an earlier section connected them.
     connected_bytes: int | None = None
@@ -262,38 +327,50 @@ def measure(trial: Trial, report: Callable[[str], None]) -> Run:
         gateway_beat_ms=trial.beat_ms,
         interest_linger_ms=trial.linger_ms,
     )
-    report(f"nodes {size.nodes}, shards {size.shards}, replicas {size.replicas}")
-    with scratch_cluster(
-        nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs
-    ) as local:
-        return uvloop.run(_Meter(local, trial, report).run())
+    clients = round(sum(one.connections for one in set(map(_at_rest, trial.workloads))))
+    parts = math.ceil(clients / _CLIENTS_PER_PROCESS)
+    allow_clients(min(clients, _CLIENTS_PER_PROCESS), "--clusters")
+    with contextlib.ExitStack() as stack:
+        loads = [
+            stack.enter_context(OwnProcess(partial(_Load, part, parts), "load"))
+            for part in range(parts)
+        ]
+        local = stack.enter_context(
+            scratch_cluster(
+                nodes=size.nodes, shards=size.shards, replicas=size.replicas, knobs=knobs
+            )
+        )
+        return _Meter(local, loads, trial, report).run()
 
 
 class _Meter:
-    def __init__(self, local: ScratchCluster, trial: Trial, report: Callable[[str], None]) -> None:
-        self._local, self._trial, self._report = local, trial, report
+    def __init__(
+        self,
+        local: ScratchCluster,
+        loads: list[OwnProcess],
+        trial: Trial,
+        report: Callable[[str], None],
+    ) -> None:
+        self._local, self._loads, self._trial, self._report = local, loads, trial, report
         self._ports = list(local.gateways())
         self._nodes = Processes(local.gateways().values())
-        self._populations: dict[Workload, Population] = {}
 
-    async def run(self) -> Run:
-        await asyncio.sleep(_START_S)
+    def run(self) -> Run:
+        self._command("add", clients=_NOBODY, ports=[])
+        time.sleep(_START_S)
         every = self._local.process_ids() | self._local.ray_process_ids()
         ray = Processes(every - self._nodes.ids, may_exit=True)
         psutil.cpu_percent()
-        idle = await self._section(Workload(users=0), Population("", Workload(users=0), []))
+        idle = self._section(_NOBODY)
         ray_cores, ray_memory = ray.used().share, ray.memory
         machine_share, samples = psutil.cpu_percent() / 100, []
-        try:
-            # All clients connect first. Otherwise they would reuse the memory that a section freed.
-            grown = [await self._connect(workload, idle) for workload in self._trial.workloads]
-            for workload, connected in zip(self._trial.workloads, grown, strict=True):
-                sample = await self._section(workload, self._populations[_at_rest(workload)])
-                samples.append(replace(sample, connected_bytes=connected))
-                await self._settle(idle)
-        finally:
-            for population in self._populations.values():
-                population.close()
+        # All clients connect first. Otherwise they would reuse the memory that a section freed.
+        populations = dict.fromkeys(map(_at_rest, self._trial.workloads))
+        grown = {clients: self._connect(clients, idle) for clients in populations}
+        for workload in self._trial.workloads:
+            self._settle(idle)
+            sample = self._section(workload)
+            samples.append(replace(sample, connected_bytes=grown.pop(_at_rest(workload), None)))
         return Run(
             size=self._trial.size,
             beat_ms=self._trial.beat_ms,
@@ -304,20 +381,21 @@ class _Meter:
             machine_share=machine_share,
         )
 
-    async def _connect(self, workload: Workload, idle: Sample) -> int | None:
-        """Connect the workload's clients if they are new, and return the growth of memory."""
-        if _at_rest(workload) in self._populations:
-            return None
+    def _command(self, name: str, **arguments: object) -> list[Any]:
+        """Run a method of `_Load` in all its processes at once."""
+        for load in self._loads:
+            load.start(name, **arguments)
+        return [load.finish() for load in self._loads]
+
+    def _connect(self, clients: Workload, idle: Sample) -> int:
+        """Connect new clients, and return the growth of memory."""
         before, began = self._nodes.memory, time.monotonic()
-        population = Population(f"p{len(self._populations)}", workload, self._ports)
-        self._populations[_at_rest(workload)] = population
-        if population.stored:
-            self._store(population.stored)
-            await self._settle(idle)
-        await population.connect()
-        await population.settle()
-        await self._settle(idle)
-        self._report(f"  {workload.users:,} users connected in {time.monotonic() - began:.0f} s")
+        if stored := self._command("add", clients=clients, ports=self._ports)[0]:
+            self._store(stored)
+            self._settle(idle)
+        self._command("connect", clients=clients)
+        self._settle(idle)
+        self._report(f"  {clients.users:,} users connected in {time.monotonic() - began:.0f} s")
         return self._nodes.memory - before
 
     def _store(self, users: list[str]) -> None:
@@ -330,48 +408,58 @@ class _Meter:
         if restore(self._local.cluster, [backup], replace=False)[Restored.VOID]:
             raise InvalidRun("a replica refused a last seen")
 
-    async def _settle(self, idle: Sample) -> None:
+    def _settle(self, idle: Sample) -> None:
         """Wait until the nodes have worked off their backlog."""
         deadline = time.monotonic() + _SETTLE_S_MAX
         while time.monotonic() < deadline:
             self._nodes.start()
-            await asyncio.sleep(0.25)
+            time.sleep(0.25)
             if self._nodes.used().share < _QUIET * idle.use["cpu_us"] / 1e6 + 0.05:
                 return
 
-    async def _section(self, workload: Workload, population: Population) -> Sample:
-        # An inspection reads every entry, so the links are read before and after the load.
-        link_bytes = self._link_bytes()
+    def _section(self, workload: Workload) -> Sample:
+        # A scrape costs CPU and bytes, so the waits are read before and after the load.
+        waits = self._waits()
         memory_before, began = self._nodes.memory, time.monotonic()
-        playing = asyncio.create_task(population.play(workload))
-        await asyncio.sleep(_WARM_UP_S)
-        client_bytes = population.bytes
+        self._command("play", workload=workload)
+        time.sleep(_WARM_UP_S)
+        links, client_bytes = self._local.cluster.sample_links(), sum(self._command("count_bytes"))
         self._nodes.start()
-        await asyncio.sleep(self._trial.seconds if workload.users else _IDLE_S)
+        time.sleep(self._trial.seconds if workload.users else _IDLE_S)
         cpu, memory = self._nodes.used(), self._nodes.memory
-        client_bytes, age_s = population.bytes - client_bytes, time.monotonic() - began
-        playing.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await playing
-        await population.settle()
-        self._report(f"  {cpu.share:.2f} cores")
+        age_s = round(time.monotonic() - began, 1)
         use: dict[Resource, float] = {
             "cpu_us": round(cpu.share * 1e6),
             "memory_bytes": memory,
-            "client_bytes": round(client_bytes / cpu.seconds),
-            "link_bytes": round((self._link_bytes() - link_bytes) / age_s),
+            "client_bytes": round((sum(self._command("count_bytes")) - client_bytes) / cpu.seconds),
+            "link_bytes": round(sum(map(_sent_per_s, links, self._local.cluster.sample_links()))),
         }
+        self._command("rest")
+        waits = self._waits() - waits
+        # The first bucket also has the requests that arrived just before their batch.
+        visible = waits[math.inf] * (1 - BOUNDS_MS[0] / Knobs().batch_ms)
+        busy = round(min(1, (waits[math.inf] - waits[BOUNDS_MS[0]]) / (visible or 1)), 2)
+        self._report(f"  {cpu.share:.2f} cores, {busy:.0%} in batches")
         grown = memory - memory_before
-        return Sample(workload=workload, age_s=round(age_s, 1), use=use, grown_bytes=grown)
+        return Sample(workload=workload, age_s=age_s, use=use, busy=busy, grown_bytes=grown)
 
-    def _link_bytes(self) -> int:
-        """Return the bytes that all peer links have sent. A scrape of metrics would add its own."""
-        sent = 0
-        for name, seat in self._local.cluster.inspect().items():
-            if seat is None:
-                raise InvalidRun(f"{name} does not respond")
-            sent += sum(link.bytes_out for link in seat.links)
-        return sent
+    def _waits(self) -> Counter[float]:
+        """Return {milliseconds: the sampled requests that gateways have read within that time}."""
+        waits: Counter[float] = Counter()
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        for url in filter(None, (one.metrics_url for one in self._local.cluster.descriptions())):
+            with direct.open(url, timeout=_CONNECT_S) as response:
+                families = text_string_to_metric_families(response.read().decode())
+            (family,) = (one for one in families if one.name == "presence_batch_wait_seconds")
+            for sample in family.samples:
+                if "le" in sample.labels:
+                    waits[1_000 * float(sample.labels["le"])] += int(sample.value)
+        return waits
+
+
+def _sent_per_s(first: LinkSample, last: LinkSample) -> float:
+    before, after = (sum(link.bytes_out for link in one.links) for one in (first, last))
+    return 1_000 * (after - before) / (last.wall - first.wall)
 
 
 def _at_rest(workload: Workload) -> Workload:
@@ -409,8 +497,15 @@ def _at(clients: Workload, *, changes: int = 0, connects: int = 0, heartbeats: i
     )
 
 
-CALIBRATION: Final = (
-    Trial(
+_LISTS: Final = (
+    _at(_STORED, connects=20),
+    _at(_UNSEEN, connects=20),
+    _at(_SEEN, connects=20),
+    _at(_POPULAR, connects=40),
+)
+
+CALIBRATION: Final = {
+    "one-node": Trial(
         Size(nodes=1, shards=16, replicas=1),
         [
             _at(_BARE, heartbeats=2_500),
@@ -424,25 +519,28 @@ CALIBRATION: Final = (
         ],
         _SECONDS,
     ),
-    Trial(
+    "two-nodes": Trial(
         Size(nodes=2, shards=16, replicas=2),
         [
             _at(_PAIRS, connects=70),
             _at(_PAIRS, changes=1_000),
             _at(_BARE, heartbeats=2_500),
+            _at(_BARE, heartbeats=800),
             _at(_ROOMS, changes=50),
+            _at(_ROOMS, changes=150),
+            _at(_ROOMS, connects=8),
             _at(_ROOMS, changes=300),
             _at(_ROOMS, changes=1_000),
             _at(_ROOMS, connects=30),
         ],
         _SECONDS,
     ),
-    Trial(
+    "many-shards": Trial(
         Size(nodes=2, shards=256, replicas=2),
         [_at(_PAIRS, changes=1_000), _at(_ROOMS, changes=500)],
         _SECONDS,
     ),
-    Trial(
+    "few-shards": Trial(
         Size(nodes=6, shards=4, replicas=2),
         [
             _at(_PAIRS, changes=100),
@@ -453,32 +551,29 @@ CALIBRATION: Final = (
         ],
         _SECONDS,
     ),
-    Trial(
+    "six-nodes": Trial(
         Size(nodes=6, shards=128, replicas=2),
-        [_at(_PAIRS, changes=300), _at(_ROOMS, changes=40), _at(_ROOMS, changes=200)],
+        [
+            _at(_PAIRS, changes=300),
+            _at(_ROOMS, changes=40),
+            _at(_ROOMS, changes=200),
+            _at(_ROOMS, connects=8),
+        ],
         _SECONDS,
     ),
-    *(
-        Trial(
-            size,
-            [
-                _at(_STORED, connects=20),
-                _at(_UNSEEN, connects=20),
-                _at(_SEEN, connects=20),
-                _at(_POPULAR, connects=40),
-            ],
-            _SECONDS,
-            linger_ms=_LINGER_MS,
-        )
-        for size in (Size(nodes=2, shards=16, replicas=2), Size(nodes=5, shards=16, replicas=1))
+    "near-lists": Trial(
+        Size(nodes=2, shards=16, replicas=2), _LISTS, _SECONDS, linger_ms=_LINGER_MS
+    ),
+    "far-lists": Trial(
+        Size(nodes=5, shards=16, replicas=1), _LISTS, _SECONDS, linger_ms=_LINGER_MS
     ),
     # Frequent beats stand for the mesh of a larger cluster.
-    Trial(Size(nodes=7, shards=1, replicas=2), [], _SECONDS, beat_ms=40),
-)
+    "mesh": Trial(Size(nodes=7, shards=1, replicas=2), [], _SECONDS, beat_ms=40),
+}
 
-#: No number of nodes, shards, users or rooms per user, and no rate, is one of the calibration.
-CHECKS: Final = (
-    Trial(
+#: No number of nodes, users or rooms per user, and no rate of changes, is one of the calibration.
+CHECKS: Final = {
+    "busy-rooms": Trial(
         Size(nodes=3, shards=32, replicas=2),
         [
             Workload(
@@ -495,7 +590,7 @@ CHECKS: Final = (
         ],
         seconds=8,
     ),
-    Trial(
+    "quiet-rooms": Trial(
         Size(nodes=4, shards=64, replicas=2),
         [
             Workload(
@@ -509,7 +604,7 @@ CHECKS: Final = (
         ],
         seconds=8,
     ),
-    Trial(
+    "friends": Trial(
         Size(nodes=3, shards=32, replicas=2),
         [
             Workload(
@@ -528,4 +623,20 @@ CHECKS: Final = (
         seconds=8,
         linger_ms=_LINGER_MS,
     ),
-)
+    "largest": Trial(
+        Size(nodes=4, shards=16, replicas=2),
+        [
+            Workload(
+                users=50_000,
+                rooms=2,
+                room_size=10,
+                watched=10,
+                changes_per_s=0.05 / 60,
+                status_changes_per_s=0.02 / 60,
+                session_s=3_600,
+                heartbeat_s=22.5,
+            )
+        ],
+        seconds=20,
+    ),
+}

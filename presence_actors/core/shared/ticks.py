@@ -21,7 +21,7 @@ from typing import Final, Generic, Literal, TypeVar
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant, Now
 
-__all__ = ["Role", "TickSchedule"]
+__all__ = ["Role", "TickSchedule", "busy_above"]
 
 Frame = TypeVar("Frame")
 Role = Literal["gateway", "worker"]
@@ -33,6 +33,11 @@ _HIGH_LOAD: Final = 0.7
 #: Above this load it is busy if a batch would have so many frames. Fewer save too little CPU.
 _LOW_LOAD: Final = 0.2
 _BATCH_FRAMES_MIN: Final = 4
+
+
+def busy_above(frames_per_batch: float) -> float:
+    """Return the load above which a process is busy, if a batch would have this many frames."""
+    return _LOW_LOAD if frames_per_batch >= _BATCH_FRAMES_MIN else _HIGH_LOAD
 
 
 class TickSchedule(Generic[Frame]):
@@ -67,8 +72,7 @@ class TickSchedule(Generic[Frame]):
     def note_load(self, now: Instant, active_ms: int) -> None:
         """Decide whether the process is busy, given its total time on a core or waiting for one."""
         span_ms = now - self._measured_at
-        fills_batches = self._arrived * self._batch_ms >= _BATCH_FRAMES_MIN * span_ms
-        load_max = _LOW_LOAD if fills_batches else _HIGH_LOAD
+        load_max = busy_above(self._arrived * self._batch_ms / max(1, span_ms))
         self._is_busy = active_ms - self._active_ms > load_max * span_ms
         self._measured_at, self._active_ms, self._arrived = now, active_ms, 0
         self.load_due = now + _WINDOW_MS

@@ -17,6 +17,7 @@ import msgspec
 from presence_actors.config import Knobs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.shared.pulse import pulse_ms_of
+from presence_actors.core.shared.ticks import busy_above
 from presence_actors.errors import UsageError
 from presence_actors.links.link import LinkLimits
 
@@ -112,6 +113,10 @@ _KEEPALIVES_PER_S: Final = 1_000 / LinkLimits().keepalive_ms
 _CLOCK_FRAMES_PER_S: Final = 8
 #: Keeps `exp` in range. A view with this many subscribers at one gateway is never dropped.
 _SUBSCRIBERS_MAX: Final = 50.0
+#: The idle rounds until the replicas of a shard agree on their vectors again after a last seen.
+_RECORD_ROUNDS: Final = 4
+#: A quiet node joins only what arrives during one tick, which takes about this long.
+_TICK_MS: Final = 2
 
 
 class _Topics(NamedTuple):
@@ -130,9 +135,21 @@ class _Topics(NamedTuple):
 
 
 def count_work(
-    workload: Workload, size: Size, *, age_s: float = math.inf, knobs: Knobs = _KNOBS
+    workload: Workload,
+    size: Size,
+    *,
+    busy: float = 1.0,
+    age_s: float = math.inf,
+    knobs: Knobs = _KNOBS,
 ) -> Work:
-    """Return the work of one zone, once the workload has run for `age_s`."""
+    """Return the work of one zone, once the workload has run for `age_s`.
+
+    `busy` is the share of the time in which the nodes work in batches (`core.shared.ticks`).
+    """
+    if 0 < busy < 1:
+        quiet, full = (count_work(workload, size, busy=n, age_s=age_s, knobs=knobs) for n in (0, 1))
+        return quiet | {one: (1 - busy) * quiet[one] + busy * full[one] for one in quiet | full}
+    batch_ms = knobs.batch_ms if busy else _TICK_MS
     work: Work = defaultdict(float)
     connections = workload.connections / size.zones
     work["connection"] = connections
@@ -141,8 +158,17 @@ def count_work(
     work["record"] = workload.stored_users * size.replicas
     for topics in _topics_of(workload):
         _count_topics(work, topics, size, workload.session_s, min(age_s, _RETENTION_S))
+        _count_deliveries(work, topics, size, workload.session_s or math.inf, batch_ms)
     _count_mesh(work, size, knobs)
-    _count_transport(work, size, knobs)
+    _count_promises(work, size, knobs)
+    _count_transport(work, size, knobs, batch_ms)
+    changes = workload.users * (workload.changes_per_s + workload.status_changes_per_s) / size.zones
+    # A session joins and follows each room, may ask for a list, and says goodbye.
+    work["request"] = changes + work["connect"] * (2 * workload.rooms + bool(work["watch"]) + 1)
+    inputs = changes + 2 * work["connect"] + work["frame"] + work["pulse_frame"]
+    work["batch" if busy else "tick"] = ticks = _batched(inputs, size.nodes, batch_ms)
+    # In a tick, each seat visits its streams twice, and each replica its gateways.
+    work["scan"] = ticks * (4 * size.nodes + size.shards)
     return work
 
 
@@ -217,7 +243,6 @@ def _count_topics(
     work["write"] += kind.writes_per_s / size.zones
     work["merge"] += kind.writes_per_s * size.replicas
     work["forward"] += kind.writes_per_s * spread
-    _count_deliveries(work, kind, subscribers, session_s or math.inf)
     if session_s is None:
         return
 
@@ -246,9 +271,12 @@ def _count_topics(
     work["tombstone"] += in_replicas + kind.topics * spread * in_view
 
 
-def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: float) -> None:
-    """Count the frames for this zone's `subscribers` of each topic, and their contents."""
-    deliveries = _batched(kind.writes_per_s, kind.topics, _KNOBS.batch_ms) * subscribers
+def _count_deliveries(
+    work: Work, kind: _Topics, size: Size, session_s: float, batch_ms: int
+) -> None:
+    """Count the frames for this zone's subscribers of each topic, and their contents."""
+    subscribers, rest_ms = kind.subscribers / size.zones, max(batch_ms, _KNOBS.gateway_tick_ms)
+    deliveries = _batched(kind.writes_per_s, kind.topics, rest_ms) * subscribers
     subscribes = kind.topics * subscribers / session_s
     work["delivery"] += deliveries
     work["delivered_row"] += kind.writes_per_s * subscribers
@@ -268,10 +296,10 @@ def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: 
     work["bulk_row"] += subscribes * kind.entries
 
 
-def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
-    """Count the messages, frames and batches that carry the rows."""
+def _count_transport(work: Work, size: Size, knobs: Knobs, batch_ms: int) -> None:
+    """Count the messages and frames that carry the rows."""
     nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
-    batch_ms, writes = knobs.batch_ms, work["write"] * zones + work["last_seen"]
+    writes = work["write"] * zones + work["last_seen"]
     remote, pairs, pulse_ms = 1 - replicas / nodes, nodes * (nodes - 1), pulse_ms_of(nodes, knobs)
     # Each load is requested, answered, and cancelled later.
     asked, down = 2 * work["load"], work["forward"] + work["load"]
@@ -313,9 +341,6 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
         + _batched(gossip, min(pairs, peers), batch_ms)
         + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
     )
-    work["batch"] = _batched(work["write"] + work["frame"] + work["pulse_frame"], nodes, batch_ms)
-    # In a tick, each seat visits its streams twice, and each replica its gateways.
-    work["scan"] = work["batch"] * (4 * nodes + shards)
 
 
 def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
@@ -336,12 +361,20 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
         work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
         work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
     work["replica"] = shards * replicas
-    work["promise"] = (
-        shards * (replicas * (replicas - 1) + zones - 1) * 1_000 / knobs.gossip_idle_ms
-    )
     # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
     work["attachment"] = nodes * shards * zones
-    work["report"] = work["attachment"] if replicas * zones > 1 else 0
+
+
+def _count_promises(work: Work, size: Size, knobs: Knobs) -> None:
+    """Count the gossip of idle rounds. Two workers share a message for their unchanged shards."""
+    nodes, zones, rounds = size.nodes, size.zones, 1_000 / knobs.gossip_idle_ms
+    peers = size.replicas * (size.replicas - 1) + zones - 1
+    changes = work["write"] * zones + _RECORD_ROUNDS * work["last_seen"]
+    work["promise"] = size.shards * peers * rounds
+    alone = _filled(changes, size.shards * rounds) * peers
+    shared = _filled(work["promise"] - alone, nodes * (nodes * zones - 1) * rounds)
+    work["promise_message"] = alone + shared
+    work["gateway_report"] = work["promise_message"] * nodes * zones
 
 
 def _batched(rate: float, queues: float, interval_ms: int) -> float:
@@ -366,7 +399,7 @@ TERMS: Final[dict[Resource, tuple[str, ...]]] = {
     "cpu_us": (
         *("node", "beat", "replica", "attachment", "scan", "heartbeat", "batch", "write", "merge"),
         *("message", "frame", "forward", "delivery", "connect", "subscribe", "bulk_row"),
-        *("watch", "lookup", "loaded_record"),
+        *("watch", "lookup", "loaded_record", "tick"),
     ),
     "memory_bytes": (
         *("node", "link", "replica", "attachment", "connection", "entry", "row", "subscription"),
@@ -377,8 +410,8 @@ TERMS: Final[dict[Resource, tuple[str, ...]]] = {
         *("cursor_origin", "listed_record", "listed_name"),
     ),
     "link_bytes": (
-        *("beat_message", "promise", "report", "frame", "link_message", "link_row"),
-        *("link_lookup", "link_record"),
+        *("beat_message", "promise", "promise_message", "gateway_report", "frame"),
+        *("link_message", "link_row", "link_lookup", "link_record"),
     ),
 }
 #: {term of the CPU that only unmeasured sizes have: the term whose cost it takes}.
@@ -393,7 +426,9 @@ _STAND_INS: Final = {
     "viewed_record": "viewed_row",
     "listed_record": "status_frame",
     "listed_name": "status_frame",
-    "report": "attachment",
+    "tick": "frame",
+    "promise_message": "link_message",
+    "gateway_report": "promise",
     "link_lookup": "link_row",
     "link_record": "link_row",
 }
@@ -435,6 +470,14 @@ class Costs(msgspec.Struct, frozen=True, kw_only=True):
     def total(self, resource: Resource, work: Work) -> float:
         """Return how much of a resource the work uses."""
         return sum(self.of(resource, work).values())
+
+    def busy_share(self, workload: Workload, size: Size) -> float:
+        """Return the share of the time in which nodes batch: enough to hold their load down."""
+        works = [count_work(workload, size, busy=busy) for busy in (0, 1)]
+        quiet, batched = (self.total("cpu_us", work) / 1e6 / size.nodes for work in works)
+        frames = works[0]["request"] / size.nodes * _KNOBS.batch_ms / 1_000
+        excess = quiet - busy_above(frames) / replica_skew(workload, size)
+        return excess / max(excess, quiet - batched) if excess > 0 else 0.0
 
 
 def decode_costs(data: bytes, *, name: str) -> Costs:

@@ -101,7 +101,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Planner:
-    """Sizes clusters for one kind of machine."""
+    """Sizes clusters for one kind of machine. It assumes batches, as in a node near its limit."""
 
     def __init__(self, costs: Costs, hardware: Hardware, *, replicas: int) -> None:
         self._costs, self._hardware, self._replicas = costs, hardware, replicas
@@ -156,9 +156,9 @@ class Planner:
         # More nodes would spread even work, unless they add more to the mesh than they take over.
         return "mesh" if best.mesh_cores > best.mean_cores / 10 else "cpu"
 
-    def estimate(self, workload: Workload, size: Size) -> Estimate:
+    def estimate(self, workload: Workload, size: Size, *, busy: float = 1.0) -> Estimate:
         """Return the use of one zone of this size, once tombstones and histories have filled."""
-        work, costs = count_work(workload, size), self._costs
+        work, costs = count_work(workload, size, busy=busy), self._costs
         cpu = {term: us / 1e6 for term, us in costs.of("cpu_us", work).items()}
         memory = costs.of("memory_bytes", work) | {"history": size.nodes * _HISTORY_BYTES}
         excess = replica_skew(workload, size) - 1

@@ -25,7 +25,7 @@ _CPU: Final = {
     "writes": ("write", "merge"),
     "fan_out": ("forward", "message", "frame"),
     "deliveries": ("delivery",),
-    "batches": ("batch",),
+    "batches": ("batch", "tick"),
     "mesh": MESH,
     "processes": ("node",),
 }
@@ -143,8 +143,9 @@ def report_on(
 
 
 def _result(plan: Plan, planner: Planner, costs: Costs, racks: int) -> Result:
-    zone, size, zones, work = plan.zone, plan.zone.size, plan.zones, plan.zone.work
-    machines, largest = zones * plan.machines_per_zone, costs.largest
+    size, zones, batched_cores = plan.zone.size, plan.zones, plan.zone.mean_cores
+    zone = planner.estimate(plan.workload, size, busy=costs.busy_share(plan.workload, size))
+    work, machines, largest = zone.work, zones * plan.machines_per_zone, costs.largest
     lasting = planner.estimate(msgspec.structs.replace(plan.workload, session_s=None), size)
     where = f" --address auto --machines {plan.machines_per_zone}" if machines > zones else ""
     return Result(
@@ -166,7 +167,7 @@ def _result(plan: Plan, planner: Planner, costs: Costs, racks: int) -> Result:
         writes_per_s=zones * work["write"],
         deliveries_per_s=zones * work["delivered_row"],
         bottleneck=plan.bottleneck,
-        cpu_share_of_sessions=1 - lasting.mean_cores / zone.mean_cores if zone.mean_cores else 0,
+        cpu_share_of_sessions=1 - lasting.mean_cores / batched_cores if batched_cores else 0,
         cpu_shares=_shares(zone.cpu, _CPU),
         memory_shares=_shares(zone.memory, _MEMORY),
         command=(
@@ -227,7 +228,7 @@ _CPU_LABELS: Final = {
     "writes": "writes and their replication",
     "fan_out": "passing writes between nodes",
     "deliveries": "deliveries to clients",
-    "batches": "fixed cost of batches",
+    "batches": "fixed cost of ticks and batches",
     "mesh": "mesh of nodes and shards",
     "processes": "idle processes",
 }

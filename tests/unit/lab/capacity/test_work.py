@@ -9,10 +9,18 @@ from msgspec.structs import replace
 from benchmarks.bench_pulse import simulate
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, ShardId, user_topic
-from presence_actors.core.messages import DURABLE, Changed, GossipDelta, Operations, Segment, Worker
+from presence_actors.core.messages import (
+    DURABLE,
+    Changed,
+    GossipDelta,
+    GossipPromise,
+    Operations,
+    Segment,
+    Worker,
+)
 from presence_actors.core.replica.records.user_records import last_seen_record
 from presence_actors.core.shared.placement import dealt, layout_of, placed_on, shard_of
-from presence_actors.core.vocabulary import Patch, Set, Sub
+from presence_actors.core.vocabulary import Bye, Patch, Set, Sub
 from presence_actors.lab.capacity.model import Size, Workload, count_work, replica_skew
 from presence_actors.lab.sim.cluster.world import World
 
@@ -102,6 +110,28 @@ def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
     assert counted == pytest.approx({term: work[term] for term in counted}, rel=0.1)
 
 
+def test_sessions_cause_as_many_gossip_promises_as_in_the_simulator(monkeypatch):
+    world = World(ClusterConfig(nodes=3, shards=32), check_every=10**9, encode_every=1_000)
+    world.run(1_500)
+    send, sent = world._send, Counter()
+
+    def count(sender, to, messages):
+        sent.update(map(type, messages))
+        send(sender, to, messages)
+
+    clients = []
+    for step in range(60):
+        if step == 20:
+            monkeypatch.setattr(world, "_send", count)
+        clients.append(world.client(f"u{step}", gateways=[step % 3]))
+        if len(clients) > 10:
+            clients.pop(0).ask(Bye())
+        world.run(100)
+
+    work = count_work(Workload(users=10, session_s=1), Size(nodes=3, shards=32, replicas=2))
+    assert sent[GossipPromise] / 4 == pytest.approx(work["promise_message"], rel=0.2)
+
+
 def test_a_view_keeps_tombstones_no_longer_than_a_replica():
     sessions = Workload(users=1_000, watched=500, session_s=92 * 60)
     assert count_work(sessions, SIZE)["tombstone"] == pytest.approx(1_000 * (2 + 10), rel=0.01)
@@ -139,10 +169,12 @@ def test_a_change_goes_to_each_gateway_with_a_subscriber(nodes, gateways):
     assert work["delivered_row"] == 1_000 * 20
 
 
-def test_a_quiet_node_has_a_batch_for_each_change_and_a_busy_one_has_33_a_second():
+def test_a_quiet_node_has_a_tick_for_each_change_and_a_busy_one_has_33_batches_a_second():
     alone = Size(nodes=1, shards=16, replicas=1)
-    assert count_work(replace(ROOMS, users=100), alone)["batch"] == pytest.approx(1, rel=0.02)
-    assert count_work(ROOMS, alone)["batch"] == pytest.approx(1_000 / 30)
+    quiet = count_work(replace(ROOMS, users=1_000), alone, busy=0)
+    assert (quiet["tick"], quiet["batch"]) == pytest.approx((10, 0), rel=0.02)
+    for busy in (0.25, 1):
+        assert count_work(ROOMS, alone, busy=busy)["batch"] == pytest.approx(busy * 1_000 / 30)
 
 
 def test_a_busy_room_sends_many_changes_in_one_frame():
