@@ -23,7 +23,7 @@ from presence_actors.backend.results import (
     RoomState,
 )
 from presence_actors.backend.transports import AsyncTransport, Transport
-from presence_actors.client.arguments import checked, topic_of, user_of
+from presence_actors.client.arguments import checked, string_of, topic_of, user_of
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_TOPICS_MAX
@@ -137,7 +137,7 @@ class Signer:
         such as a name and an avatar, appears in the user's entries in rooms.
         """
         return mint(
-            _user(user),
+            user_of(user),
             key=self._gateways.access.key,
             ttl_ms=int(ttl_s * 1_000),
             namespace=self._gateways.namespace,
@@ -170,7 +170,7 @@ class Signer:
         if key is None:
             raise UsageError("a permit needs a key", remedy=KEY_REMEDY)
         return mint_permit(
-            _user(user),
+            user_of(user),
             key=key,
             ttl_ms=int(ttl_s * 1_000),
             namespace=self._gateways.namespace,
@@ -264,7 +264,7 @@ class AsyncBackend(Signer):
 
     async def room(self, room: str) -> RoomState:
         """Return all entries of a room. The quality is that of its worst page."""
-        path, pages = f"/v1/topics/{_quoted(topic_of(_text(room, 'room')))}", list[_RoomPage]()
+        path, pages = f"/v1/topics/{_quoted(topic_of(room))}", list[_RoomPage]()
         while not pages or pages[-1].next:
             call = Call("GET", f"{path}?page={pages[-1].next}" if pages else path, (Scope.READ,))
             pages.append(await self._gateways.ask(call, _RoomPage))
@@ -299,8 +299,8 @@ class AsyncBackend(Signer):
 
     async def explain(self, user: str, *, watcher: str | None = None) -> dict[str, Any]:
         """Return why a user has a status, as JSON for operators. It reveals invisible users."""
-        seen_by = "" if watcher is None else f"&watcher={_quoted(_user(watcher))}"
-        path = f"/v1/explain?user={_quoted(_user(user))}{seen_by}"
+        seen_by = "" if watcher is None else f"&watcher={_quoted(user_of(watcher))}"
+        path = f"/v1/explain?user={_quoted(user_of(user))}{seen_by}"
         call = Call("GET", path, (Scope.EXPLAIN,), silence_s=_PATIENT_S)
         return await self._gateways.ask(call, dict[str, Any])
 
@@ -362,7 +362,7 @@ class AsyncBackend(Signer):
 
     async def send(self, room: str, event: str, payload: object = None) -> None:
         """Send a message without a user to a room's listeners. A retry may deliver it twice."""
-        topic = topic_of(_text(room, "room"))
+        topic = topic_of(room)
         checked(Speak(topic=topic, event=event, payload=payload))
         body = {"messages": [{"topic": topic, "event": event, "payload": payload}]}
         # The route has no scope. This one opens all rooms, also those of a closed cluster.
@@ -411,7 +411,7 @@ class AsyncBackend(Signer):
 
         With `revoke`, also refuse the user's tokens up to the end of this second.
         """
-        one = "" if ref is None else f"/{_quoted(_text(ref, 'ref'))}"
+        one = "" if ref is None else f"/{_quoted(string_of(ref, 'ref'))}"
         path = f"{_path(user)}/sessions{one}?reason={_quoted(reason)}"
         call = Call("DELETE", path, (Scope.KICK,))
         if revoke:
@@ -449,7 +449,7 @@ class AsyncBackend(Signer):
 
         With `room` or `users`, they stay valid for everything else. An empty list revokes nothing.
         """
-        body = {"user": _user(user), "issued_before": int(time.time())}
+        body = {"user": user_of(user), "issued_before": int(time.time())}
         limits: list[dict[str, object]] = [] if room is None else [{"room": room}]
         parts = _parts(_users(() if users is None else users).values())
         limits += [{"users": part} for part in parts]
@@ -495,22 +495,10 @@ def _bytes(value: object, what: str) -> bytes:
     raise UsageError(f"{what} is a {type(value).__name__}", remedy="give its bytes or its text")
 
 
-def _text(value: object, what: str) -> str:
-    if not isinstance(value, str):
-        raise UsageError(
-            f"{what} = {value!r:.60}: is not a string", remedy="convert an id with str"
-        )
-    return value
-
-
-def _user(user: str) -> str:
-    return user_of(_text(user, "user"))
-
-
 def _names(names: Iterable[str], what: str) -> list[str]:
     if isinstance(names, str):
         raise UsageError(f"{what} is one string", remedy="give a list of names")
-    return [_text(name, f"{what}[{index}]") for index, name in enumerate(names)]
+    return [string_of(name, f"{what}[{index}]") for index, name in enumerate(names)]
 
 
 def _claim(names: Iterable[str] | None, what: str) -> list[str] | None:
@@ -531,11 +519,11 @@ def _listed(names: Iterable[str]) -> str:
 
 
 def _path(user: str) -> str:
-    return f"/v1/users/{_quoted(_user(user))}"
+    return f"/v1/users/{_quoted(user_of(user))}"
 
 
 def _session_path(user: str, session: str) -> str:
-    if not _text(session, "session"):
+    if not string_of(session, "session"):
         raise UsageError("session is empty", remedy="give the device a stable name")
     return f"{_path(user)}/presence/{_quoted(session)}"
 

@@ -26,6 +26,7 @@ __all__ = [
     "PermitRenewals",
     "PermitSource",
     "checked",
+    "string_of",
     "text_of",
     "token_of",
     "topic_of",
@@ -60,7 +61,7 @@ def checked(message: ClientMessage) -> ClientMessage:
 def topic_of(room: str) -> str:
     """Return the full topic name of a room. Raise `UsageError` if the name is invalid."""
     try:
-        return room_topic(_string(room, "room"))
+        return room_topic(string_of(room, "room"))
     except FrameRefused as error:
         raise UsageError(error.message) from error
 
@@ -68,12 +69,13 @@ def topic_of(room: str) -> str:
 def user_of(user: str) -> str:
     """Return the canonical form of a user name. Raise `UsageError` if the name is invalid."""
     try:
-        return identifier(_string(user, "user"), what="user")
+        return identifier(string_of(user, "user"), what="user")
     except FrameRefused as error:
         raise UsageError(error.message) from error
 
 
-def _string(name: object, what: str) -> str:
+def string_of(name: object, what: str) -> str:
+    """Return a name. Raise `UsageError` if it is not a string, such as a numeric id."""
     if not isinstance(name, str):
         raise UsageError(
             f"the {what} {name!r:.40} is not a string", remedy="convert ids with str()"

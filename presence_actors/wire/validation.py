@@ -124,22 +124,10 @@ def identifier(text: str, *, what: str, characters_max: int = ID_CHARACTERS_MAX)
         raise FrameRefused(
             ErrorCode.BAD_FRAME, f"{what} is empty; give 1 to {characters_max} characters"
         )
-    if text.isascii():
+    if text.isascii() and text.isprintable() and len(text) <= characters_max:
         # Fast path: ASCII needs no normalisation, and `isprintable` is exact for it.
-        normal, clean = text, text.isprintable()
-    else:
-        normal = unicodedata.normalize("NFC", text)
-        clean = _is_clean(normal)
-    if len(normal) > characters_max:
-        raise FrameRefused(
-            ErrorCode.TOO_LONG,
-            f"{what} has {len(normal)} characters; at most {characters_max} are allowed",
-        )
-    if not clean:
-        raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"{what} has a control character; leave such characters out"
-        )
-    return normal
+        return text
+    return plain_text(text, what=what, characters_max=characters_max)
 
 
 def plain_text(text: str, *, what: str, characters_max: int) -> str:
