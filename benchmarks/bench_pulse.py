@@ -51,9 +51,8 @@ _CLOCKS_PER_S: Final = 8
 
 @dataclass(slots=True)
 class _Writes(TrafficMeter):
-    """Records when each link is written to. With a pulse, the seats of a node share their links."""
+    """Records when each link is written to. The seats of a node share their links."""
 
-    is_shared: bool = False
     times: dict[tuple[str, str], dict[Instant, None]] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
 
@@ -63,7 +62,7 @@ class _Writes(TrafficMeter):
         """Record the messages that one seat sends to another."""
         nodes = sender.replace("/g", "/w"), to.replace("/g", "/w")
         if nodes[0] != nodes[1]:
-            self.times.setdefault(nodes if self.is_shared else (sender, to), {})[now] = None
+            self.times.setdefault(nodes, {})[now] = None
             for message in messages:
                 bodies = message.bodies if isinstance(message, Segment) else [message]
                 self.counts["messages"] += len(bodies)
@@ -103,12 +102,10 @@ def simulate(nodes: int, pulse_ms: int) -> dict[str, float]:
     for at_ms, client in zip(sorted(moments), cycle(rng.sample(clients, len(clients)))):
         world.after(at_ms, partial(change, client))
     world.run(1_000)
-    writes = world.network.meter = _Writes(frozenset(), is_shared=pulse_ms != _NO_PULSE)
+    writes = world.network.meter = _Writes(frozenset())
     start, began_ms = world.instant, world.elapsed_ms
     world.run(1_000 * _SECONDS)
-    frames = writes.frames(
-        (1 if writes.is_shared else 3) * nodes * (nodes - 1), start, world.instant
-    )
+    frames = writes.frames(nodes * (nodes - 1), start, world.instant)
     world.network.meter = None
     world.run(2_000)
     delays = []
@@ -122,7 +119,7 @@ def simulate(nodes: int, pulse_ms: int) -> dict[str, float]:
                 delays.append(at - earlier[-1])
     per = nodes * _SECONDS
     # A reading takes a question and an answer. On a shared link, two seats share both.
-    readings = min(_CLOCKS_PER_S, nodes - 1) * (1 if writes.is_shared else 2)
+    readings = min(_CLOCKS_PER_S, nodes - 1)
     return {
         "frames": frames / per + readings,
         "frames of the machines": sum(map(len, writes.times.values())) / per,

@@ -350,16 +350,14 @@ def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
     work["node"] = nodes
     work["beat_message"] = 2 * beats * pairs
     if pulse_ms_of(nodes, knobs):
-        # Two nodes share one link, whose beats and keep-alives ride in the frames of its slots.
-        # Workers of two zones have one only if they share a shard or their rank.
+        # Workers of two zones have a link only if they share a shard or their rank.
         far = _filled(shards * replicas**2 + nodes, nodes * nodes) * (zones - 1)
-        work["link"] = pairs + far
         work["pulse_frame"], work["pulse_message"] = beats * pairs, work["beat_message"]
-        work["beat"] = _KEEPALIVES_PER_S * far + _CLOCK_FRAMES_PER_S * nodes
+        frames: float = _CLOCK_FRAMES_PER_S * nodes
     else:
-        # The ends of links from gateways to workers, and between the workers of all zones.
-        work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
-        work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
+        far, frames = nodes * nodes * (zones - 1), work["beat_message"]
+    # Two nodes of a zone share one link, whose keep-alives ride with the beats.
+    work["link"], work["beat"] = pairs + far, frames + _KEEPALIVES_PER_S * far
     work["replica"] = shards * replicas
     # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
     work["attachment"] = nodes * shards * zones
