@@ -631,8 +631,8 @@ CHECKS: Final = {
                 rooms=2,
                 room_size=10,
                 watched=10,
-                changes_per_s=0.05 / 60,
-                status_changes_per_s=0.02 / 60,
+                changes_per_s=0.02 / 60,
+                status_changes_per_s=0.01 / 60,
                 session_s=3_600,
                 heartbeat_s=22.5,
             )
