@@ -48,13 +48,13 @@ def status(
     timeout: Timeout = "300ms",
     as_json: AsJson = False,
 ) -> None:
-    """Show nodes, shards, replicas, lags, sessions and links.
+    """Say whether a zone is healthy, and show its nodes, shards, lags, sessions and links.
 
-    If there are problems, lists them first and exits with status 1.
+    If there are troubles, lists them before the tables and exits with status 1.
     """
     from presence_actors.actors.health.diagnosis import diagnose, notes_of
     from presence_actors.cli.examine.survey_client import find_survey
-    from presence_actors.cli.examine.tables import tables_of
+    from presence_actors.cli.examine.tables import tables_of, verdict_of
 
     survey = find_survey(
         zone,
@@ -65,6 +65,8 @@ def status(
         timeout_s=_seconds(timeout),
     )
     troubles = diagnose(survey)
+    if not as_json:
+        _out.print(verdict_of(survey, len(troubles)))
     for trouble in troubles:
         (_err if as_json else _out).print(f"trouble: {clean(trouble.text)}", style="red")
     if as_json:

@@ -16,6 +16,24 @@ from presence_actors.core.ids import ZoneId, short_name, zone_of
 from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerView, zone_lags
 
 
+def verdict_of(survey: Survey, troubles: int) -> Text:
+    """Return the line above the tables. It has the word `healthy` only if the zone is."""
+    if troubles:
+        return Text(f"zone {survey.zone} has {_counted(troubles, 'trouble')}", style="bold red")
+    views = [one.view for one in survey.answers().values()]
+    gateways = [view for view in views if isinstance(view, GatewayView)]
+    counts = (
+        _counted(len(views) - len(gateways), "worker"),
+        _counted(len(gateways), "gateway"),
+        _counted(sum(view.sessions for view in gateways), "session"),
+    )
+    return Text(f"zone {survey.zone} is healthy: {', '.join(counts)}", style="bold green")
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def tables_of(survey: Survey) -> Iterator[Table]:
     """Yield tables of workers, gateways, storage and links, and those that only some zones have."""
     inspections, retired = survey.by_long_name(), survey.directory.retired

@@ -139,6 +139,7 @@ def test_status_answers_without_importing_ray(zone: Zone) -> None:
         check=False,
     )
     assert result.returncode == 0, result.stderr
+    assert result.stdout.startswith("zone a is healthy: 2 workers, 2 gateways, 0 sessions\n")
     assert all(word in result.stdout for word in ("worker-1", "2/2", zone.urls[1]))
 
 
@@ -190,6 +191,7 @@ def test_many_refused_tokens_are_a_trouble(zone: Zone) -> None:
     assert {zone.get("/v1/users?ids=a", mint("a", key=b"x" * 32)) for _ in range(20)} == {401}
     (line,) = zone.troubles()
     assert line.startswith("trouble: gateway-0 refused 20 of 20 tokens")
+    assert zone.run("status").stdout.startswith("zone a has 1 trouble\ntrouble: gateway-0 refused")
 
 
 def test_only_the_cluster_secret_opens_the_status(zone: Zone, tmp_path: Path) -> None:
