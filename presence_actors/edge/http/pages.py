@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from typing import Final
@@ -18,12 +18,7 @@ from aiohttp import web
 
 __all__ = ["Pages"]
 
-_TYPES: Final = {
-    "index.html": "text/html",
-    "app.js": "text/javascript",
-    "presence.js": "text/javascript",
-    "style.css": "text/css",
-}
+_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "text/css"}
 _CLIENT: Final = {"presence.js": "text/javascript", "presence.d.ts": "text/plain"}
 #: Allows only this server's files, and connections to the zone's gateways.
 _POLICY: Final = (
@@ -64,25 +59,31 @@ class Pages:
 
     Args:
         gateway_origins: Returns the origins to which the page may connect.
+        others: The files of another page that builds on these. Each replaces its namesake.
     """
 
-    def __init__(self, gateway_origins: Callable[[], set[str]]) -> None:
+    def __init__(
+        self, gateway_origins: Callable[[], set[str]], others: Iterable[Traversable] = ()
+    ) -> None:
         self._gateway_origins = gateway_origins
         folder = files("presence_actors.edge") / "page"
-        self._bodies = {name: (folder / name).read_bytes() for name in _TYPES | _CLIENT}
+        self._bodies = {
+            one.name: one.read_bytes() for one in (*folder.iterdir(), *others) if one.is_file()
+        }
         self._bodies["presence.js"] = _with_imports(folder, "presence.js", set()).encode()
         self._tags = {name: hashlib.sha256(self._bodies[name]).hexdigest()[:16] for name in _CLIENT}
 
     async def page_file(self, request: web.Request) -> web.Response:
         """Answer with the page, or with the file of it that the path names."""
         name = request.match_info.get("name", "index.html")
-        if name not in _TYPES:
+        kind = _TYPES.get(posixpath.splitext(name)[1])
+        if kind is None or name not in self._bodies:
             raise web.HTTPNotFound
         origins = sorted(self._gateway_origins())
         gateways = "".join(f" {one} ws{one.removeprefix('http')}" for one in origins)
         headers = {**_HEADERS, "Content-Security-Policy": _POLICY.format(gateways=gateways)}
         return web.Response(
-            body=self._bodies[name], content_type=_TYPES[name], charset="utf-8", headers=headers
+            body=self._bodies[name], content_type=kind, charset="utf-8", headers=headers
         )
 
     async def client_file(self, request: web.Request) -> web.Response:

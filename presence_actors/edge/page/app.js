@@ -1,5 +1,6 @@
 // Shows the users, rooms and live events that one gateway reports.
 
+import { byId, clock, face, isolated, make, setText, userText } from "./elements.js"
 import { connect } from "./presence.js"
 
 const EVENTS_MAX = 150
@@ -21,7 +22,6 @@ const LEAVE_WORDS = {
   erased: "was erased",
 }
 
-const byId = (id) => document.getElementById(id)
 const decoded = (part) => new URLSearchParams(`name=${part}`).get("name").trim()
 // Split before it is decoded: a comma may be part of a name.
 const roomNames = (/[?&]rooms=([^&]*)/.exec(location.search)?.[1] ?? "lobby,design,support,random")
@@ -43,27 +43,6 @@ let dirty = true
 
 // --- helpers -------------------------------------------------------------------------------------
 
-function make(tag, classes = "", text = "") {
-  const element = document.createElement(tag)
-  if (classes) element.className = classes
-  if (text) element.textContent = text
-  return element
-}
-
-/** Return an element for user-provided text, isolated from the direction of its neighbours. */
-function userText(tag, text, classes = "") {
-  const element = make(tag, `said ${classes}`.trim(), text)
-  element.dir = "auto"
-  return element
-}
-
-/** Isolate the direction of user-provided text within a plain string. */
-const isolated = (text) => `\u2068${text}\u2069`
-
-function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text
-}
-
 /** Return the fields of an object as one line. An address stays text: loading it would tell its owner who looks. */
 const fieldsText = (fields) => Object.entries(fields)
   .map(([name, value]) => `${name}: ${typeof value === "string" ? value : JSON.stringify(value)}`).join(", ")
@@ -79,29 +58,6 @@ function setTexts(element, texts, classes) {
   element.replaceChildren(...texts.map((text) => userText("span", text, classes)))
 }
 
-function hue(name) {
-  let sum = 7
-  for (const letter of name) sum = (sum * 31 + letter.codePointAt(0)) % 360
-  return sum
-}
-
-const letters = new Intl.Segmenter()
-function initials(name) {
-  const seen = [...letters.segment(name)].map(({ segment }) => segment)
-  return seen.filter((letter) => !/^[\p{C}\p{Z}]+$/u.test(letter)).slice(0, 2).join("").toUpperCase()
-}
-
-function face(user, status, device = "") {
-  const element = make("span", "face", initials(user))
-  element.style.setProperty("--hue", hue(user))
-  element.dataset.status = status
-  const words = [isolated(user), status, device && isolated(device)].filter(Boolean)
-  element.title = words.join(" · ")
-  element.role = "img"
-  element.ariaLabel = words.join(", ")
-  return element
-}
-
 function ago(wallMs) {
   if (wallMs === undefined || wallMs === null) return ""
   const seconds = Math.max(0, Math.round((Date.now() + skew - wallMs) / 1000))
@@ -110,8 +66,6 @@ function ago(wallMs) {
   if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`
   return `${Math.floor(seconds / 86400)} d`
 }
-
-const clock = (wallMs) => new Date(wallMs).toLocaleTimeString([], { hour12: false })
 
 // --- derived state -------------------------------------------------------------------------------
 
@@ -122,11 +76,11 @@ function people() {
   for (const { topic, entries } of rooms) {
     for (const entry of entries.values()) {
       const person = found.get(entry.key) ??
-        { user: entry.key, entries: [], rooms: new Set(), devices: new Map() }
+        { user: entry.key, entries: [], rooms: new Set(), devices: new Set() }
       found.set(entry.key, person)
       person.entries.push(entry)
       person.rooms.add(topic)
-      person.devices.set(entry.device, (person.devices.get(entry.device) ?? 0) + 1)
+      if (!doubted.has(entry.ref)) person.devices.add(entry.device)
     }
   }
   for (const person of found.values()) {
@@ -137,7 +91,7 @@ function people() {
     person.frame = frame ?? {}
     person.since = hasStatus && frame.since ? frame.since :
       Math.min(...person.entries.map((entry) => entry.since))
-    person.shownDevices = frame?.devices?.length ? frame.devices : [...person.devices.keys()]
+    person.shownDevices = frame?.devices?.length ? frame.devices : kindsOf(person.entries)
   }
   return [...found.values()].sort((left, right) =>
     ORDER.indexOf(left.status) - ORDER.indexOf(right.status) ||
@@ -146,6 +100,8 @@ function people() {
 
 /** Return the user's intent, or else the status of this device. */
 const statusOf = (entry) => entry.intent || entry.status
+
+const kindsOf = (entries) => [...new Set(entries.map(({ device }) => device))]
 
 function fold(entries, doubted) {
   const sure = entries.filter((entry) => !doubted.has(entry.ref))
@@ -200,12 +156,10 @@ function drawPeople() {
   const more = all.length - shown.length
   setText(byId("people-count"), more > 0 ? `and ${more} more` : "")
   byId("people-empty").hidden = all.length > 0
-  setText(byId("tile-people"), String(all.length))
-  const devices = new Set()
-  for (const { entries } of rooms) {
-    for (const entry of entries.values()) devices.add(JSON.stringify([entry.key, entry.device]))
-  }
-  setText(byId("tile-devices"), String(devices.size))
+  const present = all.filter(({ status }) => !inDoubt(status))
+  setText(byId("tile-people"), String(present.length))
+  setText(byId("tile-unreachable"), String(all.length - present.length))
+  setText(byId("tile-devices"), String(present.reduce((sum, { devices }) => sum + devices.size, 0)))
 }
 
 function fillRow(row, person) {
@@ -224,7 +178,8 @@ function fillRow(row, person) {
   setText(note, asOf ? `as of ${clock(asOf)}` : "")
   setText(devices, person.shownDevices.map((one) => (idle.includes(one) ? `${one} (idle)` : one)).join(", "))
   setTexts(where.firstChild, [...person.rooms].map(roomName).sort(), "chip")
-  setText(since, ago(person.since))
+  // A time that keeps growing would claim that the user is still there.
+  setText(since, inDoubt(person.status) ? "" : ago(person.since))
 }
 
 /** List the users who were in a room and are offline now, the latest first. */
@@ -249,18 +204,21 @@ function drawOffline() {
 function drawRooms() {
   const list = byId("rooms")
   const items = rooms.map((room) => {
-    const { topic, entries, view } = room
+    const { topic, view } = room
     const item = make("li")
-    const inDoubt = new Set(view.unreachable ?? [])
+    const doubted = new Set(view.unreachable ?? [])
+    const sorted = [...room.who()]
+      .map(([user, entries]) => ({ user, entries, status: fold(entries, doubted) }))
+      .sort((left, right) => inDoubt(right.status) - inDoubt(left.status) || left.user.localeCompare(right.user))
+    const unreachable = sorted.filter(({ status }) => inDoubt(status)).length
     const head = make("p")
-    head.append(userText("b", roomName(topic)), make("span", "count", String(entries.size)))
-    if (view.quality !== "complete") head.append(make("span", "doubt", view.quality))
+    head.append(userText("b", roomName(topic)), make("span", "count", String(sorted.length - unreachable)))
+    if (view.quality !== "complete") {
+      head.append(make("span", "doubt", unreachable ? `and ${unreachable} unreachable` : view.quality))
+    }
     const faces = make("p", "faces")
-    const sorted = [...entries.values()].sort((left, right) =>
-      inDoubt.has(right.ref) - inDoubt.has(left.ref) || left.key.localeCompare(right.key))
-    for (const entry of sorted.slice(0, FACES_MAX)) {
-      const status = inDoubt.has(entry.ref) ? "unreachable" : statusOf(entry)
-      faces.append(face(entry.key, status, entry.device))
+    for (const { user, entries, status } of sorted.slice(0, FACES_MAX)) {
+      faces.append(face(user, status, kindsOf(entries).join(", ")))
     }
     if (sorted.length > FACES_MAX) faces.append(make("span", "more", `+${sorted.length - FACES_MAX}`))
     if (!sorted.length) faces.append(make("span", "faint", known.has(room) ? "empty" : "loading"))
@@ -301,6 +259,7 @@ function drawBanner() {
   const doubtful = rooms.filter(({ view }) => view.quality !== "complete")
   const banner = byId("banner")
   banner.hidden = doubtful.length === 0
+  document.body.classList.toggle("partial", !banner.hidden)
   const starting = doubtful.filter(({ view }) => view.quality === "starting")
   const partial = doubtful.map(({ view }) => view).filter(({ quality }) => quality === "partial")
   const parts = []
@@ -345,7 +304,7 @@ function log(kind, parts) {
 
 // --- listening -----------------------------------------------------------------------------------
 
-const STATES = { connecting: "connecting", live: "live", lost: "reconnecting", ended: "closed" }
+const STATES = { connecting: "connecting", live: "connected", lost: "reconnecting", ended: "closed" }
 
 function showLink(state, words = "") {
   const link = byId("link")
@@ -361,7 +320,7 @@ function showLinkEvent({ state, code, reason, retryMs, resumed }) {
     showLink(state, `reconnecting in ${(retryMs / 1000).toFixed(1)} s${reason ? ` (${reason})` : ""}`)
   } else if (state === "live") {
     skew = client.welcome.server_ms - Date.now()
-    showLink(state, resumed ? "live (resumed)" : "")
+    showLink(state, resumed ? "connected (resumed)" : "")
     setText(byId("gateway"), client.welcome.gateway)
     byId("token-form").hidden = true
   } else if (code !== CLOSED_BY_US) {

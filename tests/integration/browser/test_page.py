@@ -35,6 +35,10 @@ _BANNER: Final = 'document.querySelector("#banner:not([hidden])")?.innerText ?? 
 _WIDTHS: Final = "[document.scrollingElement.scrollWidth, innerWidth]"
 _LIVE: Final = "document.querySelector('#link[data-state=live]') !== null"
 _LOBBY: Final = "document.querySelector('#rooms li')"
+_PEOPLE_COME_FIRST: Final = """document.querySelector(".people").getBoundingClientRect().bottom
+  < document.querySelector(".tiles").getBoundingClientRect().top"""
+_COUNTS: Final = """["#rooms .count", "#rooms .doubt", "#tile-people", "#tile-unreachable",
+  "#tile-devices"].map((part) => document.querySelector(part)?.textContent).join()"""
 _BRIGHTNESS: Final = """getComputedStyle(document.body).backgroundColor
   .match(/\\d+/g).slice(0, 3).map(Number).reduce((sum, part) => sum + part)"""
 
@@ -132,8 +136,9 @@ async def _sees_the_users(visit: Visit) -> People:
     rows = await visit.rows()
     assert rows["alice"]["rooms"] == ["design", "lobby"]
     assert rows["bea"]["devices"] == "mobile"
-    assert await page.look(f"{_LOBBY}.querySelector('.count').textContent") == "5"
-    assert await page.look(f"{_LOBBY}.querySelectorAll('.face').length") == 5
+    assert await page.look(f"{_LOBBY}.querySelector('.count').textContent") == "4"
+    assert await page.look(f"{_LOBBY}.querySelectorAll('.face').length") == 4
+    assert await page.look(_PEOPLE_COME_FIRST)
     await page.until(
         "zone b is heard", "document.querySelector('[data-zone=b][data-state=heard]') !== null"
     )
@@ -161,6 +166,8 @@ async def _sees_a_partition(visit: Visit, people: People) -> None:
     await visit.shows(alice="online", anna="online", bert="unreachable", bea="unreachable")
     await page.until("a banner", f"({_BANNER}).startsWith('Zone b has not been heard here since ')")
     assert (await visit.rows())["bert"]["note"].startswith("as of ")
+    await page.until("the unreachable count apart", f"{_COUNTS} === '2,and 2 unreachable,2,2,3'")
+    assert not await page.look("/\\blive\\b|present now/i.test(document.body.innerText)")
     await page.until("otto may be in zone b", f"{_OFFLINE} === 'otto,offline?'")
     silent = "document.querySelector('[data-zone=b][data-state=silent]') !== null"
     await page.until("zone b is silent", silent)
