@@ -73,6 +73,7 @@ def running_in_children(
     progress: Callable[[float], object],
     link_secret: bytes | None = None,
     token_key: bytes | None = None,
+    allowed_origins: Sequence[str] = (),
 ) -> Iterator[list[ClusterProcess]]:
     """Run each cluster from a child process. All start at once.
 
@@ -97,6 +98,7 @@ def running_in_children(
                 state_dir=states / launch.config.zone,
                 link_secret=link_secret,
                 token_key=token_key,
+                allowed_origins=allowed_origins,
                 environment=launch.environment,
                 progress=require_wanted,
             )

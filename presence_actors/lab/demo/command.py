@@ -24,14 +24,14 @@ def register(app: typer.Typer) -> None:
     app.command()(demo)
 
 
-def demo(
+def demo(  # noqa: PLR0913  # one for each option
     *,
     duration: Annotated[
         str | None, typer.Option("--for", help="Duration, such as 20s. Default: until Ctrl-C.")
     ] = None,
     people: Annotated[int, typer.Option(min=1, max=PEOPLE_MAX, help="Number of users.")] = 36,
     port: Annotated[
-        int, typer.Option(help="Port of the first gateway; the others use the following ports.")
+        int, typer.Option(help="Port of the first gateway; the others and the page follow.")
     ] = 4000,
     zones: Annotated[
         int, typer.Option(min=1, max=_ZONES_MAX, help="Number of clusters that form the service.")
@@ -40,12 +40,17 @@ def demo(
         int | None, typer.Option(help="The same seed repeats the same actions.")
     ] = None,
     table: Annotated[bool, typer.Option(help="Show a live table on a terminal.")] = True,
-    drama: Annotated[bool, typer.Option(help="Partition the zones, then kill a gateway.")] = True,
+    drama: Annotated[
+        bool, typer.Option(help="Cut, heal and kill a node, unless a visitor acts first.")
+    ] = True,
+    opens: Annotated[
+        bool, typer.Option("--open/--no-open", help="On a desktop, open the page in a browser.")
+    ] = True,
     apart: Annotated[
         bool, typer.Option("--apart", help="Run workers and gateways apart instead of as nodes.")
     ] = False,
 ) -> None:
-    """Start two zones and watch users join, go idle, lose their connection and reconnect."""
+    """Start two zones with simulated users, and a page on which you can cut them apart."""
     for_s: float | None = None
     if duration is not None:
         for_s = parse_duration("--for", duration) / 1_000
@@ -55,6 +60,8 @@ def demo(
 
     from presence_actors.lab.demo.show import Plan, run  # loads Ray
 
+    # Without a desktop, Python would start a text browser in the demo's own terminal.
+    has_desktop = sys.platform != "linux" or any(map(os.getenv, ("DISPLAY", "WAYLAND_DISPLAY")))
     plan = Plan(
         for_s=for_s,
         people=people,
@@ -64,6 +71,7 @@ def demo(
         table=table and sys.stdout.isatty(),
         drama=drama,
         apart=apart,
+        opens=opens and has_desktop and sys.stdout.isatty(),
     )
     # The console keeps the real stdout, and other output is discarded. Otherwise Ray would print
     # its own message about the killed gateway.

@@ -5,14 +5,15 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
-from rich.console import Console, Group, RenderableType
+from rich.cells import cell_len
+from rich.console import Console, Group
 from rich.live import Live
-from rich.table import Table
 from rich.text import Text
 
+from presence_actors.cli.output import clean
 from presence_actors.client import (
     Connected,
     Count,
@@ -31,9 +32,10 @@ from presence_actors.client import (
     View,
 )
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
+from presence_actors.lab.demo.caption import Caption
 from presence_actors.lab.demo.zones import ZoneSummary
 
-__all__ = ["PlainScreen", "Scene", "Screen", "TableScreen", "people_table"]
+__all__ = ["Frame", "PlainScreen", "Scene", "Screen", "TableScreen", "people_table"]
 
 # --- what a watching client has seen --------------------------------------------------------------
 
@@ -62,8 +64,6 @@ class Person(msgspec.Struct):
     entries: dict[str, tuple[str, Entry]] = {}
     last: str = ""
     last_kind: str = ""
-    #: The time of the user's last change.
-    changed_s: float = 0.0
 
     @property
     def rooms(self) -> list[str]:
@@ -109,7 +109,6 @@ class Scene:
         description = self._apply(event)
         if isinstance(event, Join | Update | Leave | Status):
             self._times.append(at_s)
-            self._person(event.user).changed_s = at_s
         if description is None:
             return None
         text, kind = description
@@ -238,17 +237,30 @@ _KIND_STYLES: Final = {
     "note": "bold",
 }
 _MARKS: Final = {"join": "+", "leave": "-", "update": "~", "status": "=", "lost": "!", "note": "*"}
-#: Minimum column widths.
-_PERSON_WIDTH: Final = 9
-_ZONE_WIDTH: Final = 4
+_PHASE_STYLES: Final = {
+    "cutting": "magenta",
+    "cut": "magenta",
+    "waiting": "yellow",
+    "killed": "red",
+}
+#: The widths of the columns. Those that do not fit the terminal are left out, from the right.
 _STATUS_WIDTH: Final = 11
-_COLUMNS: Final = {"devices": 14, "rooms": 12, "since": 14, "last event": 12}
-#: Terminal lines not available for users: the header, the table's heading and the log.
-_LOG_LINES: Final = 8
-_OTHER_LINES: Final = _LOG_LINES + 7
-_ROWS_MIN: Final = 4
+_FIRST_COLUMNS: Final = {"user": 8, "zone": 4}
+_LAST_COLUMNS: Final = {"since": 16, "devices": 20, "rooms": 30, "last event": 40}
+_GAP: Final = "  "
+#: The log gets at least this share of the lines below the header.
+_LOG_SHARE: Final = 0.3
 #: How often plain output prints the state of the zones.
 _SUMMARY_S: Final = 5.0
+
+
+class Frame(NamedTuple):
+    """All that the output shows at one moment."""
+
+    scenes: Sequence[Scene]
+    summaries: Mapping[str, ZoneSummary]
+    caption: Caption
+    at_s: float
 
 
 class Screen(Protocol):
@@ -262,9 +274,7 @@ class Screen(Protocol):
         """Handle a new log line."""
         ...
 
-    def draw(
-        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
-    ) -> None:
+    def draw(self, frame: Frame) -> None:
         """Refresh the output. Called periodically."""
         ...
 
@@ -287,10 +297,9 @@ class PlainScreen:
         """Print the line."""
         self._print(line)
 
-    def draw(
-        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
-    ) -> None:
+    def draw(self, frame: Frame) -> None:
         """Print the state of the zones at intervals."""
+        scenes, summaries, _, at_s = frame
         if summaries and at_s >= self._next_s:
             self._next_s = at_s + _SUMMARY_S
             for zone, summary in summaries.items():
@@ -302,7 +311,7 @@ class PlainScreen:
         """Do nothing: plain output needs no cleanup."""
 
     def _print(self, line: Line) -> None:
-        self._console.print(_line_text(line), soft_wrap=True)
+        self._console.print(_line_text(line), soft_wrap=not self._console.is_terminal)
 
 
 class TableScreen:
@@ -310,16 +319,16 @@ class TableScreen:
 
     Args:
         console: The terminal.
-        title: The text of the header, such as the URL of the web page.
+        url: The address of the demo's page.
         homes: The zone of each user.
         for_s: The duration of the demo, or None if it runs until interrupted.
     """
 
     def __init__(
-        self, console: Console, *, title: str, homes: Mapping[str, str], for_s: float | None
+        self, console: Console, *, url: str, homes: Mapping[str, str], for_s: float | None
     ) -> None:
         self._console = console
-        self._title = title
+        self._url = url
         self._homes = homes
         self._for_s = for_s
         self._live = Live(console=console, screen=True, auto_refresh=False, redirect_stdout=False)
@@ -331,100 +340,103 @@ class TableScreen:
     def line(self, line: Line) -> None:
         """Do nothing: the next `draw` shows the log."""
 
-    def draw(
-        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
-    ) -> None:
+    def draw(self, frame: Frame) -> None:
         """Redraw the whole screen."""
-        rows = max(_ROWS_MIN, self._console.size.height - _OTHER_LINES - len(scenes))
-        parts: list[RenderableType] = [
-            self._header(scenes, summaries, at_s),
-            people_table(scenes, self._homes, rows=rows),
-            Text(""),
-        ]
-        parts.extend(_line_text(line) for line in list(scenes[0].lines)[-_LOG_LINES:])
-        self._live.update(Group(*parts), refresh=True)
+        self._live.update(Group(*self.lines(frame)), refresh=True)
 
     def stop(self) -> None:
         """Restore the terminal."""
         self._live.stop()
 
-    def _header(
-        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
-    ) -> Text:
-        end = "Ctrl-C to stop" if self._for_s is None else f"of {self._for_s:.0f} s"
-        text = Text(no_wrap=True, overflow="ellipsis")
-        text.append("presence", style="bold")
-        rate = scenes[0].events_per_second(at_s)
-        text.append(f"  {at_s:.0f} s, {end}, {rate:.1f} events/s  ")
-        text.append(f"{self._title}\n", style="bold cyan")
-        for scene in scenes:
-            text.append(f"zone {scene.zone}  ", style="bold")
-            text.append(f"{summaries.get(scene.zone, '...')}\n")
-        return text
+    def lines(self, frame: Frame) -> list[Text]:
+        """Return the header, the users and the latest events, within the terminal's size."""
+        width, height = self._console.size
+        lines = self._header(frame, width)
+        table = people_table(frame.scenes, self._homes, width)
+        rows = max(2, int((height - len(lines) - 1) * (1 - _LOG_SHARE)))
+        if len(table) > rows:
+            table[rows - 1 :] = [Text(f"and {len(table) - rows + 1} more", style="bright_black")]
+        lines += [*table, Text()]
+        log: list[Text] = []
+        for line in reversed(frame.scenes[0].lines):
+            wrapped = _line_text(line).wrap(self._console, width)
+            if len(lines) + len(log) + len(wrapped) > height:
+                break
+            log[:0] = wrapped
+        return (lines + log)[:height]
+
+    def _header(self, frame: Frame, width: int) -> list[Text]:
+        scenes, summaries, caption, at_s = frame
+        end = ", Ctrl-C to stop" if self._for_s is None else f" of {self._for_s:.0f} s"
+        zones = (f"zone {one.zone}: {summaries.get(one.zone, 'starting')}" for one in scenes)
+        texts = [
+            Text.assemble(
+                (f"open {self._url}/", "bold cyan"), f" to join, cut and heal   {at_s:.0f} s{end}"
+            ),
+            *(Text(_leading(zone, ", ", width), style="bright_black") for zone in zones),
+            Text(caption.what, style=f"bold {_PHASE_STYLES.get(caption.phase, 'green')}"),
+            Text(caption.why),
+            Text(),
+        ]
+        return [line for text in texts for line in text.wrap(self._console, width)]
 
 
-def people_table(
-    scenes: Sequence[Scene], homes: Mapping[str, str], *, rows: int | None = None
-) -> Table:
-    """Return a table of the users as each zone sees them.
+def people_table(scenes: Sequence[Scene], homes: Mapping[str, str], width: int) -> list[Text]:
+    """Return a heading, and a line for each user as each zone sees them.
 
     Args:
         scenes: The view from each zone. The first also supplies the columns after the statuses.
         homes: The zone of each user.
-        rows: The maximum number of rows. With more users, the most recently changed are listed.
+        width: The width of the terminal.
     """
-    scene = scenes[0]
-    names = list(scene.people)
-    omitted = 0
-    if rows is not None and len(names) > rows:
-        omitted = len(names) - (rows - 1)
-        latest = sorted(names, key=lambda name: -scene.people[name].changed_s)[: rows - 1]
-        names = [name for name in names if name in set(latest)]
-    table = Table(box=None, pad_edge=False, header_style="bold", expand=False)
-    # A narrow terminal truncates the texts, but never a name or a status.
-    table.add_column("user", no_wrap=True, min_width=_PERSON_WIDTH)
-    several = len(scenes) > 1
-    if several:
-        table.add_column("zone", no_wrap=True, min_width=_ZONE_WIDTH)
-    for one in scenes:
-        head = f"seen in {one.zone}" if several else "status"
-        table.add_column(head, no_wrap=True, min_width=_STATUS_WIDTH)
-    for column, width in _COLUMNS.items():
-        table.add_column(column, no_wrap=True, min_width=width)
+    statuses = {f"seen in {scene.zone}": _STATUS_WIDTH for scene in scenes}
+    columns = _FIRST_COLUMNS | statuses | _LAST_COLUMNS
+    widths = list(columns.values())
+    while sum(widths) + len(_GAP) * (len(widths) - 1) > width:
+        widths.pop()
     now_ms = time.time() * 1_000
-    for name in names:
-        person = scene.people[name]
-        table.add_row(
-            Text(name, style="" if person.status and person.status.devices else "bright_black"),
-            *([Text(homes.get(name, ""))] if several else []),
-            *(_status_text(one.people[name], with_text=one is scene) for one in scenes),
-            *_rest_of_row(person, now_ms),
+    rows = [[(heading, "bold") for heading in columns]]
+    for name, home in homes.items():
+        person = scenes[0].people[name]
+        devices = [] if person.status is None else person.status.devices
+        rows.append(
+            [
+                (name, "" if devices else "bright_black"),
+                (home, ""),
+                *(_status_cell(scene.people[name].status) for scene in scenes),
+                (_since(person, now_ms), ""),
+                (", ".join(devices), ""),
+                (", ".join(person.rooms), ""),
+                (person.last, _KIND_STYLES.get(person.last_kind, "")),
+            ]
         )
-    if omitted:
-        table.add_row(Text(f"and {omitted} more", style="bright_black"))
-    return table
+    return [Text(_GAP).join(map(_cell_text, row, widths)) for row in rows]
 
 
-def _status_text(person: Person, *, with_text: bool) -> Text:
-    status = person.status
+def _status_cell(status: Status | None) -> tuple[str, str]:
     if status is None:
-        return Text("")
-    text = Text(status.status.value, style=_STATUS_STYLES[status.status])
+        return "", ""
     if status.status is UserStatus.OFFLINE and not status.certain:
-        text = Text("offline?", style=_STATUS_STYLES[UserStatus.UNREACHABLE])
-    if status.text and with_text and status.status is not UserStatus.OFFLINE:
-        text.append(f' "{status.text}"', style="italic")
+        return "offline?", _STATUS_STYLES[UserStatus.UNREACHABLE]
+    return status.status.value, _STATUS_STYLES[status.status]
+
+
+def _cell_text(cell: tuple[str, str], width: int) -> Text:
+    words, style = cell
+    text = Text(_leading(clean(words), " ", width), style=style)
+    text.align("left", width)
     return text
 
 
-def _rest_of_row(person: Person, now_ms: float) -> list[Text]:
-    devices = [] if person.status is None else person.status.devices
-    return [
-        Text(", ".join(devices)),
-        Text(", ".join(person.rooms)),
-        Text(_since(person, now_ms)),
-        Text(person.last, style=_KIND_STYLES.get(person.last_kind, "")),
-    ]
+def _leading(text: str, separator: str, width: int) -> str:
+    """Return as many whole parts of a text as fit.
+
+    >>> _leading("one, two, three", ", ", 12)
+    'one, two'
+    """
+    while cell_len(text) > width:
+        text = text.rpartition(separator)[0]
+    return text
 
 
 def _since(person: Person, now_ms: float) -> str:
@@ -442,10 +454,10 @@ def _since(person: Person, now_ms: float) -> str:
 
 def _ago(then_ms: float, now_ms: float) -> str:
     seconds = max(0, round((now_ms - then_ms) / 1_000))
-    return f"{seconds} s" if seconds < 60 else f"{seconds // 60} min {seconds % 60} s"  # noqa: PLR2004
+    return f"{seconds} s" if seconds < 60 else f"{seconds // 60} min"  # noqa: PLR2004
 
 
 def _line_text(line: Line) -> Text:
-    text = Text(f"{line.at_s:6.1f} ", style="bright_black", no_wrap=True, overflow="ellipsis")
-    text.append(f"{_MARKS[line.kind]} {line.text}", style=_KIND_STYLES[line.kind])
+    text = Text(f"{line.at_s:6.1f} ", style="bright_black")
+    text.append(f"{_MARKS[line.kind]} {clean(line.text)}", style=_KIND_STYLES[line.kind])
     return text

@@ -1,4 +1,4 @@
-"""Runs the demo: starts zones and users, partitions and heals the zones, and kills a gateway.
+"""Runs the demo: starts zones and users, and causes the faults of its script or of the visitor.
 
 The display is fed by one ordinary watching client per zone, so it shows what any user there would
 see. Only the header uses the operator's inspections.
@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
+import threading
 import time
+import webbrowser
 from collections import Counter
 from collections.abc import Callable
 from types import FrameType, TracebackType
-from typing import Final, Self
+from typing import Final, Literal, Self
 
 import msgspec
 from rich.console import Console
@@ -32,10 +34,19 @@ from presence_actors.client import (
 from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import Unavailable
+from presence_actors.lab.demo.caption import Caption, Recovery, Situation, caption_of
 from presence_actors.lab.demo.crowd import Crowd
-from presence_actors.lab.demo.screen import PlainScreen, Scene, Screen, TableScreen, people_table
+from presence_actors.lab.demo.screen import (
+    Frame,
+    PlainScreen,
+    Scene,
+    Screen,
+    TableScreen,
+    people_table,
+)
 from presence_actors.lab.demo.script import ROOMS, cues, homes, names
-from presence_actors.lab.demo.zones import Zones, ZoneSummary, running_zones
+from presence_actors.lab.demo.site import Button, PageState, Site
+from presence_actors.lab.demo.zones import GATEWAYS, Zones, ZoneSummary, running_zones
 
 __all__ = ["KNOBS", "Plan", "run"]
 
@@ -85,6 +96,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     drama: bool
     #: Whether workers and gateways are separate processes instead of nodes.
     apart: bool = False
+    #: Whether to open the page in a browser.
+    opens: bool = False
 
     @property
     def fault_times_s(self) -> tuple[float, float, float] | None:
@@ -107,19 +120,23 @@ def run(plan: Plan, console: Console) -> None:
     """
     with Interruption() as end:
         with contextlib.ExitStack() as running:
+            site = Site(plan.port + plan.zones * GATEWAYS)
+            running.callback(site.close)
             try:
-                zones = _start(plan, console, end, running)
+                zones = _start(plan, site, console, end, running)
             except KeyboardInterrupt:
                 console.print("interrupted during startup")
                 return
             end.listen()
-            show = Show(plan, zones, console)
-            asyncio.run(show.run(end))
-        console.print(people_table(show.scenes, show.homes))
-        console.print(show.summary, soft_wrap=True)
+            show = Show(plan, zones, console, site.url)
+            asyncio.run(show.run(site, end))
+        console.print(*people_table(show.scenes, show.homes, console.width), sep="\n")
+        console.print(show.summary, soft_wrap=not console.is_terminal)
 
 
-def _start(plan: Plan, console: Console, end: Interruption, running: contextlib.ExitStack) -> Zones:
+def _start(
+    plan: Plan, site: Site, console: Console, end: Interruption, running: contextlib.ExitStack
+) -> Zones:
     with console.status("Starting Ray") as line:
 
         def progress(stage: str) -> None:
@@ -131,6 +148,7 @@ def _start(plan: Plan, console: Console, end: Interruption, running: contextlib.
             states=states_folder(),
             port=plan.port,
             knobs=KNOBS,
+            origins=site.origins,
             apart=plan.apart,
             progress=progress,
         )
@@ -140,20 +158,16 @@ def _start(plan: Plan, console: Console, end: Interruption, running: contextlib.
 class Show:
     """Runs one demo on zones that are already started."""
 
-    def __init__(self, plan: Plan, zones: Zones, console: Console) -> None:
+    def __init__(self, plan: Plan, zones: Zones, console: Console, url: str) -> None:
         self._plan = plan
         self._zones = zones
         self._people = names(plan.people)
         self.homes = homes(self._people, zones.names)
-        title = "open " + " ".join(_page(zones.urls[zone][0]) for zone in zones.names)
-        if len(zones.names) > 1:
-            title += f"   try: presence cut {' '.join(zones.names)}, presence heal"
         self._screen: Screen = (
-            TableScreen(console, title=title, homes=self.homes, for_s=plan.for_s)
+            TableScreen(console, url=url, homes=self.homes, for_s=plan.for_s)
             if plan.table
             else PlainScreen(console)
         )
-        self._title = title
         self.scenes = [Scene(self._people, zone) for zone in zones.names]
         self._crowd = Crowd(
             lambda user: zones.urls[self.homes[user]], knobs=KNOBS, note=self._note, seed=plan.seed
@@ -164,9 +178,15 @@ class Show:
         self._started = time.monotonic()
         #: The number of devices and users falsely reported as gone.
         self._false_leaves = 0
+        #: Held from a press to the next look at the zones, so that no older look replaces that one.
+        self._looking = asyncio.Lock()
+        #: Set from the wish for a kill until the zone is whole again.
+        self._killing = asyncio.Event()
+        self._last: Literal["cut"] | Recovery | None = None
+        self._is_automatic = plan.fault_times_s is not None
         self.summary = ""
 
-    async def run(self, end: Interruption) -> None:
+    async def run(self, site: Site, end: Interruption) -> None:
         """Run until the planned duration is over or the demo is interrupted."""
         ended = asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -175,8 +195,12 @@ class Show:
         self._started = time.monotonic()
         self._screen.start()
         try:
-            self._note(f"{self._title}  (seed {self._plan.seed})")
-            await self._play(ended)
+            async with site.serving(self.page_state, self.press):
+                self._note(f"open {site.url}/ to join, cut and heal (seed {self._plan.seed})")
+                if self._plan.opens:
+                    # With some browsers, the call returns only when they are closed.
+                    threading.Thread(target=webbrowser.open, args=[site.url], daemon=True).start()
+                await self._play(ended)
         finally:
             self._screen.stop()
             end.wake(_already_ending)
@@ -194,6 +218,7 @@ class Show:
                 self._draw(),
                 self._poll_zones(),
                 self._inject_faults(),
+                self._kill_when_asked(),
             ]
             tasks = [asyncio.create_task(job) for job in jobs]
             ending = asyncio.create_task(end.wait())
@@ -216,6 +241,38 @@ class Show:
                     task.cancel()
                 await asyncio.wait([*tasks, ending], timeout=_CLOSE_S)
                 await self._crowd.close()
+
+    # --- the page -------------------------------------------------------------------------------
+
+    def page_state(self) -> PageState:
+        """Return what the page shows besides the statuses."""
+        return PageState(
+            zones=self._zones.urls,
+            homes=self.homes,
+            caption=self._caption(),
+            cuts=self._cuts(),
+            buttons=self._buttons(),
+            is_automatic=self._is_automatic,
+        )
+
+    async def press(self, button: Button) -> None:
+        """Do what the visitor asks, and end the automatic faults. A cut that is under way stays."""
+        self._is_automatic = False
+        if button not in self._buttons():
+            return
+        self._note(f"the visitor presses {button}")
+        if button == "kill":
+            self._killing.set()
+        elif button != "join":
+            await self._look(after=self._zones.cut if button == "cut" else self._zones.heal_all)
+
+    def _buttons(self) -> list[Button]:
+        buttons: list[Button] = ["join"]
+        if len(self.scenes) > 1:
+            buttons.append("heal" if self._cuts() else "cut")
+        if not self._killing.is_set():
+            buttons.append("kill")
+        return buttons
 
     # --- tasks ----------------------------------------------------------------------------------
 
@@ -258,14 +315,22 @@ class Show:
 
     async def _draw(self) -> None:
         while True:
-            self._screen.draw(self.scenes, self._summaries, self._now_s())
+            self._screen.draw(Frame(self.scenes, self._summaries, self._caption(), self._now_s()))
             await asyncio.sleep(_FRAME_S)
 
     async def _poll_zones(self) -> None:
         while True:
             with contextlib.suppress(Unavailable):
-                self._summaries = await asyncio.to_thread(self._zones.summaries)
+                await self._look()
             await asyncio.sleep(_SUMMARY_S)
+
+    async def _look(self, *, after: Callable[[], None] | None = None) -> None:
+        async with self._looking:
+            if after is not None:
+                await asyncio.to_thread(after)
+            self._summaries = await asyncio.to_thread(self._zones.summaries)
+        if self._cuts():
+            self._last = "cut"
 
     async def _inject_faults(self) -> None:
         if self._plan.fault_times_s is None:
@@ -275,11 +340,12 @@ class Show:
             await self._sleep_until(partition_s)
             await self._partition_and_heal(span_s)
         await self._sleep_until(kill_s)
-        await self._kill_gateway()
+        if self._is_automatic:
+            self._killing.set()
+        self._is_automatic = False
 
     async def _partition_and_heal(self, span_s: float) -> None:
-        if await asyncio.to_thread(self._zones.has_manual_faults):
-            self._note(f"the demo skips its own partition; {_MANUAL_FAULT}")
+        if not await self._has_free_hand():
             return
         names = " and ".join(self._zones.names)
         false_before, changes = self._false_leaves, self._changes.copy()
@@ -288,6 +354,8 @@ class Show:
         await asyncio.sleep(span_s)
         made, before_heal = self._changes - changes, self._changes.copy()
         is_held = await asyncio.to_thread(self._zones.has_manual_faults)
+        if not self._is_automatic:
+            return
         self._note(_MANUAL_FAULT if is_held else f"the links between {names} are restored")
         healed = time.monotonic()
         await asyncio.to_thread(self._zones.heal)
@@ -305,25 +373,36 @@ class Show:
             f"the heal: {far}; reported offline: {self._false_leaves - false_before or 'none'}"
         )
 
+    async def _has_free_hand(self) -> bool:
+        if self._is_automatic and await asyncio.to_thread(self._zones.has_manual_faults):
+            self._note(f"the demo skips its own faults; {_MANUAL_FAULT}")
+            self._is_automatic = False
+        return self._is_automatic
+
+    async def _kill_when_asked(self) -> None:
+        while await self._killing.wait():
+            try:
+                await self._kill_gateway()
+            except (Unavailable, ProcessLookupError) as error:
+                self._note(f"the kill has failed: {error}", kind="lost")
+            self._killing.clear()
+
     async def _kill_gateway(self) -> None:
         losses, false_before = self._crowd.losses, self._false_leaves
         where = f" of zone {self._zones.names[0]}" if len(self.scenes) > 1 else ""
         self._note(
-            f"{self._zones.victim}{where} is killed (kill -9); {self._crowd.active} "
+            f"{self._zones.victim_with_seats}{where} is killed (kill -9); {self._crowd.active} "
             "devices are online"
         )
         killed = time.monotonic()
         await asyncio.to_thread(self._zones.kill_gateway)
         await _until(lambda: self._crowd.losses > losses, _LOSS_S)
         all_back = await _until(lambda: self._crowd.reconnecting == 0, _RETURN_S)
-        lost = self._crowd.losses - losses
-        took_s = time.monotonic() - killed
-        back = f"back within {took_s:.1f} s" if all_back else "not all of them back yet"
-        wrong = self._false_leaves - false_before
-        self._note(
-            f"{lost} devices lost their connection and are {back}; reported offline: "
-            f"{wrong or 'none'}"
-        )
+        back_s = time.monotonic() - killed if all_back else None
+        self._last = Recovery(self._crowd.losses - losses, back_s)
+        self._note(f"{self._last}; reported offline: {self._false_leaves - false_before or 'none'}")
+        await self._look()
+        await _until(lambda: self._summaries[self._zones.names[0]].is_whole, None)
 
     async def _sleep_until(self, at_s: float) -> None:
         await asyncio.sleep(max(0.0, at_s - self._now_s()))
@@ -332,6 +411,21 @@ class Show:
 
     def _note(self, text: str, *, kind: str = "note") -> None:
         self._screen.line(self.scenes[0].note(text, self._now_s(), kind=kind))
+
+    def _cuts(self) -> list[tuple[str, str]]:
+        return sorted({pair for zone in self._summaries.values() for pair in zone.cuts})
+
+    def _caption(self) -> Caption:
+        situation = Situation(
+            zones=self._zones.names,
+            cuts=self._cuts(),
+            is_silent=not all(map(_hears_all, self._summaries.values())),
+            is_partial=any(scene.silent for scene in self.scenes),
+            killed=self._zones.victim if self._killing.is_set() else None,
+            last=self._last,
+            false_leaves=self._false_leaves,
+        )
+        return caption_of(situation)
 
     def _now_s(self) -> float:
         return time.monotonic() - self._started
@@ -402,7 +496,7 @@ class Interruption:
             self._wake()
 
 
-async def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
+async def _until(condition: Callable[[], bool], timeout_s: float | None) -> bool:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while not condition():  # noqa: ASYNC110  # a one-off poll over many clients
@@ -410,8 +504,9 @@ async def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
     return condition()
 
 
-def _page(url: str) -> str:
-    return f"http{url.removeprefix('ws')}/"
+def _hears_all(zone: ZoneSummary) -> bool:
+    timely = (lag is not None and lag < KNOBS.unreachable_after_ms for lag in zone.lags.values())
+    return zone.is_whole and all(timely)
 
 
 def _already_ending() -> None:

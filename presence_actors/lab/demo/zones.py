@@ -19,15 +19,17 @@ from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection, Seat, actor_of, actors_of
 from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import NO_DATA, ClusterConfig, Knobs
-from presence_actors.core.ids import ZoneId
+from presence_actors.core.ids import ZoneId, zone_of
 from presence_actors.core.views import GatewayView, WorkerView, zone_lags
 from presence_actors.errors import UsageError
 from presence_actors.lab.clusters import Launch, running_cluster, running_in_children
 
-__all__ = ["ZoneSummary", "Zones", "running_zones"]
+__all__ = ["GATEWAYS", "ZoneSummary", "Zones", "running_zones"]
 
 #: Fewer than the default, so that a small machine can run two zones.
 _SHARDS = 8
+#: The gateways of each zone, and so its ports.
+GATEWAYS = 2
 
 
 class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +44,13 @@ class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
     sessions: int
     #: {other zone: age of its newest message in ms, or None if none has arrived}
     lags: Mapping[ZoneId, int | None] = {}
+    #: The pairs of zones between which this zone's processes drop frames.
+    cuts: frozenset[tuple[str, str]] = frozenset()
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether all gateways and replicas serve."""
+        return (self.gateways_up, self.replicas_ready) == (self.gateways, self.replicas)
 
     def __str__(self) -> str:
         contacts = "".join(
@@ -68,11 +77,13 @@ class Zones:
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
         #: The gateway that the demo kills: the last one of the first zone.
         self._victim = Seat(first.config.zone, "gateway", first.config.gateways - 1)
+        #: The name of its process.
+        self.victim = actor_of(first.config, self._victim)
 
     @property
-    def victim(self) -> str:
+    def victim_with_seats(self) -> str:
         """The name of the process that `kill_gateway` kills, with both seats if it is a node."""
-        actor = actor_of(self._first.config, self._victim)
+        actor = self.victim
         names = [seat.actor_name for seat in actors_of(self._first.config)[actor]]
         return actor if names == [actor] else f"{actor} ({' and '.join(names)})"
 
@@ -89,6 +100,11 @@ class Zones:
         """Undo `cut`. A fault that the user has injected meanwhile stays."""
         faults = self._first.directory().faults
         self._first.set_faults([fault for fault in faults if not fault.is_scripted])
+
+    def heal_all(self) -> None:
+        """Remove all faults, also those from `presence cut`."""
+        for cluster in self._all:
+            cluster.set_faults([])
 
     def has_manual_faults(self) -> bool:
         """Return whether the user has injected a fault into any zone."""
@@ -110,6 +126,7 @@ def running_zones(
     states: Path,
     port: int,
     knobs: Knobs,
+    origins: Sequence[str],
     apart: bool = False,
     progress: Callable[[str], None],
 ) -> Iterator[Zones]:
@@ -120,6 +137,7 @@ def running_zones(
         states: The folder in which this machine records its clusters.
         port: The port of the first gateway; the others use the following ports.
         knobs: The settings of all zones.
+        origins: The origins of the pages that may connect.
         apart: Whether workers and gateways are separate processes instead of nodes.
         progress: Called with the stage being waited for. If it raises, the start is aborted.
 
@@ -130,7 +148,7 @@ def running_zones(
     # Simulated users must not mix with the records of a real cluster of the same name.
     config_of = partial(
         ClusterConfig,
-        nodes=0 if apart else 2,
+        nodes=0 if apart else GATEWAYS,
         shards=_SHARDS,
         faults=True,
         data=NO_DATA,
@@ -139,7 +157,9 @@ def running_zones(
     with contextlib.ExitStack() as started:
         logs = {one: started.enter_context(StateFolder(states / one).borrowed()) for one in names}
         config = config_of(zone=names[0], port=port, logs=logs[names[0]])
-        first = started.enter_context(running_cluster(config, states, progress=progress))
+        first = started.enter_context(
+            running_cluster(config, states, progress=progress, allowed_origins=origins)
+        )
         others: list[ClusterProcess] = []
 
         def report(_share: float) -> None:
@@ -149,7 +169,9 @@ def running_zones(
             port += first.config.gateways
             config = config_of(zone=name, port=port, join=first.link_addresses, logs=logs[name])
             others += started.enter_context(
-                running_in_children([Launch(config)], states, progress=report)
+                running_in_children(
+                    [Launch(config)], states, progress=report, allowed_origins=origins
+                )
             )
         yield Zones(first, others)
 
@@ -182,6 +204,8 @@ def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | Non
     views = [inspection.view for inspection in inspections.values() if inspection is not None]
     workers = [view for view in views if isinstance(view, WorkerView)]
     gateways = [view for view in views if isinstance(view, GatewayView)]
+    faults = (fault for one in inspections.values() if one is not None for fault in one.faults)
+    ends = (sorted(map(zone_of, (one.source, one.target))) for one in faults if one.kind == "cut")
     return ZoneSummary(
         workers=config.workers,
         workers_up=len(workers),
@@ -190,6 +214,7 @@ def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | Non
         replicas=config.shards * config.replicas,
         replicas_ready=sum(replica.ready for view in workers for replica in view.replicas),
         sessions=sum(view.sessions for view in gateways),
+        cuts=frozenset((one, other) for one, other in ends if one != other),
         lags=zone_lags(
             ZoneId(config.zone), (replica.peers for view in workers for replica in view.replicas)
         ),

@@ -36,6 +36,8 @@ _FLAGS: Final = (
     "--remote-debugging-port=0",
 )
 _MESSAGE_BYTES: Final = 1 << 26
+_KEY_CODES: Final = {"Tab": 9, "Enter": 13, "ArrowRight": 39}
+_TABS_MAX: Final = 30
 
 
 def find_chromium() -> str | None:
@@ -83,6 +85,7 @@ class Chromium:
             self._socket = await http.ws_connect(
                 page["webSocketDebuggerUrl"], max_msg_size=_MESSAGE_BYTES
             )
+            self._stack.push_async_callback(self._socket.close)
             reading = asyncio.create_task(self._read())
             self._stack.callback(reading.cancel)
             # Runs first on exit, while the reply can still be read.
@@ -138,6 +141,30 @@ class Chromium:
                 )
             await asyncio.sleep(_LOOK_SECONDS)
         return found
+
+    async def click(self, selector: str) -> None:
+        """Click with the mouse on the middle of an element, and so on whatever covers it."""
+        element = f"document.querySelector({selector!r})"
+        await self.look(f"{element}.scrollIntoView({{ block: 'nearest' }})")
+        box = await self.look(f"{element}.getBoundingClientRect().toJSON()")
+        at = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.say("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **at)
+
+    async def key(self, name: str) -> None:
+        """Press and release a key."""
+        key = {"key": name, "windowsVirtualKeyCode": _KEY_CODES[name]}
+        text = "\r" if name == "Enter" else ""
+        await self.say("Input.dispatchKeyEvent", type="keyDown", text=text, **key)
+        await self.say("Input.dispatchKeyEvent", type="keyUp", **key)
+
+    async def tab_to(self, selector: str) -> None:
+        """Press Tab until an element has the focus."""
+        for _ in range(_TABS_MAX):
+            if await self.look(f"document.activeElement.matches({selector!r})"):
+                return
+            await self.key("Tab")
+        raise AssertionError(f"Tab does not reach {selector}")
 
     async def show(self, *, width: int, height: int, dark: bool = False) -> None:
         """Set the window size and the preferred colour scheme."""

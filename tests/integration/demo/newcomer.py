@@ -31,8 +31,9 @@ class Newcomer:
         self.mark = str(folder)
         self.output = folder / "output"
         self.states = folder / "states"
-        self.port = first_of_free_ports(4)
+        self.port = first_of_free_ports(5)
         self.url = f"ws://127.0.0.1:{self.port}"
+        self.page = f"http://127.0.0.1:{self.port + 4}"
 
     def __enter__(self) -> Self:
         return self
@@ -103,6 +104,9 @@ class Newcomer:
             "PRESENCE_URL": self.url,
             "PATH": programs,
             "TERM": "xterm",
+            # A desktop whose browser only says what it was asked for.
+            "WAYLAND_DISPLAY": "none",
+            "BROWSER": "echo the browser opens %s",
         }
         return {**os.environ, **mine}
 

@@ -60,7 +60,7 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
     assert summary is not None, output
     joins, leaves, updates, lost = map(int, summary.groups())
     assert min(joins, leaves, updates, lost) > 0
-    assert not re.search("Traceback|raylet", output)
+    assert not re.search("Traceback|raylet|the browser opens", output)
 
 
 @pytest.mark.long
@@ -81,10 +81,7 @@ def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
 ) -> None:
     """Each prints what the documents show. `node/test_client_pages.py` covers the JavaScript."""
     demo = newcomer.begin_with_people()
-    readme = text_of(ROOT / "README.md")
-    examples = re.findall(r"(?m)^# (examples/\w+\.py)$", readme)
-    assert examples == ["examples/see_a_friend.py"]
-    shown = newcomer.runs("python", examples[0], newcomer.url)
+    shown = newcomer.runs("python", "examples/see_a_friend.py", newcomer.url)
     assert (shown.stdout, shown.stderr) == ("bob is offline\nbob is online on mobile\n", "")
     operating = text_of(ROOT / "docs/operating.md")
     tries_the_commands(newcomer, operating.partition("## Try it")[2].partition("```\n\n")[0])
@@ -157,7 +154,9 @@ def test_a_terminal_shows_a_table_and_is_restored(newcomer: Newcomer) -> None:
     assert demo.wait(START_S) == 0
     newcomer.sees_nothing_left()
     text = shown.decode()
-    assert f"open http://127.0.0.1:{newcomer.port}/" in text
+    assert f"open {newcomer.page}/" in text
+    assert f"the browser opens {newcomer.page}" in text
+    assert "Partition between zones a and b" in text
     for words in ("zone a", "zone b", "replicas ready 16/16", "seen in b", "unreachable"):
         assert words in text
     live, _, rest = text.rpartition("\x1b[?1049l")

@@ -1,21 +1,17 @@
 """Tests how `presence_actors.lab.demo.zones` names and partitions the zones of a demo."""
 
 import asyncio
-import io
+import itertools
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
-from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
-from presence_actors.lab.demo.show import Plan, Show
-from presence_actors.lab.demo.zones import Zones, free_names
-from tests.unit.actors.surveys import Zone
+from presence_actors.lab.demo.zones import free_names
+from tests.unit.lab.demo.supervised import supervised_show
 
 
 def _remember(states: Path, zone: str, *, local_ray: LocalRay | None = None) -> None:
@@ -52,35 +48,10 @@ def test_without_a_free_name_the_error_names_a_remedy(tmp_path: Path) -> None:
         free_names(tmp_path, 2)
 
 
-class Supervised(Cluster):
-    """A cluster whose supervisor runs in this process."""
-
-    gateway_urls = ("ws://gateway",)
-
-    def __init__(self, zone: str) -> None:
-        config = ClusterConfig(zone=zone)
-        super().__init__(ClusterState(config=config, address="", local_ray=None), None)
-        self.supervision = Supervision(config, started=0)
-
-    def directory(self):
-        return self.supervision.directory
-
-    def inspect(self):
-        zone = Zone()
-        zone.change("a/w0", faults=self.directory().faults)
-        return zone.seats
-
-    def _ask_supervisor(self, method, *arguments):
-        return getattr(self.supervision, method)(*arguments)
-
-
 @pytest.mark.parametrize("is_first", [True, False], ids=["before the script's", "during it"])
 @pytest.mark.parametrize(("source", "target"), ["ab", "ba"])
 def test_a_manual_cut_outlasts_the_script(source, target, is_first, monkeypatch) -> None:
-    clusters = {zone: Supervised(zone) for zone in "ab"}
-    plan = Plan(for_s=None, people=1, zones=2, port=0, seed=0, table=False, drama=True)
-    output = io.StringIO()
-    show = Show(plan, Zones(clusters["a"], [clusters["b"]]), Console(file=output, width=200))
+    show, clusters, output = supervised_show()
 
     async def cut(_span_s: float = 0) -> None:
         clusters[source].cut_zone(target, 2)
@@ -92,3 +63,37 @@ def test_a_manual_cut_outlasts_the_script(source, target, is_first, monkeypatch)
     asyncio.run(show._partition_and_heal(0))
     assert [len(clusters[zone].directory().faults) for zone in (source, target)] == [8, 0]
     assert "holds until you run: presence heal" in output.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("joins_at", "buttons"),
+    [
+        pytest.param(None, ["join", "cut"], id="never: it cuts, heals and kills"),
+        pytest.param(0, ["join", "cut", "kill"], id="before the cut"),
+        pytest.param(1, ["join", "heal", "kill"], id="during the cut"),
+        pytest.param(2, ["join", "cut", "kill"], id="before the kill"),
+    ],
+)
+async def test_the_automatic_faults_stop_once_the_visitor_acts(joins_at, buttons, monkeypatch):
+    show, _, output = supervised_show()
+    pauses = itertools.count()
+
+    async def pause(_seconds):
+        if next(pauses) == joins_at:
+            await show.press("join")
+
+    monkeypatch.setattr(asyncio, "sleep", pause)
+    await show._inject_faults()
+    await show._look()
+    assert show.page_state().buttons == buttons
+    assert ("are partitioned" in output.getvalue()) == (joins_at != 0)
+
+
+async def test_the_page_shows_and_heals_a_cut_from_the_command_line():
+    show, clusters, _ = supervised_show()
+    clusters["b"].cut_zone("a", 2)
+    await show._look()
+    assert show.page_state().caption.what == "Partition between zones a and b"
+    await show.press("heal")
+    assert not clusters["b"].directory().faults
+    assert show.page_state().caption.phase == "healed"
