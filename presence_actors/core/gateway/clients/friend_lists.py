@@ -103,22 +103,21 @@ class FriendLists:
         queued = connection.friends.queued
         topics = [topic for topic, is_warned in queued.items() if not is_warned]
         queued.update(dict.fromkeys(topics, True))
-        users = (UserId(topic.partition("/user:")[2]) for topic in topics)
-        for user in users:
-            self._gateway.send(connection.id, StatusFrame(user=user, status=UserStatus.UNKNOWN))
+        users = [UserId(topic.partition("/user:")[2]) for topic in topics]
+        self._send(connection, users, [UserStatus.UNKNOWN] * len(users))
 
     def repeat_offline(self, connection: Connection) -> int:
         """Send each `offline` of a list again, with the present mark. Return the work."""
         friends = connection.friends
-        views: list[UserView] = []
+        users: list[UserId] = []
         statuses: list[Status] = []
         for view in friends.views:
             status = view.apart.get(connection.id, view.status) if view.apart else view.status
-            is_offline = status is _OFFLINE or frame_of(view, status).status is _OFFLINE
+            is_offline = status is _OFFLINE or frame_of(view.user, status).status is _OFFLINE
             if is_offline and view not in friends.owed:
-                views.append(view)
+                users.append(view.user)
                 statuses.append(status)
-        self._send(connection, views, statuses)
+        self._send(connection, users, statuses)
         return 1 + len(friends.views) // _USERS_PER_WORK
 
     def note_loaded(self, topics: Iterable[Topic]) -> None:
@@ -166,7 +165,7 @@ class FriendLists:
         statuses = subscriptions.audiences.add(
             connection.id, ready, is_sweeping=subscriptions.is_sweeping
         )
-        self._send(connection, ready, statuses)
+        self._send(connection, [view.user for view in ready], statuses)
 
     def _wait_for(self, unloaded: list[UserView], connection: Connection) -> list[UserView]:
         """Wait for users to load. Remove and return the owed users that go out without them."""
@@ -198,36 +197,36 @@ class FriendLists:
         if self._loading.pop(connection_id, None) is not None:
             self._overdue.release(connection_id)
 
-    def _send(self, connection: Connection, views: list[UserView], statuses: list[Status]) -> None:
+    def _send(self, connection: Connection, users: list[UserId], statuses: list[Status]) -> None:
         subscriptions, to = self._gateway.subscriptions, [connection.id]
         as_of = None if connection.takes_doubt else subscriptions.reporter.mark
         singles: list[StatusFrame] = []
         if as_of or not connection.takes_lists:
             singles = [
-                StatusFrame(user=view.user, status=_OFFLINE, as_of=as_of)
+                StatusFrame(user=user, status=_OFFLINE, as_of=as_of)
                 if status is _OFFLINE
-                else marked(frame_of(view, status), as_of)
-                for view, status in zip(views, statuses, strict=True)
+                else marked(frame_of(user, status), as_of)
+                for user, status in zip(users, statuses, strict=True)
             ]
-        parts = _list_frames(views, singles or statuses) if connection.takes_lists else singles
+        parts = _list_frames(users, singles or statuses) if connection.takes_lists else singles
         frames = [Deliver(to, part) for part in parts]
         self._gateway.effects.extend(frames)
         subscriptions.frames += len(frames)
         subscriptions.deliveries += len(frames)
 
 
-def _list_frames(views: list[UserView], statuses: Sequence[Status]) -> list[Statuses]:
+def _list_frames(users: list[UserId], statuses: Sequence[Status]) -> list[Statuses]:
     offline: list[UserId] = []
     others: list[StatusFrame] = []
-    for view, status in zip(views, statuses, strict=True):
+    for user, status in zip(users, statuses, strict=True):
         if status is _OFFLINE:
-            offline.append(view.user)
+            offline.append(user)
         else:
-            others.append(frame_of(view, status))
+            others.append(frame_of(user, status))
     # An activity can be as long as the rest of a status.
     activities = max([len(one.activities) for one in others if one.activities], default=0)
     size = limits.ENTRIES_PER_PART_MAX // (1 + activities) or 1
-    if 0 < len(views) <= size:
+    if 0 < len(users) <= size:
         return [Statuses(offline=offline, statuses=others)]
-    parts = (slice(start, start + size) for start in range(0, len(views), size))
-    return [frame for part in parts for frame in _list_frames(views[part], statuses[part])]
+    parts = (slice(start, start + size) for start in range(0, len(users), size))
+    return [frame for part in parts for frame in _list_frames(users[part], statuses[part])]

@@ -208,9 +208,9 @@ class TopicReporter:
         return write_cursor({view.shard: both}, mark=mark_of_range(keys))
 
 
-def frame_of(view: UserView, status: Status) -> StatusFrame:
+def frame_of(user: UserId, status: Status) -> StatusFrame:
     """Return the frame for a status of a user."""
-    return status if isinstance(status, StatusFrame) else StatusFrame(user=view.user, status=status)
+    return status if isinstance(status, StatusFrame) else StatusFrame(user=user, status=status)
 
 
 def _is_absent(status: Status) -> bool:
@@ -281,7 +281,7 @@ class Audiences:
         if is_early and view.watchers and _is_absent(before) and _is_absent(status):
             status = before
         if view.watchers and status != before:
-            frames.append(Deliver([*view.watchers], frame_of(view, status)))
+            frames.append(Deliver([*view.watchers], frame_of(view.user, status)))
         apart, view.apart, view.status = view.apart, None, status
         for connection, sent in apart.items() if apart else ():
             own, hidden = status, self._blocks.get(connection, NO_BLOCKS).hidden
@@ -291,5 +291,5 @@ class Audiences:
             else:
                 insort(view.watchers, connection)
             if own != sent:
-                frames.append(Deliver([connection], frame_of(view, own)))
+                frames.append(Deliver([connection], frame_of(view.user, own)))
         return frames

@@ -75,6 +75,15 @@ def test_users_that_do_not_load_are_unknown_each_after_its_own_wait():
     assert shown(stage.ticks(), carol) == [("bob", "offline")]
 
 
+def test_a_held_list_is_unknown_in_one_frame():
+    stage = Stage()
+    stage.replica.loads = False
+    carol = watcher(stage)
+    stage.says(carol, Sub(users=["ann", "bob"]))
+    frame = only(stage.passes(KNOBS.snapshot_wait_ms), carol)
+    assert frame.statuses == [StatusFrame(user=one, status="unknown") for one in ("ann", "bob")]
+
+
 def test_sessions_go_before_lists_which_take_turns(monkeypatch):
     monkeypatch.setattr(limits, "WORK_PER_TICK", 5)
     stage, request = Stage(), Sub(id=1, users=[f"u{n}" for n in range(16)])
