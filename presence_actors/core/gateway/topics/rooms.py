@@ -8,7 +8,7 @@ all continue from the same state.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final
@@ -49,62 +49,17 @@ __all__ = ["RoomView", "floor_at", "refresh_ms"]
 
 # Snapshots, in frames that are small enough for clients and sockets.
 
-#: An entry with its approximate size in bytes.
-_Sized = tuple[Entry, int]
-
 #: The size of an encoded entry apart from its value: names, times and punctuation.
 _OVERHEAD_BYTES: Final = 150
 
 
-def snapshot(
-    name: str,
-    published: Mapping[Key, Entry],
-    rows: Mapping[Key, Row],
-    *,
-    cursor: str | None,
-    keys: KeyRange | None,
-) -> list[Snap]:
-    """Return the parts of a room's snapshot. A range of users is sorted by name.
-
-    Args:
-        name: The name of the room.
-        published: The room's published entries.
-        rows: The rows of these entries.
-        cursor: The cursor from which a client resumes once it has all parts.
-        keys: The range of users, or None for all.
-    """
-    entries = [
-        (entry, _OVERHEAD_BYTES + len(rows[key].value))
-        for key, entry in published.items()
-        if keys is None or entry.key in keys
-    ]
-    if keys is not None:
-        entries.sort(key=lambda sized: (sized[0].key, sized[0].ref))
-    parts = [
-        part
-        for start in range(0, max(1, len(entries)), ENTRIES_PER_PART_MAX)
-        for part in _halves(entries[start : start + ENTRIES_PER_PART_MAX])
-    ]
-    return [
-        Snap(
-            topic=name,
-            state=[entry for entry, _ in part],
-            part=index,
-            last=index == len(parts) - 1,
-            cursor=cursor if index == len(parts) - 1 else None,
-        )
-        for index, part in enumerate(parts)
-    ]
-
-
-def _halves(part: Sequence[_Sized]) -> Iterator[Sequence[_Sized]]:
+def _halves(part: list[Key], rows: Mapping[Key, Row]) -> list[list[Key]]:
     """Halve a part until each piece fits into a frame or is a single entry."""
-    if len(part) <= 1 or sum(size for _, size in part) <= SERVER_FRAME_BYTES_MAX:
-        yield part
-        return
+    size = sum([_OVERHEAD_BYTES + len(rows[key].value) for key in part])
+    if len(part) <= 1 or size <= SERVER_FRAME_BYTES_MAX:
+        return [part]
     middle = len(part) // 2
-    yield from _halves(part[:middle])
-    yield from _halves(part[middle:])
+    return _halves(part[:middle], rows) + _halves(part[middle:], rows)
 
 
 def is_short(changes: int, *, room_size: int) -> bool:
@@ -430,9 +385,25 @@ class RoomView(TopicView):
     ) -> list[Snap]:
         """Return the published entries in parts. A range of users is sorted by name."""
         entries = self.published.entries
-        if hidden:
-            entries = {key: entry for key, entry in entries.items() if key[1] not in hidden}
-        return snapshot(self.name, entries, self.rows[PRESENCE], cursor=cursor, keys=keys)
+        shown = [key for key in entries if key[1] not in hidden] if hidden else [*entries]
+        if keys is not None:
+            shown = [key for key in shown if key[1] in keys]
+            shown.sort(key=lambda key: (key[1], entries[key].ref))
+        parts = [
+            part
+            for start in range(0, max(1, len(shown)), ENTRIES_PER_PART_MAX)
+            for part in _halves(shown[start : start + ENTRIES_PER_PART_MAX], self.rows[PRESENCE])
+        ]
+        return [
+            Snap(
+                topic=self.name,
+                state=[entries[key] for key in part],
+                part=index,
+                last=part is parts[-1],
+                cursor=cursor if part is parts[-1] else None,
+            )
+            for index, part in enumerate(parts)
+        ]
 
     def visible_entries(self, hidden: Collection[str]) -> Iterable[Entry]:
         """Return the published entries without those of hidden users."""

@@ -7,7 +7,7 @@ import pytest
 from crdt import Origin, VersionVector
 from presence_actors.core.effects import Deliver
 from presence_actors.core.entries import entry_ref
-from presence_actors.core.gateway.topics.rooms import RoomView, snapshot
+from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.limits import (
     ENTRIES_PER_PART_MAX,
@@ -24,7 +24,7 @@ from tests.unit.core.gateway.topics.test_rooms import view
 
 def parts_of(room: RoomView, keys: KeyRange | None = None) -> list[Snap]:
     """Return the snapshot for a new subscriber."""
-    return snapshot("room:lobby", room.published.entries, room.rows[0], cursor="c", keys=keys)
+    return room.snapshot("c", keys)
 
 
 def sizes(parts: list[Snap]) -> list[int]:
