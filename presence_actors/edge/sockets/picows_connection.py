@@ -32,6 +32,7 @@ from presence_actors.edge.sockets.websocket import (
     BINARY,
     CLOSE,
     DISCARD_MS,
+    SWITCHING,
     TEXT,
     TOO_BIG,
     Admitted,
@@ -48,9 +49,6 @@ _READ_BUFFER_BYTES: Final = 2_048
 _REQUEST: Final = (
     b"GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: %b\r\n\r\n"
-)
-_SWITCHING: Final = (
-    b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
 )
 
 #: For larger frames, picows passes the transport a view of its own buffer. If the socket is full,
@@ -114,10 +112,10 @@ class PicowsConn(WSListener):
         self._frame_bytes_max = admitted.frame_bytes_max
         self._connection = ConnectionId(0)
         self._transport: WSTransport | None = None
-        #: The first buffered frame, nearly always the only one. Later frames go to `_more`.
+        #: The first buffered frame, nearly always the only one. Later ones are framed at once.
         self._buffered: bytes | None = None
         self._binary = False
-        self._more: list[tuple[bool, bytes]] | None = None
+        self._more: list[bytes] | None = None
         #: Set by `pause_writing`, cleared by `resume_writing`.
         self.is_backed_up = False
         #: An unfinished fragmented message: whether it is text, and its payload so far.
@@ -135,9 +133,9 @@ class PicowsConn(WSListener):
         if self._buffered is None:
             self._buffered, self._binary = data, binary
         elif self._more is None:
-            self._more = [(binary, data)]
+            self._more = [self._sockets.framed(data, binary=binary)]
         else:
-            self._more.append((binary, data))
+            self._more.append(self._sockets.framed(data, binary=binary))
 
     def flush(self) -> None:
         """Send the buffered frames in one write."""
@@ -150,33 +148,24 @@ class PicowsConn(WSListener):
         if more is None and len(data) <= _COPIED_BYTES_MAX:
             transport.send(_BINARY if self._binary else _TEXT, data)
         elif not self._wire.is_closing():
-            buffered = [(self._binary, data), *(more or ())]
-            frames = [data_frame(BINARY if binary else TEXT, one) for binary, one in buffered]
-            self._wire.write(b"".join(frames))
+            first = self._sockets.framed(data, binary=self._binary)
+            self._wire.write(b"".join([first, *(more or ())]))
 
     def take(self) -> bytes | None:
         """Remove and return the buffered frames, if they can be sent directly to the socket."""
-        data, more, wire = self._buffered, self._more, self._wire
+        data, more = self._buffered, self._more
         if (
             data is None
+            or len(data) + (sum(map(len, more)) if more else 0) > _COPIED_BYTES_MAX
             or self._closing is not None
             or self.descriptor < 0
-            or wire.get_write_buffer_size()
-            or wire.is_closing()
+            or self._wire.get_write_buffer_size()
+            or self._wire.is_closing()
         ):
             return None
-        if more is not None:
-            return self._take_several([(self._binary, data), *more])
-        if len(data) > _COPIED_BYTES_MAX:
-            return None
-        self._buffered = None
-        return self._sockets.framed(data, binary=self._binary)
-
-    def _take_several(self, buffered: list[tuple[bool, bytes]]) -> bytes | None:
-        if sum(len(data) for _, data in buffered) > _COPIED_BYTES_MAX:
-            return None
         self._buffered = self._more = None
-        return b"".join([data_frame(BINARY if binary else TEXT, one) for binary, one in buffered])
+        first = self._sockets.framed(data, binary=self._binary)
+        return b"".join([first, *more]) if more else first
 
     def send_rest(self, data: bytes) -> None:
         """Send the bytes that a direct send left over."""
@@ -529,7 +518,7 @@ class _Switching(WSUpgradeResponse):
     def to_bytes(self) -> bytearray:
         """Serialise the response."""
         lines = [f"{name}: {value}\r\n" for name, value in self.headers.items()]
-        return bytearray(b"%b%b\r\n" % (_SWITCHING, "".join(lines).encode()))
+        return bytearray(b"%b%b\r\n" % (SWITCHING, "".join(lines).encode()))
 
 
 def _protocol_of(conn: WSListener, shim: _Shim, admitted: Admitted) -> WSProtocol:

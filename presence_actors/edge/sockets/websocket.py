@@ -25,6 +25,7 @@ __all__ = [
     "CLOSE",
     "DISCARD_MS",
     "HEAD_BYTES_MAX",
+    "SWITCHING",
     "TEXT",
     "TOO_BIG",
     "TOO_MANY",
@@ -56,6 +57,7 @@ _FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f
 _FIELDS: Final = re.compile(f"(?:{_FIELD.pattern})*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
 
 TEXT: Final = 0x1
 BINARY: Final = 0x2
@@ -239,10 +241,8 @@ def _is_upgrade(headers: CIMultiDict[str]) -> bool:
 def upgrade_response(key: str, protocol: str) -> bytes:
     """Return the response that opens a WebSocket (section 4.2.2)."""
     digest = hashlib.sha1(key.encode() + _KEY_SUFFIX, usedforsecurity=False).digest()
-    return (
-        b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-        b"Sec-WebSocket-Accept: %b\r\nSec-WebSocket-Protocol: %b\r\n\r\n"
-    ) % (base64.b64encode(digest), protocol.encode())
+    headers = b"Sec-WebSocket-Accept: %b\r\nSec-WebSocket-Protocol: %b\r\n\r\n"
+    return SWITCHING + headers % (base64.b64encode(digest), protocol.encode())
 
 
 def data_frame(opcode: int, payload: bytes) -> bytes:
