@@ -122,7 +122,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: How long an origin may be silent before its rows need a full resync. Tombstones are kept for
     #: this long plus the leases and grace periods (`crdt.horizon`).
     horizon_ms: int = _HORIZON_MS
-    #: How long the marker of a forgotten user is kept: 400 days. Keep no backup for longer.
+    #: How long the erasure record of a user is kept: 400 days. Keep no backup for longer.
     forgotten_ms: int = 400 * 86_400_000
     #: How long a last-seen time is kept and shown, and with it the user's webhook record.
     last_seen_ms: int = FOREVER_MS

@@ -793,7 +793,7 @@ class Cluster:
         Args:
             zone: The other zone.
             workers: The number of workers in that zone.
-            is_scripted: Marks the faults as those of the demo.
+            is_scripted: Whether the faults are those of the demo.
 
         Returns:
             The same as `inject`.
