@@ -79,18 +79,3 @@ def test_each_document_that_is_named_exists() -> None:
         if not (ROOT / name).exists() and not (path.parent / name).exists()
     ]
     assert not report(broken)
-
-
-def test_examples_in_the_readme_are_the_example_files() -> None:
-    """Other tests run the example files, so the copies in the README must match them."""
-    broken = []
-    for block in blocks(text_of(ROOT / "README.md"), "python"):
-        match = re.match(r"# (examples/\w+\.py)\n", block)
-        if not match:
-            continue
-        example = ROOT / match[1]
-        if not example.exists():
-            broken.append(f"{match[1]}: no such file")
-        elif block[match.end() :].strip() != text_of(example).strip():
-            broken.append(f"{match[1]}: differs from the block in README.md")
-    assert not report(broken)

@@ -1,15 +1,15 @@
-"""Extracts the tutorial's files from the page and checks that they behave as described."""
+"""Runs each code block of the tutorial, and checks that the app behaves as described."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import re
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TextIO
 
 import aiohttp
 import pytest
@@ -17,17 +17,22 @@ import pytest
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
-from tests.integration.free_ports import first_of_free_ports
+from tests.integration.examples.reader import ACTIVATE, Reader, code_blocks
 from tests.integration.nginx import run_nginx
-from tests.integration.serving import Served, serving
-from tests.project_files import ROOT, text_of
+from tests.integration.serving import Served
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
-_PAGE = ROOT / "docs" / "tutorial.md"
-_FILE = re.compile(r"Save this as `([\w.]+)`.*?```\w+\n(.*?)```", re.DOTALL)
-_KEYS = re.compile(r"^\$ (\(umask .*\))$", re.MULTILINE)
-_BACKEND, _GATEWAY = "127.0.0.1:8000", "127.0.0.1:4000"
+
+class Blocks(NamedTuple):
+    """All code blocks of the page. One more fails every test here, until `followed` runs it."""
+
+    install: str
+    make_keys: str
+    serve: str
+    backend: str
+    start_backend: str
+    page: str
 
 
 class Tutorial(NamedTuple):
@@ -35,14 +40,16 @@ class Tutorial(NamedTuple):
 
     url: str
     cluster: Served
-    backend: asyncio.subprocess.Process
+    backend_output: TextIO
 
     async def prints(self, line: str) -> None:
-        assert self.backend.stdout is not None
+        """Assert the next change that the backend prints."""
+        printed = ""
         async with asyncio.timeout(30):
-            while (printed := (await self.backend.stdout.readline()).decode().strip()) != line:
-                assert printed.startswith(("=", "(Press", "")), printed
-                assert not re.fullmatch(r"\w+ is \w+", printed), printed
+            while not (change := re.search(r"(?m)^(\w+ is \w+)\n", printed)):
+                await asyncio.sleep(0.02)
+                printed += self.backend_output.readline()
+        assert change[1] == line
 
     async def token(self, http: aiohttp.ClientSession, name: str, password: str) -> str:
         """Log in, as the page does."""
@@ -54,29 +61,25 @@ class Tutorial(NamedTuple):
 
 
 @asynccontextmanager
-async def followed(folder: Path, *more: str) -> AsyncIterator[Tutorial]:
-    """Follow the tutorial's steps, using free ports."""
-    page = text_of(_PAGE)
-    (make_keys,) = _KEYS.findall(page)
-    await (await asyncio.create_subprocess_shell(make_keys, cwd=folder)).wait()
-    backend = f"127.0.0.1:{first_of_free_ports(1)}"
-    (line,) = re.findall(r"(?m)^\$ presence serve (.*)", page)
-    flags = (*line.replace(_BACKEND, backend).split(), "--knob=webhook_debounce=200ms", *more)
-    with serving(*flags, folder=folder) as cluster:
-        gateway = cluster.urls[0].removeprefix("ws://")
-        for name, text in _FILE.findall(page):
-            ours = text.replace(_GATEWAY, gateway).replace("port=8000", f"port={backend[10:]}")
-            (folder / name).write_text(ours, encoding="utf-8")
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "backend.py", cwd=folder, stdout=asyncio.subprocess.PIPE
-        )
-        try:
-            tutorial = Tutorial(f"http://{backend}", cluster, process)
-            await tutorial.prints(f"======== Running on http://{backend} ========")
-            yield tutorial
-        finally:
-            process.terminate()
-            await process.wait()
+async def followed(folder: Path, *more: str, installs: bool = False) -> AsyncIterator[Tutorial]:
+    """Follow the tutorial's steps. Without `installs`, this environment stands in for a new one."""
+    blocks = Blocks(*code_blocks("docs/tutorial.md"))
+    with Reader(folder) as reader:
+        if installs:
+            reader.clones()
+            reader.runs(blocks.install)
+            reader.folder /= "friends"
+        else:
+            reader.runs("mkdir -p .venv/bin && touch .venv/bin/activate")
+        reader.runs(blocks.make_keys)
+        serve = " ".join([blocks.serve.strip(), "--json", "--knob=webhook_debounce=200ms", *more])
+        process, output = reader.starts(ACTIVATE + serve, ready="metrics_urls")
+        cluster = Served(process, **json.loads(re.search(r'{"url".*}', output.read_text())[0]))
+        reader.saves("backend.py", blocks.backend)
+        _, output = reader.starts(blocks.start_backend, ready="Running on")
+        reader.saves("index.html", blocks.page)
+        with output.open() as lines:
+            yield Tutorial(f"http://127.0.0.1:{reader.app_port}", cluster, lines)
 
 
 def _browser() -> aiohttp.ClientSession:
@@ -84,8 +87,11 @@ def _browser() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True))
 
 
-async def test_the_tutorial_backend_logs_users_in_and_receives_webhooks(tmp_path: Path) -> None:
-    async with followed(tmp_path) as tutorial, _browser() as http:
+@pytest.mark.parametrize("installs", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_the_tutorial_backend_logs_users_in_and_receives_webhooks(
+    tmp_path: Path, installs: bool
+) -> None:
+    async with followed(tmp_path, installs=installs) as tutorial, _browser() as http:
         url = tutorial.url
         async with http.get(f"{url}/friends") as answer:
             assert answer.status == 401

@@ -51,7 +51,7 @@ def manual(js_package: None, node: None, tmp_path: Path) -> Path:
     (modules / "vitest").symlink_to(FOLDER / "node_modules/vitest")
     for name in ("@testing-library", "@types", "global-jsdom", "react", "react-dom"):
         (modules / name).symlink_to(JS_FOLDER / "node_modules" / name)
-    names = ("clients/javascript", "clients/react", "people")
+    names = ("clients/javascript", "clients/react", "people", "django", "../README")
     pages = "".join(text_of(ROOT / f"docs/{name}.md") for name in names)
     for index, block in enumerate(re.findall(r"(?s)```[jt]sx?\n(.*?)```", pages)):
         named = re.match(r"// (\S+\.tsx)\n", block)

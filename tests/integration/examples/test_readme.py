@@ -1,0 +1,82 @@
+"""Runs each code block of the README."""
+
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.integration.browser.chromium import Chromium
+from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
+from tests.integration.examples.reader import ACTIVATE, Reader, code_blocks, stop
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.node.conftest import js_package, node  # noqa: F401  # fixtures
+from tests.project_files import ROOT
+
+#: What the reader's app has already.
+_INDEX = '<div id="root"></div><script type="module" src="/src/main.tsx"></script>'
+_MAIN = """
+import { createRoot } from "react-dom/client"
+import App from "./App"
+createRoot(document.getElementById("root")).render(<App />)
+"""
+
+
+class Blocks(NamedTuple):
+    make: str
+    react: str
+    backend: str
+    install_and_serve: str
+    join: str
+
+
+def test_the_readme_has_no_block_that_nothing_runs():
+    assert len(code_blocks("README.md")) == len(Blocks._fields)
+
+
+@pytest.mark.ray
+@pytest.mark.long
+def test_the_two_commands_run_the_demo_and_the_tests(tmp_path):
+    """Both are cut short, and use the environment that `make` has built for this run."""
+    demo, test = Blocks(*code_blocks("README.md")).make.splitlines()
+    with Reader(tmp_path) as reader:
+        reader.folder, port = ROOT, first_of_free_ports(5)
+        reader.environment["MAKEFLAGS"] = f"STAMP= BIN={Path(sys.executable).parent}"
+        reader.environment["ARGS"] = f"--no-open --for 2s --people 4 --port {port}"
+        assert f"http://127.0.0.1:{port + 4}" in reader.runs(demo)
+        reader.environment |= {"ARGS": f"-n 0 {__file__}", "PYTEST_ADDOPTS": ""}
+        assert "1 passed" in reader.runs(test)
+
+
+@pytest.mark.sockets
+@pytest.mark.long
+@pytest.mark.usefixtures("js_package", "node")
+async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_program, tmp_path):  # noqa: F811
+    blocks = Blocks(*code_blocks("README.md"))
+    with Reader(tmp_path) as reader:
+        reader.clones()
+        reader.environment["npm_config_offline"] = "true"
+        reader.folder /= "app"
+        (reader.folder / "src").mkdir(parents=True)
+        reader.saves("package.json", "{}")
+        reader.saves("index.html", _INDEX)
+        reader.saves("src/main.tsx", _MAIN)
+        reader.saves("src/App.tsx", blocks.react)
+        reader.saves("push.py", blocks.backend)
+        service, _ = reader.starts(blocks.install_and_serve, ready="ws://")
+        for name in ("react", "react-dom"):
+            (reader.folder / "node_modules" / name).symlink_to(ROOT / "js/node_modules" / name)
+        vite = ROOT / "tests/node/node_modules/.bin/vite"
+        reader.starts(f"'{vite}' --port 5173", ready="ready in")
+        async with Chromium(browser_program, tmp_path / "profile") as page:
+
+            async def shows(text):
+                await page.until(text, f"window.root?.firstChild?.textContent === '{text}'")
+
+            await page.open(f"http://localhost:{reader.app_port}")
+            await shows("bob is offline")
+            reader.starts(blocks.join, ready="bob")
+            await shows("bob is online")
+            assert reader.runs(ACTIVATE + "python push.py") == "send a push to carol\n"
+            stop(service)
+            await page.until("doubt", "root.lastChild.textContent === 'carol is offline?'")
