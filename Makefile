@@ -233,10 +233,10 @@ bench-zones: $(STAMP)  ## count the traffic between zones, and the cost of a dir
 bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
 	$(BIN)/python -m benchmarks.bench_sim $(ARGS)
 
-dist: $(STAMP)  ## build both wheels, the source archive and the npm package in dist/
+dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/
 	rm -rf dist
 	$(BIN)/python -m hatchling build -d dist
-	cd client-wheel && $(abspath $(BIN))/python -m hatchling build -t wheel -d ../dist
+	cd client-wheel && $(abspath $(BIN))/python -m hatchling build -d ../dist
 	@command -v npm >/dev/null || { echo "The npm package needs npm: install Node.js 20 or newer." >&2; exit 1; }
 	npm pack --loglevel=error --pack-destination dist ./js
 

@@ -16,7 +16,7 @@ def _is_ours(folder: Path) -> bool:
         return False
     if folder.name.endswith(".egg-info") or (folder / "pyvenv.cfg").exists():
         return False
-    return not folder.name.startswith(".") or folder.name == ".ci"
+    return not folder.name.startswith(".") or folder.name in {".ci", ".github"}
 
 
 def _walk(folder: Path) -> Iterator[Path]:

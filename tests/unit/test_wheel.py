@@ -14,15 +14,14 @@ from packaging.requirements import Requirement
 
 from presence_actors import __version__
 from presence_actors.lab.bench.meters import commit_of
+from tests.packages import build, extract
 from tests.project_files import ROOT, text_of
 
 _CLIENT = ROOT / "client-wheel"
 
 
 def _unpack_wheel(project: Path, folder: Path) -> None:
-    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
-    subprocess.run(build, cwd=project, check=True, capture_output=True)
-    (wheel,) = folder.glob("*.whl")
+    wheel = build(project, folder)
     assert wheel.name.split("-")[1] == __version__
     shutil.unpack_archive(wheel, folder, "zip")
 
@@ -45,9 +44,11 @@ def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> Non
 
 def test_the_copies_of_the_version_agree_with_the_package() -> None:
     assert yaml.safe_load(text_of(ROOT / "CITATION.cff"))["version"] == __version__
+    assert _project(_CLIENT)["version"] == __version__
     package = json.loads(text_of(ROOT / "js/package.json"))
     lock = json.loads(text_of(ROOT / "js/package-lock.json"))
-    for copy in (package, lock, lock["packages"][""]):
+    example = json.loads(text_of(ROOT / "examples/community/package-lock.json"))
+    for copy in (package, lock, lock["packages"][""], example["packages"]["../../js"]):
         assert copy["version"] == __version__.replace(".dev", "-dev.")  # npm's spelling
 
 
@@ -63,7 +64,9 @@ def test_the_client_wheel_has_the_licence_and_the_bounds_of_the_whole_product() 
 
 def test_the_client_wheel_and_its_dependencies_are_enough_to_connect(tmp_path: Path) -> None:
     """An interpreter without site-packages gets the wheel, and only what the wheel requires."""
-    _unpack_wheel(_CLIENT, tmp_path)
+    _unpack_wheel(extract(build(_CLIENT, tmp_path / "archive", "sdist")), tmp_path)
+    (licence,) = tmp_path.glob("*.dist-info/licenses/LICENSE")
+    assert text_of(licence) == text_of(ROOT / "LICENSE")
     needed = list(map(Requirement, _project(_CLIENT)["dependencies"]))
     for requirement in needed:
         if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):

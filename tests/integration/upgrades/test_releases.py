@@ -25,11 +25,11 @@ from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.crowd import Crowd
+from tests.packages import RELEASES, build, source_of
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.ray, pytest.mark.long]
 
-RELEASES = ("92914a75", "4975b3ee")
 KEY = b"thirty-two bytes that guard none"
 ACTORS = ["NodeActor", "NodeActor", "SupervisorActor"]
 INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range(16)}
@@ -47,9 +47,7 @@ class Installation:
         self._python, self._importers = folder / "bin/python", folder / "importers"
         packages = next(folder.glob("lib/*/site-packages"))
         (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-        build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder]
-        subprocess.run(build, cwd=project, check=True)
-        shutil.unpack_archive(next(folder.glob("*.whl")), packages, "zip")
+        shutil.unpack_archive(build(project, folder), packages, "zip")
         # The only change to the code: each process that imports it leaves its id.
         self._importers.mkdir()
         with (packages / "presence_actors/__init__.py").open("a") as file:
@@ -82,12 +80,7 @@ def new(tmp_path_factory) -> Installation:
 @pytest.fixture(scope="module", params=RELEASES)
 def old(request, tmp_path_factory) -> Installation:
     folder = tmp_path_factory.mktemp("old")
-    archive = ["git", "archive", "--prefix=source/", "-o", folder / "source.tar", request.param]
-    done = subprocess.run(archive, cwd=ROOT, check=False)
-    assert done.returncode == 0, "this test needs a clone with the whole history"
-    unpack = ["tar", "xf", "source.tar"]
-    subprocess.run(unpack, cwd=folder, check=True)
-    return Installation(folder / "source", folder / "venv")
+    return Installation(source_of(request.param, folder), folder / "venv")
 
 
 @pytest.fixture
