@@ -22,6 +22,11 @@ DETERMINISTIC = (
     "presence_actors/lab/sim",
     "presence_actors/lab/experiments/strategies",
 )
+#: The parts of the service that `mypyc_build.py` compiles.
+COMPILED = tuple(
+    f"presence_actors/{part}/"
+    for part in ("core/gateway", "core/replica", "core/shared", "edge/driver")
+)
 
 
 def is_ray(node: ast.AST, *names: str) -> bool:
@@ -33,12 +38,29 @@ def is_ray(node: ast.AST, *names: str) -> bool:
     return False
 
 
+def generators_cut_short(function: ast.FunctionDef) -> Iterator[ast.Call]:
+    """Yield the calls that would read only the start of a generator which mypyc makes a list."""
+    names, calls = set(), []
+    for node in ast.walk(function):
+        match node:
+            case ast.Assign(targets=[ast.Name(id=name)], value=ast.GeneratorExp()):
+                names.add(name)
+            case ast.Call(func=ast.Name(id="islice"), args=[ast.GeneratorExp(), *_]):
+                yield node
+            case ast.Call(func=ast.Name(id="islice" | "next"), args=[ast.Name(), *_]):
+                calls.append(node)
+    yield from (call for call in calls if call.args[0].id in names)
+
+
 def problems_of(name: str, tree: ast.Module) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
             case ast.AsyncFunctionDef():
                 if any(is_ray(inner, "get", "wait") for inner in ast.walk(node)):
                     yield f"{node.name} blocks every socket of its actor: await the reference"
+            case ast.FunctionDef() if name.startswith(COMPILED):
+                for call in generators_cut_short(node):
+                    yield f"line {call.lineno} is not lazy once compiled: use filter, map or yield"
             case ast.Call(func=func, keywords=keywords) if is_ray(func, "get", "wait"):
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):
@@ -64,10 +86,12 @@ def test_the_source_keeps_the_house_rules():
         "ray.wait([x])",
         "@ray.remote\nclass A: pass",
         "from ray import remote",
+        "def f(): islice((x for x in y), 1)",
+        "def f(): z = (x for x in y); next(z)",
     ],
 )
 def test_each_house_rule_can_fail(line):
-    assert list(problems_of("a.py", ast.parse(line)))
+    assert list(problems_of(f"{COMPILED[0]}a.py", ast.parse(line)))
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ class ShardStore:
         """Return up to `count` live entries of a gateway that have one of these origins."""
         entries = self.presence.columns.entries
         names, origin_at = entries.origins.names, entries.table.origins_at
-        rows = (row for row in entries.holder_rows(holder) if names[origin_at[row]] in origins)
+        rows = filter(lambda row: names[origin_at[row]] in origins, entries.holder_rows(holder))
         return sorted(map(entries.row, islice(rows, count)))
 
     def has_entries(self, holder: NodeId) -> bool:

@@ -15,7 +15,7 @@ import struct
 from collections import deque
 from collections.abc import Iterator
 from hashlib import blake2b
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -131,7 +131,7 @@ class TransitionRing:
     def latest(self, topic: str) -> list[Recorded]:
         """Return a user's last `TRANSITIONS_SHOWN_MAX` transitions, oldest first."""
         key = _key_of(topic)
-        stored = (page.read(slot) for page in reversed(self._pages) for slot in page.slots_of(key))
+        stored = chain(*(map(page.read, page.slots_of(key)) for page in reversed(self._pages)))
         found = [
             recorded
             for owner, forgotten_at, recorded in filter(None, islice(stored, TRANSITIONS_SHOWN_MAX))

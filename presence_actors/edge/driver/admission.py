@@ -168,7 +168,7 @@ class AdmissionQueue:
         self._credit = min(self._burst, self._credit + gained)
         self._rate = (self._rate * _AVERAGED_MS + gained * _MS_PER_S) / (_AVERAGED_MS + elapsed_ms)
         if not self.needs_steps:
-            self._pace = self._rate = min(self._per_s, _PACE_START)
+            self._pace = self._rate = float(min(self._per_s, _PACE_START))
 
     def _take_in_order(self, *, is_loading: bool) -> Iterator[Waiter]:
         while any(self._turns):

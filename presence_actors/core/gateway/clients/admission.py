@@ -303,7 +303,7 @@ class GuestArrivals:
         }
         if not is_due and _is_undecided(list(fits.values()), metas=len(rooms)):
             return
-        free = (name for name in slots(family) if self._is_free(identity, name))
+        free = filter(lambda name: self._is_free(identity, name), slots(family))
         name = max(fits, key=lambda name: fits[name]) if fits else next(free)
         self._bind(connection_id, name, family, session.device)
         self._connections.close_kicked(session.topic)

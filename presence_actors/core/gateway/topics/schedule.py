@@ -84,7 +84,7 @@ class PublishSchedule:
         now = self._context.now.instant
         self.timer.wake(now)
         limit = limits.WORK_PER_TICK // TOPIC_WORK
-        taken = [*islice((topic for topic, (due, _) in self._due.items() if due <= now), limit)]
+        taken = [*islice(filter(lambda topic: self._due[topic][0] <= now, self._due), limit)]
         self.is_behind = True
         for topic in taken:
             del self._due[topic]

@@ -75,8 +75,8 @@ def blocks_in(records: Iterable[Row]) -> Blocks:
 
 _USER: Final = "user:"
 #: Shared by all views that have no row, and never written.
-#: The type has no fixed length, because mypyc would copy such a tuple and lose its identity.
-NO_ROWS: Final[tuple[dict[Key, Row], ...]] = ({}, {})
+#: Neither type nor value has a fixed length: mypyc would copy such a tuple and lose its identity.
+NO_ROWS: Final[tuple[dict[Key, Row], ...]] = tuple({} for _ in range(2))
 #: A status without any detail, as most are, needs no frame.
 Status = StatusFrame | UserStatus
 
@@ -195,6 +195,7 @@ class UserView(TopicView):
     def _note_merged(self, which: int, row: Row) -> None:
         rows = self.rows[which]
         if which == PRESENCE and not row.status and len(rows) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
-            ended = (key for key, one in rows.items() if not one.status and one is not row)
-            if (oldest := next(ended, None)) is not None:
-                del rows[oldest]
+            for key, one in rows.items():
+                if not one.status and one is not row:
+                    del rows[key]
+                    return
