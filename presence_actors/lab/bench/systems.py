@@ -29,6 +29,7 @@ from presence_actors.lab.bench.programs import (
     wait_for_line,
 )
 from presence_actors.lab.bench.results import Skipped
+from presence_actors.lab.builds import is_compiled
 
 if TYPE_CHECKING:
     from presence_actors.lab.clusters import ScratchCluster
@@ -144,7 +145,8 @@ def running_of(cluster: ScratchCluster) -> Running:
         process_ids=sorted(cluster.process_ids()),
         ray_process_ids=sorted(cluster.ray_process_ids()),
         server_ids=list(gateways.values()),
-        versions={"Python": _python_build(), "Ray": metadata.version("ray")},
+        versions=({"compiled by": "mypyc"} if is_compiled() else {})
+        | {"Python": _python_build(), "Ray": metadata.version("ray")},
     )
 
 
