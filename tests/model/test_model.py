@@ -6,7 +6,7 @@ from dataclasses import fields, replace
 
 import pytest
 
-from tests.long_runs import fresh_seeds
+from tests.long_runs import fresh_seeds, variants
 from tests.model.explore import Exploration, Scope, explore, play, take, wander
 from tests.model.histories import HISTORIES, LACKING, RESTORED
 from tests.model.parts import Rules, Spans
@@ -76,7 +76,7 @@ def test_no_history_fails_if_rows_without_a_component_count_from_their_stamps() 
     assert found.complete
 
 
-@pytest.mark.parametrize("drift", [0, 1])
+@pytest.mark.parametrize("drift", variants(1, 0))
 def test_no_random_history_fails(drift: int) -> None:
     """Covers stalls, twins, late and aborted transfers, crashes, one-way links and clock skew."""
     found = wander(replace(LARGE, drift=drift), ALL_RULES, seed=drift, histories=150)

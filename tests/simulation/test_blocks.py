@@ -36,6 +36,7 @@ from tests.simulation.test_invisible import (
     bursts,
     cut,
     heal,
+    tiered,
 )
 
 pytestmark = pytest.mark.simulation
@@ -116,7 +117,7 @@ BLOCKED = {"she goes on": Situation(["a/g0"], after=keeps_busy), **SITUATIONS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", BLOCKED)
+@pytest.mark.parametrize("name", tiered(BLOCKED, "one device", "reconnects", "a worker dies"))
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     blocked, gone = (run_situation(BLOCKED[name], hides=hides) for hides in (True, False))

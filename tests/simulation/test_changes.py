@@ -112,8 +112,15 @@ class Office:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("disks", [True, False])
-@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize(
+    ("disks", "replicas"),
+    [
+        (True, 2),
+        (False, 1),
+        pytest.param(True, 1, marks=pytest.mark.long),
+        pytest.param(False, 2, marks=pytest.mark.long),
+    ],
+)
 def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: int) -> None:
     """A3. Under its old origin, a replica that returns would claim the records that it lacks."""
     office = Office(workers=2, gateways=2, replicas=replicas, disks=disks)
@@ -144,7 +151,7 @@ def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("replicas", variants(1, 2))
 def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing(replicas) -> None:
     """An operator goes back to release 0.1.0."""
     office = Office(nodes=4, replicas=replicas)

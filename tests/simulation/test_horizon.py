@@ -9,7 +9,7 @@ from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Intent, Set
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
-from tests.long_runs import long_cases
+from tests.long_runs import long_cases, variants
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,
@@ -107,7 +107,7 @@ def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("times", [1.1, 3.0])
+@pytest.mark.parametrize("times", variants(1.1, 3.0))
 def test_a_partitioned_third_replica_does_not_resurrect_removed_rows(
     times: float,
 ) -> None:

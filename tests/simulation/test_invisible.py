@@ -7,7 +7,7 @@ same answers to polls.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -32,6 +32,7 @@ from presence_actors.core.vocabulary import (
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.world import World
+from tests.long_runs import long_cases
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 
 pytestmark = pytest.mark.simulation
@@ -226,8 +227,14 @@ def bursts(frames: list[tuple[int, PresenceFrame]]) -> list[tuple[int, dict[str,
     return found
 
 
+def tiered(names: Iterable[str], *further: str) -> list[object]:
+    """Leave these situations to the long run, and those with which another one begins."""
+    long = ("two devices", "two zones", *further)
+    return [*(name for name in names if name not in long), *long_cases(*long)]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SITUATIONS)
+@pytest.mark.parametrize("name", tiered(SITUATIONS))
 def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     hidden, gone = (run_situation(SITUATIONS[name], hides=hides) for hides in (True, False))

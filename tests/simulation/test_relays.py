@@ -17,6 +17,7 @@ from presence_actors.core.vocabulary import Intent, Set, Sub
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import Client, World
+from tests.long_runs import long_cases
 from tests.simulation.steering import statuses
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -55,7 +56,7 @@ def test_a_new_directory_costs_a_single_zone_no_bytes() -> None:
     assert new_directory(1, nodes=8, shards=8)["own"][1] == 0
 
 
-@pytest.mark.parametrize("fault", ["cut", "one way", "deaf", "slow"])
+@pytest.mark.parametrize("fault", ["cut", "deaf", "slow", *long_cases("one way")])
 def test_a_third_zone_relays_between_two_that_lose_each_other(fault: str) -> None:
     """Carol changes before b notices the fault, so zone a at first withholds her rows."""
     world, clients = zones_of(3, shards=1, users=10)

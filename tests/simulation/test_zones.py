@@ -10,7 +10,7 @@ import pytest
 from presence_actors.client.events import Status, View
 from presence_actors.core.ids import NodeName
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
-from tests.long_runs import seeds
+from tests.long_runs import seeds, variants
 from tests.simulation.world_stage import WorldStage
 from tests.stories.stage import Person
 from tests.stories.telling import (
@@ -196,7 +196,7 @@ LINKS = [(left, right) for left in ("a/w0", "a/w1") for right in ("b/w0", "b/w1"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("left", LINKS)
+@pytest.mark.parametrize("left", variants(*reversed(LINKS)))
 def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None:
     """No user is unreachable while any worker of one zone reaches any worker of the other.
 
@@ -229,7 +229,7 @@ def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("unheard", LINKS)
+@pytest.mark.parametrize("unheard", variants(*LINKS[2:], *LINKS[:2]))
 def test_a_worker_that_cannot_reach_its_bridge_finds_another_route(
     unheard: tuple[str, str],
 ) -> None:

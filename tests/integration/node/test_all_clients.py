@@ -153,6 +153,7 @@ def _only_changed(crowd: Crowd, keys: set[str]) -> None:
 
 
 @pytest.mark.ray
+@pytest.mark.long
 async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     cluster: Cluster,
 ) -> None:

@@ -12,6 +12,7 @@ from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.results import Rule, Verdict
 from presence_actors.lab.experiments.strategies import lww
 from tests.command_line import run_here
+from tests.long_runs import variants
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -66,7 +67,7 @@ def test_a_copy_of_lww_that_imports_only_the_released_names_gives_the_same_figur
     assert own.runs == built_in.runs
 
 
-@pytest.mark.parametrize("actions", [0, 6])
+@pytest.mark.parametrize("actions", variants(6, 0))
 def test_a_strategy_that_always_says_offline_is_invalid(actions):
     write_mine()
 

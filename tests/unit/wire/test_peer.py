@@ -23,6 +23,7 @@ from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
 from tests.golden.peer_frames import ALICE, GATEWAY, HASHER, LOBBY, OTHER, PEER, UNSTAMPED, WORKER
+from tests.long_runs import long_cases
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v11"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
@@ -212,7 +213,7 @@ def with_each_number(plain: object, number: int) -> Iterator[object]:
                 yield {**plain, key: changed}
 
 
-@pytest.mark.parametrize("number", [-(2**63), -1, 2, 256, 2**62 - 1, 2**64 - 1])
+@pytest.mark.parametrize("number", [-1, 2, 2**62 - 1, 2**64 - 1, *long_cases(-(2**63), 256)])
 def test_s_fed_dos_any_number_in_a_message_is_refused_or_handled(number: int) -> None:
     """The worker has the attachment and the peers that the golden messages need."""
     now = Now(Instant(0), WallMs(1_764_000_000_000))
