@@ -6,8 +6,8 @@ frame -> link hub. Ray is not on this path, and this module does not import Ray.
 The two seats of a node have a `SeatRuntime` each. Between them there is no link and no frame:
 `Send` becomes `MessagesReceived` with the same objects.
 
-With a pulse, a gateway dials no worker that a shared link leads to (`links.hub`). Injected faults
-name seats, so a cluster that allows them shares no links.
+A gateway dials no worker that a shared link leads to (`links.hub`). Injected faults name seats, so
+a cluster that allows them shares no links.
 """
 
 import asyncio
@@ -42,7 +42,6 @@ from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
 from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of, zone_of
 from presence_actors.core.messages import PeerMessage
-from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.certificates import LinkTls
 from presence_actors.links.connection import LinkInfo
@@ -151,7 +150,7 @@ class SeatRuntime:
             clock=clock,
             versions=versions,
         )
-        self._versions, self._knobs = versions, config.knobs
+        self._versions = versions
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
         #: The links to other zones that the machine has requested.
         self._remote = Dial({})
@@ -357,20 +356,13 @@ class SeatRuntime:
         # Includes workers of this zone: a new incarnation learns about other zones from them.
         if is_open and is_worker(node):
             self.post(PeerLinked(node))
-        for gateway in self._paired.values() if is_worker(node) and self._has_pulse else ():
+        for gateway in self._paired.values() if is_worker(node) else ():
             gateway._set_targets()  # noqa: SLF001  # the same class
-
-    @property
-    def _has_pulse(self) -> bool:
-        layout = self._directory.layout
-        workers = self._directory.workers if layout is None else layout.hosts
-        return pulse_ms_of(len(workers), self._knobs) > 0
 
     def _set_targets(self) -> None:
         local = targets(self._directory, name=self._seat.node_name, role=self._seat.role)
         linked = {name: address for name, address in local.items() if name not in self._paired}
-        if self._has_pulse:
-            linked = {name: at for name, at in linked.items() if not self._hub.is_shared(name)}
+        linked = {name: at for name, at in linked.items() if not self._hub.is_shared(name)}
         remote = {
             str(name): (host, port)
             for name, (host, port) in self._remote.targets.items()

@@ -13,7 +13,7 @@ from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import MessagesReceived
 from presence_actors.core.ids import name_of
-from presence_actors.core.messages import Beat, Layout
+from presence_actors.core.messages import Beat
 from presence_actors.links.link import FROM_PARTNER, TO_PARTNER
 from tests.integration.links.nodes import SECRET, STEP_SECONDS, Node, Play
 
@@ -65,13 +65,12 @@ async def two_nodes(*, paired: int = 2) -> AsyncIterator[list[Hosted]]:
             await seat.process.close()
 
 
-def publish(seats: list[Hosted], *, workers: int) -> None:
-    """Give the seats a directory whose layout has this many workers, of which two run."""
+def publish(seats: list[Hosted]) -> None:
+    """Give the seats a directory with both workers."""
     described = [seat.process.describe() for seat in seats[::2]]
     directory = Directory(
         version=next(VERSIONS),
         workers=tuple(WorkerEntry(one.name, one.node, "", one.link_address) for one in described),
-        layout=Layout({f"a/w{index}": "" for index in range(workers)}, 2),
     )
     for seat in seats:
         seat.process.set_directory(directory)
@@ -95,16 +94,11 @@ async def exchange(w0: Hosted, g0: Hosted, w1: Hosted, g1: Hosted) -> None:
         assert (link.open, link.node, link.trouble) == (True, receiver.process.node, None)
 
 
-async def test_two_nodes_have_one_link_while_the_zone_has_a_pulse_and_otherwise_three(
-    play: Play,
-) -> None:
-    three = [["a/g1", "a/w1"], ["a/w1"], ["a/g0", "a/w0"], ["a/w0"]]
-    one = [["a/w1"], [], ["a/w0"], []]
+async def test_two_nodes_have_one_link(play: Play) -> None:
     async with two_nodes() as seats:
-        for workers, sockets in ((17, one), (16, three), (17, one)):
-            publish(seats, workers=workers)
-            await until(lambda sockets=sockets: [*map(Hosted.sockets, seats)] == sockets)
-            await exchange(*seats)
+        publish(seats)
+        await until(lambda: [*map(Hosted.sockets, seats)] == [["a/w1"], [], ["a/w0"], []])
+        await exchange(*seats)
         w0, g0, w1, g1 = seats
         before = sum(link.writes for link in w0.process.sample_links().links)
         g0.process.send(w1.name, [Beat(1, [])])
@@ -116,9 +110,9 @@ async def test_two_nodes_have_one_link_while_the_zone_has_a_pulse_and_otherwise_
         await until(lambda: not any(link.open for link in g0.process.sample_links().links))
 
 
-async def test_a_worker_that_names_no_gateway_is_dialled_despite_a_pulse(play: Play) -> None:
+async def test_a_worker_that_names_no_gateway_is_dialled(play: Play) -> None:
     async with two_nodes(paired=1) as seats:
-        publish(seats, workers=17)
+        publish(seats)
         await until(lambda: [len(seat.sockets()) for seat in seats] == [2, 1, 3, 2])
         await exchange(*seats)
 
