@@ -497,7 +497,7 @@ class WorkerMachine:
             replica = self._replicas.get(body.shard)
             if replica is not None and not replica.may_stamp(now):
                 return  # The gateway repeats the segment, or moves to another worker.
-        for body in stream.receive(segment, now.instant):
+        for body in stream.receive(segment, now):
             if not self._receive([body.shard], sender, body, stream):
                 stream.is_open = False
                 batch.take([Send(name_of(sender), [self._beat_ack(sender, stream)])])

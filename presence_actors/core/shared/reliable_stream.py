@@ -6,7 +6,8 @@ buffer the newest version of each row instead of sending. A slow or silent peer 
 only the affected rows, not a growing backlog.
 
 An acknowledgement travels with the next segment in the other direction. It gets a segment of its
-own only if the peer waits for it, or after a fifth of the resend interval.
+own if the peer waits for it, or when the wall clock reaches a multiple of half the resend interval.
+By default that is the time of an idle round, in which both processes wake up and write anyway.
 
 With a pulse (`core.shared.pulse`), a stream is *held* outside its slot: it counts as full, and
 sends nothing. An urgent segment releases both ends, so large updates keep their pace.
@@ -20,11 +21,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
 
 from crdt import Key, Row
 from presence_actors.core.ids import NodeId
-from presence_actors.core.instants import Instant
+from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
     ITEMS_UNACKNOWLEDGED_MAX,
     PARTS_UNACKNOWLEDGED_MAX,
@@ -33,9 +33,6 @@ from presence_actors.core.limits import (
 from presence_actors.core.messages import Attach, Body, Operations, Segment
 
 __all__ = ["Outbox", "Stream"]
-
-
-_ACK_DELAYS_PER_RESEND: Final = 5
 
 
 class Stream:
@@ -62,7 +59,7 @@ class Stream:
         self.number = number
         self._plain_resend_ms = resend_ms
         self.set_pulse(pulse_ms)
-        self._ack_ms = resend_ms // _ACK_DELAYS_PER_RESEND * (4 if is_local else 1)
+        self._is_local = is_local
         #: Set outside the slot of a pulse.
         self.is_held = False
         #: Cleared when the stream ends. It then neither sends nor acknowledges.
@@ -112,14 +109,16 @@ class Stream:
         self._items += _items_in(body)
         self._is_urgent |= urgent or is_part or 2 * self._items >= ITEMS_UNACKNOWLEDGED_MAX
 
-    def receive(self, segment: Segment, now: Instant) -> list[Body]:
+    def receive(self, segment: Segment, now: Now) -> list[Body]:
         """Return a segment's bodies if it is the next one. A duplicate is acknowledged again."""
         if not segment.bodies or segment.sequence > self.received + 1:
             return []
         if segment.urgent:
-            self._ack_at, self.is_held = now, False
+            self._ack_at, self.is_held = now.instant, False
+        elif self._ack_at is None and self._is_local:
+            self._ack_at = Instant(now.instant + self._plain_resend_ms * 4 // 5)
         elif self._ack_at is None:
-            self._ack_at = Instant(now + self._ack_ms)
+            self._ack_at = now.next_multiple(max(1, self._plain_resend_ms // 2), after_ms=1)
         if segment.sequence <= self.received:
             return []
         self.received = segment.sequence

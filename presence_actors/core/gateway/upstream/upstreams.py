@@ -355,7 +355,7 @@ class Upstreams:
             if self.by_shard[body.shard].queue.awaits(body)
             for request in self.by_shard[body.shard].queue.take_acknowledged()
         ]
-        bodies = stream.receive(segment, now.instant)
+        bodies = stream.receive(segment, now)
         changes = [
             (self.by_shard[one.shard], one)
             for one in bodies

@@ -96,7 +96,7 @@ def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
     assert sent() == []
     assert stream.deadline() == 5 + KNOBS.resend_ms
     changed = Changed(SHARD, (NOTHING, NOTHING))
-    stream.receive(Segment(G0, 1, 1, 0, [changed], urgent=True), Instant(5))
+    stream.receive(Segment(G0, 1, 1, 0, [changed], urgent=True), at(5))
     assert sent() == [(1, 0)]
     stream.take_acknowledged(1, Instant(5))
     assert sent() == [(1, 1)]

@@ -11,11 +11,11 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
 from presence_actors.core.messages import Body, Operations, Segment
 from presence_actors.core.shared.reliable_stream import Stream
-from tests.unit.core.builders import G0, W0
+from tests.unit.core.builders import G0, W0, at
 
 RESEND = 500
-#: How long an acknowledgement waits for a segment in its direction.
-LAZY = 100
+#: Until when an acknowledgement waits for a segment in its direction.
+LAZY = 250
 START = Instant(0)
 
 
@@ -88,7 +88,7 @@ def test_a_resend_soon_gets_through_a_flapping_network(period: int, begins: int)
         assert due(stream, now) == [1]
         tries.append(now)
     assert tries[-1] <= 4_000
-    assert any((at + begins) % period >= period // 2 for at in tries)
+    assert any((one + begins) % period >= period // 2 for one in tries)
 
 
 def test_an_acknowledgement_counts_for_everything_before_it() -> None:
@@ -166,22 +166,22 @@ def test_segments_are_urgent_once_half_the_window_is_used() -> None:
 def test_only_the_next_number_is_accepted() -> None:
     """A number after a gap is not acknowledged, and must be resent."""
     stream = sent()
-    assert (stream.receive(incoming(2), START), stream.deadline()) == ([], None)
-    assert [stream.receive(incoming(number), START) for number in (1, 2)] == [[body(1)], [body(2)]]
+    assert (stream.receive(incoming(2), at(0)), stream.deadline()) == ([], None)
+    assert [stream.receive(incoming(number), at(0)) for number in (1, 2)] == [[body(1)], [body(2)]]
 
 
 def test_a_repeated_number_is_not_accepted_but_acknowledged_again() -> None:
     """The peer repeats because our acknowledgement was lost."""
     stream = sent()
     for instant, bodies in ((0, [body(1)]), (RESEND, [])):
-        assert stream.receive(incoming(1), Instant(instant)) == bodies
+        assert stream.receive(incoming(1), at(instant)) == bodies
         assert stream.take_segments(Instant(instant + LAZY)) == [Segment(W0, 1, 0, 1)]
 
 
 def test_one_lazy_acknowledgement_covers_all_segments_since_the_first() -> None:
     stream = sent(1)
-    stream.receive(incoming(1), START)
-    stream.receive(incoming(2), Instant(LAZY - 1))
+    stream.receive(incoming(1), at(70))
+    stream.receive(incoming(2), at(LAZY - 1))
     assert (due(stream, LAZY - 1), stream.deadline()) == ([], LAZY)
     assert stream.take_segments(Instant(LAZY)) == [Segment(W0, 1, 1, 2)]
     assert stream.deadline() == RESEND
@@ -191,14 +191,14 @@ def test_an_urgent_segment_is_acknowledged_at_once() -> None:
     """Lazy segments before and after it cause no delay."""
     stream = sent()
     for number in (1, 2, 3):
-        stream.receive(incoming(number, urgent=number == 2), Instant(number))
+        stream.receive(incoming(number, urgent=number == 2), at(number))
     assert stream.deadline() == 2
     assert stream.take_segments(Instant(3)) == [Segment(W0, 1, 0, 3)]
 
 
 def test_an_acknowledgement_travels_with_the_next_segment() -> None:
     stream = sent()
-    stream.receive(incoming(1), START)
+    stream.receive(incoming(1), at(0))
     stream.queue(body(7))
     assert stream.take_segments(START) == [Segment(W0, 1, 1, 1, [body(7)])]
     assert due(stream, LAZY) == []
@@ -207,8 +207,8 @@ def test_an_acknowledgement_travels_with_the_next_segment() -> None:
 def test_a_bare_acknowledgement_is_neither_counted_nor_acknowledged() -> None:
     """It repeats the number of a segment that may have been lost."""
     stream = sent()
-    assert (stream.receive(Segment(G0, 1, 1, 0), START), stream.deadline()) == ([], None)
-    assert stream.receive(incoming(1), START) == [body(1)]
+    assert (stream.receive(Segment(G0, 1, 1, 0), at(0)), stream.deadline()) == ([], None)
+    assert stream.receive(incoming(1), at(0)) == [body(1)]
 
 
 # ---------------------------------------------------------------------------------------- both ends
@@ -238,7 +238,7 @@ class End:
         for arrival, segment in self.in_flight:
             if arrival <= now:
                 self.acknowledged += self.stream.take_acknowledged(segment.ack, now)
-                self.received += self.stream.receive(segment, now)
+                self.received += self.stream.receive(segment, at(now))
         self.in_flight = [one for one in self.in_flight if one[0] > now]
 
 

@@ -154,7 +154,7 @@ def test_changes_are_accepted_in_order_and_once() -> None:
 def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
     """The acknowledgement is sent once, with our last sequence number."""
     trial = standing()
-    assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1, 1)]
+    assert trial.segments(RESEND // 2) == [Segment(W0, 1, 1, 1)]
     assert trial.segments(RESEND) == []
 
 
@@ -164,7 +164,7 @@ def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
     fill_window(trial)
     trial.upstream.queue.write(BOB)
     trial.receives(changed(), sequence=2)
-    assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1 + SEGMENTS_UNACKNOWLEDGED_MAX, 2)]
+    assert trial.segments(RESEND // 2) == [Segment(W0, 1, 1 + SEGMENTS_UNACKNOWLEDGED_MAX, 2)]
     trial.confirms()
     assert trial.sent() == [operations(BOB)]
 

@@ -176,18 +176,18 @@ def test_any_message_from_a_worker_counts_as_contact() -> None:
 
 
 def test_a_replica_that_sends_changes_is_kept_although_a_beat_ack_is_lost() -> None:
-    """Its segments are acknowledged within a fifth of the resend interval."""
+    """Its segments are acknowledged within half the resend interval."""
     stage = Stage()
     replica = stage.replica
+    stage.hears(replica.says())
+    stage.passes(RESEND // 2)
+    assert replica.acknowledged == 2
+    stage.passes(KNOBS.gateway_beat_ms - stage.at)
     replica.is_there = False
     for _ in range(2):
         stage.passes(SILENCE * 2 // 3)
         stage.hears(replica.says())
     assert stage.replica is replica
-    replica.is_there = True
-    stage.hears(replica.says())
-    stage.passes(RESEND // 5)
-    assert replica.acknowledged == 4
 
 
 def test_an_unsynced_replica_is_left_for_a_synced_one() -> None:
@@ -460,7 +460,7 @@ def test_a_new_gateway_is_not_ready_while_shards_are_attaching() -> None:
 
 def test_the_deadline_is_the_next_beat_acknowledgement_or_retransmission() -> None:
     trial = standing()
-    assert trial.upstreams.deadline() == RESEND // 5
+    assert trial.upstreams.deadline() == RESEND // 2
     trial.upstream.queue.write(entry())
     trial.segments(7)
     assert trial.upstreams.deadline() == BEAT
