@@ -201,10 +201,12 @@ class TopicTable:
         self.upstream(view).queue.unwatch(topic)
 
     def settle(self, view: TopicView) -> None:
-        """Schedule the topic to be dropped, if it is unused."""
+        """Schedule the topic to be dropped if it is unused: a little early, to share a beat."""
         if not view.is_wanted:
-            linger_ms = self._context.knobs.interest_linger_ms
-            self._unwanted.renew(view.topic, self._context.after(linger_ms))
+            now, knobs = self._context.now, self._context.knobs
+            step_ms = min(knobs.gateway_beat_ms, knobs.interest_linger_ms // 10 + 1)
+            due = now.next_multiple(step_ms, after_ms=knobs.interest_linger_ms - step_ms + 1)
+            self._unwanted.renew(view.topic, due)
 
     def keep_up(self) -> None:
         """Begin the periodic work that is due. It comes with a beat, and so needs no tick."""

@@ -228,7 +228,7 @@ def test_a_topic_that_is_wanted_again_in_time_is_still_warm() -> None:
     stage = Stage()
     carol = watcher(stage)
     stage.says(carol, Unsub(topics=["room:lobby"]))
-    stage.passes(KNOBS.interest_linger_ms - 1)
+    stage.passes(KNOBS.interest_linger_ms - KNOBS.gateway_beat_ms)
     stage.replica.loads = False
     stage.says(carol, ROOM)
     assert isinstance(only(stage.passes(KNOBS.interest_linger_ms), carol), Snap)
