@@ -31,7 +31,8 @@ _WINDOW_MS: Final = 250
 #: Above this load a process is busy.
 _HIGH_LOAD: Final = 0.7
 #: Above this load it is busy if a batch would have so many frames. Fewer save too little CPU.
-_LOW_LOAD: Final = 0.2
+#: It lies below the load of a process that batches, which would otherwise stop and start in turns.
+_LOW_LOAD: Final = 0.1
 _BATCH_FRAMES_MIN: Final = 4
 
 

@@ -49,7 +49,7 @@ def busy_at(now: int) -> TickSchedule[str]:
     return schedule
 
 
-@pytest.mark.parametrize(("per_second", "load"), [(100, 0.6), (5_000, 0.15)])
+@pytest.mark.parametrize(("per_second", "load"), [(100, 0.6), (5_000, 0.08)])
 def test_a_process_with_time_to_spare_reads_each_frame_at_once(
     per_second: int, load: float
 ) -> None:
@@ -88,6 +88,10 @@ def test_a_batch_that_was_read_a_moment_early_is_not_followed_by_another_at_once
 def test_a_process_is_quiet_again_soon_after_any_load(per_second: int) -> None:
     calm = evenly(20, start=5_000)
     assert read_at(evenly(per_second) + calm)[-len(calm) + 10 :] == calm[10:]
+
+
+def test_a_process_batches_at_the_low_load_that_batches_leave() -> None:
+    assert all(at % KNOBS.batch_ms == 0 for at in read_at(evenly(250), load=0.15)[-100:])
 
 
 def test_a_frame_never_overtakes_one_that_waits() -> None:

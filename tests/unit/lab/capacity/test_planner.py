@@ -54,7 +54,7 @@ def test_a_node_uses_one_core_less_the_headroom():
     assert "delays changes by up to 125 ms" in text_of(found)
 
 
-@pytest.mark.parametrize(("changes", "cores"), [(2, 0.01), (240, 0.7), (400, 0.2)])
+@pytest.mark.parametrize(("changes", "cores"), [(2, 0.01), (240, 0.7), (400, 0.1)])
 def test_a_node_batches_only_as_much_as_keeps_its_load_at_the_threshold(changes, cores):
     result = report(Workload(users=changes, changes_per_s=1), tick=5_000).result
     assert (result.processes, result.busiest_node_cores) == (2, pytest.approx(cores, rel=0.02))
