@@ -1119,7 +1119,8 @@ def _prepare_ray(
         with folder.locked():
             folder.note_end(folder.read_end())
             folder.forget()
-    while len(present := actor_factory.machine_addresses(config.machine_label)) < machines:
+    label = config.machine_label
+    while machines and len(present := actor_factory.answering_machines(label)) < machines:
         if time.monotonic() > deadline:
             raise Unavailable(
                 what=f"Ray has {len(present)} of {machines} machines ({', '.join(present)}); "

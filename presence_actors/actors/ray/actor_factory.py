@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
+from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from presence_actors.actors.directory import SUPERVISOR, Machine, actors_of
@@ -127,6 +128,21 @@ def machine_addresses(label: str = "") -> dict[str, str]:
     return {address: node["NodeID"] for address, node in _usable_nodes(label).items()}
 
 
+def answering_machines(label: str) -> list[str]:
+    """Return those of `machine_addresses` that run a task.
+
+    A restarted head lists its earlier nodes as alive until their health checks fail. This waits
+    for that, also where a new node already has the same address.
+    """
+    answering = set()
+    for node in _nodes():
+        if _is_usable(node, label):
+            with contextlib.suppress(RayError):
+                run_on(node["NodeID"], lambda: None)
+                answering.add(node["NodeManagerAddress"])
+    return sorted(answering)
+
+
 def stopped_machines(ray_nodes: Mapping[str, str]) -> list[str]:
     """Return the addresses at which Ray has shut down in order, and so ended its actors.
 
@@ -195,11 +211,15 @@ def _draining() -> dict[str, int]:
     return {}
 
 
-def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:
+def _is_usable(node: dict[str, Any], label: str) -> bool:
     key, _, value = label.partition("=")
-    usable = (one for one in _nodes() if one["Alive"] and one["Resources"].get("CPU"))
-    named = (one for one in usable if one["Labels"].get(key, "") == value)
-    return dict(sorted({one["NodeManagerAddress"]: one for one in named}.items()))
+    has_label = node["Labels"].get(key, "") == value
+    return bool(node["Alive"] and node["Resources"].get("CPU") and has_label)
+
+
+def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:
+    usable = {one["NodeManagerAddress"]: one for one in _nodes() if _is_usable(one, label)}
+    return dict(sorted(usable.items()))
 
 
 def _selectors(config: ClusterConfig) -> list[dict[str, str]]:

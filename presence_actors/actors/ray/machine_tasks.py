@@ -54,14 +54,19 @@ def require_installed(config: ClusterConfig) -> None:
 
 
 def needs_own_environment(config: ClusterConfig) -> bool:
-    """Return whether Ray runs in another environment, while all machines have this release's."""
+    """Return whether Ray may run in another environment, while all machines have this release's.
+
+    Beside a release of `deploy/install` is the link `current`, from which Ray starts. After a
+    reboot that may be another release, and the processes must not change with it.
+    """
 
     def prefix() -> str:
         return sys.prefix
 
+    is_fixed = not (Path(sys.prefix).parent.parent / "current").is_symlink()
     with connection.translated("a machine"):
         machines = actor_factory.wanted_machines(config).values()
-        if all(actor_factory.run_on(one, prefix) == prefix() for one in machines):
+        if is_fixed and all(actor_factory.run_on(one, prefix) == prefix() for one in machines):
             return False
     try:
         require_installed(config)

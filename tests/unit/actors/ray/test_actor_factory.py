@@ -42,3 +42,12 @@ def test_only_the_orderly_end_of_the_gateways_own_node_counts(nodes) -> None:
         node.update(NodeManagerAddress="x", DeathReason=reason)
     assert [own for own in "1234" if actor_factory.stopped_machines({"x": own})] == ["2"]
     assert actor_factory.stopped_machines({}) == []
+
+
+def test_a_machine_that_ray_only_remembers_does_not_count(monkeypatch) -> None:
+    def run_on(node, _function):
+        if node == "2":
+            raise ray.exceptions.TaskUnschedulableError("the node is dead")
+
+    monkeypatch.setattr(actor_factory, "run_on", run_on)
+    assert actor_factory.answering_machines("") == ["4"]
