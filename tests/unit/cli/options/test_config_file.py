@@ -266,6 +266,13 @@ def test_the_shipped_file_is_valid_with_and_without_its_examples():
     assert given_options(config=FILE).settings().config.knobs.auto_away_ms == 300_000
 
 
+@pytest.mark.parametrize("choice", ["", "closed = true", "closed = false"])
+def test_a_public_cluster_gets_a_warning_until_it_is_closed_or_open_on_purpose(choice):
+    FILE.write_text(f"jwt_key_file = 'key'\npublic_url = 'wss://presence.example'\n{choice}")
+    result = run_here("config", "check", "--address", "auto", "--config", str(FILE))
+    assert (result.returncode, "--closed" in result.stderr) == (0, not choice)
+
+
 def test_a_duration_without_a_unit_gets_a_warning():
     FILE.write_text("[settings]\ngrace_connection = 20\nresend_ms = 400\nflush = '4ms'")
     words = f"config check --address auto --config {FILE} --knob auto-away=300".split()
