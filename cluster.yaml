@@ -1,9 +1,5 @@
-# Runs a presence cluster on your own machines with Ray's cluster launcher:
-#
-#     ray up cluster.yaml
-#     ray exec cluster.yaml 'presence up --address auto --machines 3'
-#
-# docs/operating.md says what the machines need, what happens when one is lost, and how to stop.
+# Runs a presence cluster on your own machines with Ray's cluster launcher, `ray up`.
+# "Several machines" in docs/operating.md has the steps to start, upgrade and stop it.
 #
 # One cluster is one zone: a single failure domain within one network. Never stretch it over an
 # unreliable link: if a partition outlasts Ray's health checks, Ray kills the actors on one side.
@@ -20,30 +16,26 @@ provider:
 
 auth:
   ssh_user: presence
+  # The launcher copies this private key to the head, so use it for nothing else.
   ssh_private_key: ~/.ssh/presence_cluster
 
 # Always use all machines: a fixed set of machines does not scale with load.
 min_workers: 2
 max_workers: 2
 
-# The token is copied from the launching machine and is not stored in the project.
-# The launcher warns that it is a file and not a folder, but copies it correctly.
+# Every machine gets Ray's token, and the archive that deploy/pack makes.
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
-  ~/presence-actors: .
-
-rsync_exclude:
-  - .git
-  - .venv
-  - build
+  ~/packed: build/release
 
 setup_commands:
   # Other users of the machine must not be able to read the token.
   - chmod 600 ~/.ray/auth_token
-  - make -C ~/presence-actors venv
-  # The launcher runs plain `ray`. If that is not on a login shell's PATH, `ray down` silently
-  # leaves the processes running.
-  - mkdir -p ~/.local/bin && ln -sf ~/presence-actors/.venv/bin/{ray,presence} ~/.local/bin
+  - >-
+    set -e; unpacked=$(mktemp -d); tar -xf ~/packed/presence.tar -C $unpacked;
+    bash $unpacked/deploy/install ~/releases; rm -r $unpacked
+  - mkdir -p ~/.local/bin
+  - ln -sf ~/releases/current/{.venv/bin/{ray,presence},deploy/{ray-node,all-machines}} ~/.local/bin
   - >-
     grep -qs PRESENCE_CONFIG ~/.profile ||
     echo 'export PATH=~/.local/bin:$PATH RAY_AUTH_MODE=token PRESENCE_CONFIG=~/presence.toml'
@@ -57,9 +49,10 @@ setup_commands:
 # The autoscaler starts the workers, also after they reboot. Its version 2 does not recognise a local
 # cluster's head: it starts one worker too few, and keeps requesting it.
 head_start_ray_commands:
-  - >-
-    RAY_enable_autoscaler_v2=0 ~/presence-actors/deploy/ray-node --background head
-    --autoscaling-config=~/ray_bootstrap_config.yaml
+  - |
+    # ray-node runs ray start. Without these two words, the launcher warns that nothing will.
+    RAY_enable_autoscaler_v2=0 ~/releases/current/deploy/ray-node --background head \
+      --autoscaling-config=~/ray_bootstrap_config.yaml
 
 worker_start_ray_commands:
-  - ~/presence-actors/deploy/ray-node --background worker $RAY_HEAD_IP
+  - ~/releases/current/deploy/ray-node --background worker $RAY_HEAD_IP

@@ -25,9 +25,18 @@ spec:
       metadata:
         labels: {app: presence, role: head}
       spec:
+        # All pods meet the Pod Security level `restricted`.
+        securityContext: &not-root
+          runAsNonRoot: true
+          runAsUser: 1000
+          fsGroup: 1000
+          seccompProfile: {type: RuntimeDefault}
         containers:
           - name: ray
             image: &image presence:0.2.0
+            securityContext: &unprivileged
+              allowPrivilegeEscalation: false
+              capabilities: {drop: [ALL]}
             envFrom: &ray-settings [{configMapRef: {name: presence-ray}}]
             env: &ray-overrides
               # KubeRay sets this to 600 s unless `env` has it, and `env` overrides `envFrom`.
@@ -58,7 +67,7 @@ spec:
           labels: {app: presence, role: worker}
         spec:
           <<: &pod
-            securityContext: {fsGroup: 1000}
+            securityContext: *not-root
             affinity:
               podAntiAffinity:
                 preferredDuringSchedulingIgnoredDuringExecution:
@@ -70,6 +79,7 @@ spec:
             containers:
               - name: ray
                 image: *image
+                securityContext: *unprivileged
                 envFrom: *ray-settings
                 env: *ray-overrides
                 # Drains the gateways that listen in this pod. Without the head, that times out.
@@ -94,6 +104,7 @@ spec:
                 volumeMounts: [{name: data, mountPath: /data}]
               - name: nginx
                 image: docker.io/library/nginx:1.28-alpine
+                securityContext: {<<: *unprivileged, runAsUser: 101}
                 readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2}
                 # Carries the clients' connections until the drain is over.
                 lifecycle: {preStop: {exec: {command: [sleep, "45"]}}}
@@ -141,9 +152,15 @@ spec:
       labels: {app: presence, role: job}
     spec:
       restartPolicy: Never
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
           image: presence:0.2.0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [bash, -ec]
           args:
             - |
@@ -190,9 +207,16 @@ metadata:
 data:
   nginx.conf: |
     error_log stderr crit;
+    # Without root, nginx can write only to /tmp.
+    pid /tmp/nginx.pid;
     worker_rlimit_nofile 65536;
     events { worker_connections 60000; }
     http {
+        client_body_temp_path /tmp/client_body;
+        proxy_temp_path /tmp/proxy;
+        fastcgi_temp_path /tmp/fastcgi;
+        uwsgi_temp_path /tmp/uwsgi;
+        scgi_temp_path /tmp/scgi;
         # Query strings may contain tokens.
         access_log off;
         # A gateway takes long URLs, and many permits in headers.
@@ -233,9 +257,15 @@ spec:
     metadata:
       labels: {app: presence, role: valkey}
     spec:
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        fsGroup: 1000
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: valkey
           image: docker.io/valkey/valkey:8-alpine
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [--dir, /data, --appendonly, "yes", --appendfsync, always, --requirepass, $(PASSWORD)]
           env:
             - name: PASSWORD

@@ -1,4 +1,4 @@
-"""Runs nginx with the configuration from `docs/operating.md`."""
+"""Runs nginx with the configuration from `docs/production.md`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.integration.quick_zone import QuickZone
 
 __all__ = ["below_prefix", "run_nginx", "self_signed"]
 
-_DOCUMENT: Final = Path(__file__).parents[2] / "docs" / "operating.md"
+_DOCUMENTS: Final = Path(__file__).parents[2] / "docs"
 _START_SECONDS: Final = 20
 #: The rest of the configuration, with writable paths.
 _AROUND: Final = """
@@ -75,7 +75,8 @@ async def run_nginx(
     documented = re.sub(r"(ssl_certificate.*\s+)+", certificate, documented)
     for old, new in {
         "listen 443 ssl": f"listen 127.0.0.1:{port} {'ssl' if tls else ''}",
-        **{f"10.0.0.11:400{n}": url.partition("//")[2] for n, url in enumerate(gateways)},
+        "/var/log/nginx/presence.log": f"{folder}/access.log",
+        **{f"127.0.0.1:400{n} ": f"{url.partition('//')[2]} " for n, url in enumerate(gateways)},
         **(edits or {}),
     }.items():
         assert old in documented
@@ -109,7 +110,8 @@ def self_signed(folder: Path, host: str = "localhost") -> tuple[Path, Path]:
 
 
 def _documented(*, prefix: bool) -> str:
-    blocks: list[str] = re.findall(r"```nginx\n(.*?)```", _DOCUMENT.read_text(), re.DOTALL)
+    text = "".join((_DOCUMENTS / name).read_text() for name in ("production.md", "operating.md"))
+    blocks: list[str] = re.findall(r"```nginx\n(.*?)```", text, re.DOTALL)
     at_root, added_map, location = blocks
     if not prefix:
         return at_root

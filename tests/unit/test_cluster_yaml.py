@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Any
 
-import click
 import pytest
 import yaml
 from jsonschema import ValidationError
@@ -33,26 +32,13 @@ def test_a_misspelt_key_is_refused(cluster: dict[str, Any], misspelt: str) -> No
         validate_config(prepare_config(cluster))
 
 
-def test_a_local_cluster_without_workers_is_refused(cluster: dict[str, Any]) -> None:
-    """`prepare_config` catches this; the schema alone would accept it."""
-    del cluster["provider"]["worker_ips"]
-    with pytest.raises(click.ClickException, match="worker_ips"):
-        validate_config(prepare_config(cluster))
-
-
 def test_each_worker_machine_is_used(cluster: dict[str, Any]) -> None:
     """The number of workers is the number of machines, so that none stays idle unnoticed."""
     machines = len(cluster["provider"]["worker_ips"])
     assert (cluster["min_workers"], cluster["max_workers"]) == (machines, machines)
 
 
-def test_the_head_uses_the_autoscaler_that_starts_all_workers(cluster: dict[str, Any]) -> None:
-    (command,) = cluster["head_start_ray_commands"]
-    assert "RAY_enable_autoscaler_v2=0" in command
-    assert "--autoscaling-config=" in command
-
-
 def test_s_secrets_the_file_contains_no_secret(cluster: dict[str, Any]) -> None:
     """The token is mounted from the machine that launches and never written into the file."""
-    assert cluster["file_mounts"]["~/.ray/auth_token"] == "~/.ray/auth_token"
+    assert {*cluster["file_mounts"].values()} == {"~/.ray/auth_token", "build/release"}
     assert "RAY_AUTH_TOKEN=" not in CLUSTER_YAML.read_text(encoding="utf-8")

@@ -84,3 +84,15 @@ def test_pods_wait_for_the_head_may_share_a_host_and_are_evicted_one_by_one() ->
         assert f"in {' '.join(map(str, range(OPTIONS['nodes'])))};" in drain
         drain_s = int(re.search(r"(\d+) presence drain", drain)[1])
         assert drain_s <= int(proxy_s) < pod["terminationGracePeriodSeconds"]
+
+
+def test_no_pod_has_root_or_privileges() -> None:
+    kinds = {one["kind"]: one.get("spec") for one in yaml.safe_load_all(MANIFEST)}
+    groups = [kinds["RayCluster"]["headGroupSpec"], *kinds["RayCluster"]["workerGroupSpecs"]]
+    for owner in (*groups, kinds["Job"], kinds["StatefulSet"]):
+        pod = owner["template"]["spec"]
+        for container in pod["containers"]:
+            context = pod["securityContext"] | container["securityContext"]
+            assert (context["runAsNonRoot"], context["allowPrivilegeEscalation"]) == (True, False)
+            assert context["capabilities"] == {"drop": ["ALL"]}
+            assert context["seccompProfile"] == {"type": "RuntimeDefault"}

@@ -1,4 +1,4 @@
-"""Gateways behind nginx, with the exact configuration from `docs/operating.md`."""
+"""Gateways behind nginx, with the exact configuration from `docs/production.md`."""
 
 from __future__ import annotations
 

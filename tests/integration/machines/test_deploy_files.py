@@ -17,7 +17,7 @@ from tests.project_files import ROOT, text_of
 pytestmark = pytest.mark.slow
 
 DEPLOY = ROOT / "deploy"
-UNITS = sorted(DEPLOY.glob("systemd/*.service"))
+UNITS = sorted(DEPLOY.glob("systemd/presence*"))
 
 
 def verify(folder: Path, *, replace: tuple[str, str] = ("", "")) -> str:
@@ -98,6 +98,27 @@ def test_ray_node_replaces_a_ray_that_hangs_after_its_raylet_has_ended(tmp_path:
         finally:
             node.terminate()
     assert node.returncode == 0
+
+
+#: Stands for Python and for pip, whose index delivers a package with other content.
+OTHER_INDEX = """#!/bin/bash
+case $1 in
+  -m) install -D "$0" "$3/bin/pip" ;;
+  download) echo other >"${@: -2:1}/ray.whl" ;;
+esac
+"""
+
+
+def test_s_supply_a_package_with_an_unknown_hash_is_not_installed(tmp_path: Path) -> None:
+    shutil.copytree(DEPLOY, tmp_path / "deploy")
+    shutil.copy(ROOT / "requirements.lock", tmp_path)
+    (tmp_path / "presence_actors-1-py3-none-any.whl").touch()
+    (tmp_path / "python").touch(0o700)
+    (tmp_path / "python").write_text(OTHER_INDEX)
+    words = ["env", "PYTHON=./python", "deploy/install", "releases"]
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, "the hash of ray.whl" in done.stderr) == (1, True), done.stderr
+    assert not (tmp_path / "releases/current").exists()
 
 
 def test_machines_need_an_address() -> None:

@@ -17,11 +17,13 @@ from presence_actors.lab.sim.promise.judge import FRESH_MS, Cut
 from presence_actors.signing.tokens import mint
 from tests.integration.machines.audience import Audience, judge
 from tests.integration.machines.conftest import require, require_programs
-from tests.integration.machines.zone import PAGE, Zone
+from tests.integration.machines.zone import Zone
 from tests.integration.polling import until
+from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(900), pytest.mark.long]
 
+PAGE = text_of(ROOT / "docs/operating.md")
 KNOBS = {"unreachable_ms_max": 60_000, "heartbeat_ms": 5_000, "client_lease_ms": 15_000}
 _ADDRESSES = [f"10.0.0.{number}" for number in (1, 2, 3, 4, 6, 7, 8)]
 _SPARE = iter(_ADDRESSES[4:])

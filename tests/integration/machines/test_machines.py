@@ -1,6 +1,6 @@
-"""Machines lose power or their network, under a zone that `cluster.yaml` has set up.
+"""Machines lose power or their network under a running zone.
 
-The tests share the zone, and each leaves it whole. The operator types what docs/operating.md says.
+The tests share the zone, and each leaves it whole.
 """
 
 import contextlib
@@ -31,7 +31,7 @@ def zone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zone]:
     require_programs("redis-server", "pgrep")
     with Network(tmp_path_factory.mktemp("machines")) as network:
         zone = Zone(network)
-        zone.type_section("Set up")
+        zone.start()
         yield zone
 
 
@@ -95,7 +95,8 @@ def test_the_proxy_of_a_kubernetes_pod_finds_the_gateway_on_its_machine(zone: Zo
     (settings,) = (one["data"]["nginx.conf"] for one in manifest if one["kind"] == "ConfigMap")
     third = zone.workers[-1]
     (third.disk / "nginx.conf").write_text(settings)
-    third.run("nginx -c ~/nginx.conf -g 'pid /tmp/nginx.pid;' 2>nginx.log")
+    as_in_the_pod = "setpriv --reuid=101 --regid=101 --clear-groups --no-new-privs"
+    third.run(f"chmod 1777 /tmp; {as_in_the_pod} nginx -c ~/nginx.conf 2>nginx.log")
     with zone.user("ann", third, port=8000) as user:
         assert user.client.connected
 
@@ -113,7 +114,7 @@ def test_all_is_as_before_after_a_restart_of_the_head(
     )
     zone.head.power_on()
     began = time.monotonic()
-    zone.type_section("The head restarts")
+    zone.launch()
     zone.wait_until_whole(within_s=60)
     record_property("seconds_until_whole", round(time.monotonic() - began, 1))
     wait_until_all_see_all(users)
@@ -166,6 +167,6 @@ def test_records_survive_the_loss_of_the_head(zone: Zone, loss: str) -> None:
         zone.head.power_on()
     else:
         zone.on_head("presence-actors/deploy/ray-node stop; rm -r .local/state/presence-ray")
-    zone.type_section("The head is lost")
+    zone.start()
     zone.wait_until_whole(within_s=30)
     assert zone.intents() == len(ABSENT)

@@ -29,7 +29,7 @@ def zone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zone]:
     require_programs("redis-server", "pgrep")
     with Network(tmp_path_factory.mktemp("machines")) as network:
         zone = Zone(network, has_webhook=True)
-        zone.type_section("Set up")
+        zone.start()
         yield zone
 
 

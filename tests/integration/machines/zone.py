@@ -1,8 +1,7 @@
-"""A zone on several machines, set up by the commands of `cluster.yaml`, and its users."""
+"""A zone on several machines, each of which runs `deploy/ray-node`, and its users."""
 
 import contextlib
 import json
-import re
 import secrets
 import shutil
 import subprocess
@@ -11,29 +10,19 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-import yaml
-
 from presence_actors.client import Event, blocking
 from presence_actors.config import Knobs
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.lab.experiments.real.network import Machine, Network
 from presence_actors.signing.tokens import mint
 from tests.integration.polling import until
-from tests.project_files import ROOT, text_of
+from tests.project_files import ROOT
 
-LAUNCHER = yaml.safe_load(text_of(ROOT / "cluster.yaml"))
 WEBHOOK_PORT = 8080
-PAGE = text_of(ROOT / "docs/operating.md")
-
-
-def commands_under(heading: str) -> list[str]:
-    """Return the commands that a section of docs/operating.md tells the operator to type."""
-    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#|\Z)", PAGE, re.MULTILINE | re.DOTALL)[1]
-    return re.findall(r"^\$ (.+)$", section, re.MULTILINE)
 
 
 class Zone:
-    """Acts as Ray's launcher, without SSH, and as the operator."""
+    """Acts as the operator. The machines share this environment, so that a start is cheap."""
 
     def __init__(
         self,
@@ -57,26 +46,17 @@ class Zone:
         self.key = secrets.token_hex(32).encode()
         self._ray_token = secrets.token_hex(32)
 
-    def type_section(self, heading: str) -> None:
-        """Run the commands of a section of the page."""
-        commands = commands_under(heading)
-        assert commands
-        for command in commands:
-            if command.startswith("ray up cluster.yaml"):
-                self.launch()
-            else:
-                remote = re.fullmatch(r"ray exec cluster.yaml '(.+)'", command)
-                self.on_head(remote[1])
+    def start(self) -> None:
+        """Start Ray and the cluster."""
+        self.launch()
+        self.on_head(f"presence up --address auto --machines {len(self.servers)}")
 
     def launch(self) -> None:
-        """Do what `ray up cluster.yaml` and the autoscaler do, on every machine."""
+        """Start Ray on every machine where it does not run."""
         for machine in self.servers:
             self._install(machine)
-            place = "head" if machine is self.head else "worker"
-            for command in LAUNCHER[f"{place}_start_ray_commands"]:
-                # The autoscaler would need SSH.
-                without = re.sub(r"--autoscaling-config=\S+", "", command)
-                self.run(machine, f"RAY_HEAD_IP={self.head.address}\n{without}")
+            role = "head" if machine is self.head else f"worker {self.head.address}"
+            machine.run(f"presence-actors/deploy/ray-node --background {role}")
 
     def _install(self, machine: Machine) -> None:
         project = machine.disk / "presence-actors"
@@ -86,9 +66,6 @@ class Zone:
         (project / ".venv").symlink_to(sys.prefix)
         (machine.disk / ".ray").mkdir()
         (machine.disk / ".ray/auth_token").write_text(self._ray_token)
-        for command in LAUNCHER["setup_commands"]:
-            if not command.startswith("make "):
-                machine.run(command)
         if machine is self.head:
             shutil.copy(ROOT / "deploy/presence.toml", machine.disk)
             (machine.disk / "jwt.key").touch(0o600)
@@ -103,14 +80,9 @@ class Zone:
         (home / "webhook.key").touch(0o600)
         (home / "webhook.key").write_text(f"whsec_{secrets.token_hex(16)}")
 
-    def run(
-        self, machine: Machine, command: str, *, check: bool = True
-    ) -> subprocess.CompletedProcess[str]:
-        """Run a command in a login shell."""
-        return machine.run(f". ~/.profile\n{command}", check=check)
-
     def on_head(self, command: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
-        return self.run(self.head, command, check=check)
+        settings = "export RAY_AUTH_MODE=token PRESENCE_CONFIG=~/presence.toml"
+        return self.head.run(f"{settings}\n{command}", check=check)
 
     def gateways(self) -> dict[int, list[str]]:
         """Return the machines that listen on each gateway's port."""
