@@ -68,9 +68,8 @@ class Crowd:
         self._note = note
         self._rng = random.Random(seed)  # noqa: S311  # only for jitter
         self._players: dict[Device, _Player] = {}
-        #: The number of lost connections, and of reconnects that resumed the session.
+        #: The number of lost connections.
         self.losses = 0
-        self.resumes = 0
         #: The number of failed actions.
         self.failures = 0
 
@@ -126,9 +125,7 @@ class Crowd:
         """Record that a client lost its connection or reconnected."""
         if isinstance(event, Interrupted):
             self.losses += 1
-        elif event.resumed:
-            self.resumes += 1
-        else:
+        elif not event.resumed:
             self._note(f"{device.user} ({device.kind}) had to start a new session")
 
     def failed(self, device: Device, action: Action, error: PresenceError) -> None:
