@@ -174,10 +174,11 @@ test-newest: $(NEWEST)-python/bin/python  ## run the quick tests with the newest
 	@$(MAKE) --no-print-directory test VENV=$(NEWEST)
 
 # Ray Serve changes how Ray starts, so these have an environment of their own.
-test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI and Ray Serve
+test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and Ray Serve
 	@$(MAKE) --no-print-directory venv VENV=$(RECIPES)
-	$(RECIPES)/bin/python -m pip install $(PIP_OPTIONS) fastapi uvicorn "psycopg[binary]" "ray[serve]"
+	$(RECIPES)/bin/python -m pip install $(PIP_OPTIONS) django fastapi uvicorn "psycopg[binary]" "ray[serve]"
 	$(RECIPES)/bin/python -m pytest -m "long and ray" tests/integration/backend $(ARGS)
+	$(RECIPES)/bin/python -m pytest tests/integration/backend/test_django.py $(ARGS)
 
 test-community: community-build  ## run the example app's own tests, and drive it in Chromium
 	PYTHONPATH=$(COMMUNITY) PYTEST_ADDOPTS= $(PYTEST) examples/community/test_*.py $(ARGS)
