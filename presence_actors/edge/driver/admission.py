@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol
@@ -38,13 +37,13 @@ _SATURATED: Final = 48
 #: What a punctual step adds to the pace, and what a late one leaves of it.
 _PACE_GAIN: Final = 200
 _PACE_KEPT: Final = 0.8
-#: The time over which the rate of credit is averaged.
+#: The time over which the rate of admissions is averaged.
 _AVERAGED_MS: Final = 1_000
 #: Retries come this much faster than admissions, since other gateways take a part of them.
 _RETRY_FACTOR: Final = 2
 #: And at least this many a second. A process is slowest just when it refuses most, and would later
 #: sit idle while its clients wait for their slots.
-_RETRIES_PER_S_MIN: Final = 500
+_RETRIES_PER_S_MIN: Final = 250
 
 #: One event stands for the refusals whose retries are due within this time.
 _REPORTED_MS: Final = 250
@@ -89,8 +88,6 @@ class AdmissionQueue:
         self._lanes: dict[Lane, deque[Waiter]] = {lane: deque() for lane in Lane}
         self._turns = [self._lanes[Lane.RESUMING], self._lanes[Lane.STOCK]]
         self._stepped_ms = 0.0
-        #: The admissions per second as of the last one. Handshakes may allow far less than `_rate`.
-        self._admitted = self._admitted_ms = 0.0
         #: The time of the last assigned retry slot.
         self._last_slot = 0.0
 
@@ -113,15 +110,8 @@ class AdmissionQueue:
             self._stepped_ms = now_ms
         if self._credit < 1 or self._ahead(lane) or (is_loading and lane is Lane.NEW):
             return False
-        self._note_admitted(now_ms)
-        return True
-
-    def _note_admitted(self, now_ms: float) -> None:
         self._credit -= 1
-        self._admitted, self._admitted_ms = self._admitted_per_s(now_ms) + 1, now_ms
-
-    def _admitted_per_s(self, now_ms: float) -> float:
-        return self._admitted * math.exp((self._admitted_ms - now_ms) / _MS_PER_S)
+        return True
 
     def wait_ms(self, lane: Lane) -> float:
         """Return how long a further client would wait, at the recent rate."""
@@ -145,8 +135,7 @@ class AdmissionQueue:
         self._stepped_ms = now_ms
         waiters = self._take_in_order(is_loading=is_loading)
         while self._credit >= 1 and (waiter := next(waiters, None)):
-            if waiter.admit():
-                self._note_admitted(now_ms)
+            self._credit -= waiter.admit()
         for lane in self._lanes.values():
             for _ in range(min(len(lane), self._burst)):
                 if lane[0].until_ms > now_ms:
@@ -182,8 +171,7 @@ class AdmissionQueue:
 
     def assign_retry(self, now_ms: float) -> int:
         """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
-        per_s = max(_RETRIES_PER_S_MIN, _RETRY_FACTOR * self._admitted_per_s(now_ms))
-        gap_ms = _MS_PER_S / min(self._per_s, per_s)
+        gap_ms = _MS_PER_S / min(self._per_s, max(_RETRIES_PER_S_MIN, _RETRY_FACTOR * self._rate))
         self._last_slot = max(self._last_slot, now_ms) + gap_ms
         if self._last_slot > now_ms + self._retry_ms_max:
             self._last_slot = now_ms + gap_ms

@@ -20,8 +20,6 @@ _SHARE: Final = 0.5
 _BUDGET_S_MAX: Final = 0.03
 #: How long a handshake may wait. Our clients give one of two gateways 3.75 s.
 _HANDSHAKE_S_MAX: Final = 3.0
-#: Beyond this many, the oldest get half of it: they have waited in the kernel's queue, too.
-_HANDSHAKES_KEPT: Final = 1_000
 #: The time between two looks at handshakes that are held.
 _HELD_S: Final = 0.002
 
@@ -102,7 +100,7 @@ class FairQueue:
         now = self._clock()
         until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
-        while self._handshakes and self._is_overdue(now):
+        while self._handshakes and self._handshakes[0][0] <= now:
             self._handshakes.popleft()[2]()
         while self._has_work and (self._left or self._clock() < until):
             self._left = max(0, self._left - 1)
@@ -116,10 +114,6 @@ class FairQueue:
         """Take the oldest. In a long queue take the newest, whose client is sure to wait."""
         is_long = self._handshakes[0][0] - now < _HANDSHAKE_S_MAX / 2
         return (self._handshakes.pop() if is_long else self._handshakes.popleft())[1]
-
-    def _is_overdue(self, now: float) -> bool:
-        early_s = _HANDSHAKE_S_MAX / 2 if len(self._handshakes) > _HANDSHAKES_KEPT else 0
-        return self._handshakes[0][0] - early_s <= now
 
 
 class UnauthenticatedClients:

@@ -44,7 +44,7 @@ _CACHED_MAX: Final = 1_024
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
 _ACCEPTS_PER_S: Final = 4_000
-_ACCEPTS_PER_TURN_MAX: Final = 500
+_ACCEPTS_PER_TURN_MAX: Final = 160
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
 #: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.

@@ -123,14 +123,3 @@ async def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_firs
         asyncio.get_running_loop().call_soon(done.set)
         await done.wait()
     assert log == ["expired", 3.5, 1.0]
-
-
-async def test_the_oldest_of_very_many_handshakes_expire_in_half_the_time() -> None:
-    now, expired = 0.0, []
-    queue = FairQueue(1, clock=lambda: now)
-    queue.holds_handshakes = lambda: True
-    for number in range(1_002):
-        queue.add_handshake(expired.clear, partial(expired.append, number))
-    now = 1.5
-    await asyncio.sleep(0)
-    assert expired == [0, 1]
