@@ -14,20 +14,12 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 class GeneratedFilesHook(BuildHookInterface):
     """Adds the files that a checkout does not have."""
 
-    @property
-    def _compiles(self) -> bool:
-        return self.target_name == "wheel" and os.environ.get("COMPILE_PRESENCE") == "1"
-
-    def dependencies(self) -> list[str]:
-        """Return the compiler, and the packages whose types it reads."""
-        return ["mypy", "setuptools", *self.metadata.core.dependencies] if self._compiles else []
-
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Write the files outside the checkout, where they cannot become outdated."""
         self._folder = tempfile.TemporaryDirectory()
         if version != "editable":
             self._add_commit(build_data)
-            if self._compiles:
+            if self.target_name == "wheel" and os.environ.get("COMPILE_PRESENCE") == "1":
                 self._add_extensions(build_data)
 
     def _add_commit(self, build_data: dict[str, Any]) -> None:
@@ -42,6 +34,7 @@ class GeneratedFilesHook(BuildHookInterface):
         build_data["force_include"][str(path)] = "presence_actors/COMMIT"
 
     def _add_extensions(self, build_data: dict[str, Any]) -> None:
+        """Compile the service. This needs the packages of `requirements.lock`."""
         folder = Path(self._folder.name)
         command = [sys.executable, "mypyc_build.py", folder]
         subprocess.run(command, cwd=self.root, check=True)  # noqa: S603  # our own script
