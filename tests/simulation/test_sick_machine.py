@@ -161,6 +161,24 @@ def test_heartbeats_that_waited_out_a_stall_prolong_no_vanished_device(stall_ms:
     assert looks(alice) == {Look.ABSENT}
 
 
+def test_a_resumed_session_survives_its_gateways_move_to_an_empty_replica() -> None:
+    """An overloaded survivor takes the unsure entries, but answers too late."""
+    world = World(ClusterConfig(shards=1), seed=1)
+    world.run(3_000)
+    (client,), alice = sign_in(world, [1], USERS[:1]), watcher(world)
+    world.cut(["a/w0"], ["a/w1"])
+    world.kill("a/w0", restart_after_ms=100)
+    world.run(4_000)
+    world.cut(["a/g0"], ["a/w1"], one_way=True)
+    client.route = "a/g0"
+    world.tear(client, noticed_after_ms=1)
+    world.run(8_000)
+    world.heal()
+    world.run(20_000)
+    assert leaves(alice) == []
+    assert "offline" not in [one.status for one in status_frames(alice, USERS[0])]
+
+
 def test_a_first_hello_that_was_abandoned_leaves_no_session() -> None:
     world = cluster()
     alice = watcher(world)

@@ -158,8 +158,8 @@ class ReplicaMachine:
         self._store.check()
         stored = self._store.presence.keys()
         for attachment in self._attached:
-            for key in attachment.keys:
-                if key not in stored:
+            for key, is_written in attachment.keys.items():
+                if is_written and key not in stored:
                     raise InvariantBroken(f"shard {self.shard}: announced {key} is not in the map")
 
     def inspect(self, *, digest: bool = True) -> ReplicaView:

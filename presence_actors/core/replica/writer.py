@@ -173,7 +173,7 @@ class Writer:
         for row in rows:
             stored = presence.get(row.key)
             if row.status:
-                attachment.keys[row.key] = None
+                attachment.keys[row.key] = True
             else:
                 attachment.keys.pop(row.key, None)
             if stored is not None and (
@@ -185,7 +185,9 @@ class Writer:
                 continue
             written = resolve_unsure(row, stored, is_synced=self._context.is_ready)
             if written is None:
-                attachment.keys.pop(row.key, None)
+                if row.live:
+                    # Another replica may have taken it. That row must not arrive as an orphan.
+                    attachment.keys[row.key] = False
                 continue
             if not row.status and stored is not None and not stored.status:
                 written = _ended_again(written, stored)

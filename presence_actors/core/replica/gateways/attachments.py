@@ -78,7 +78,8 @@ class AttachedGateway:
         #: The wall time of the last message. None until the lease expires.
         self.silent_since: WallMs | None = None
         #: The keys of the gateway's live entries, and whether its announcement is complete.
-        self.keys: dict[Key, None] = {}
+        #: The value is False for an unsure entry that found no row to replace.
+        self.keys: dict[Key, bool] = {}
         self.whole = True
         #: Rows that superseded entries of the gateway. Such an entry has moved rather than ended.
         self.superseded: dict[Key, Row] = {}
@@ -300,7 +301,7 @@ class AttachedGateways:
         if message.is_first:
             attachment.intents_after = self._knobs.horizon.drop_before(now.wall)
         attachment.resumed_topics = dict.fromkeys(message.topics)
-        attachment.keys = {row.key: None for row in message.rows if row.live}
+        attachment.keys = {row.key: True for row in message.rows if row.live}
         attachment.superseded = {row.key: row for row in message.beaten}
         return attachment
 

@@ -610,7 +610,7 @@ def test_check_detects_an_announced_key_that_is_not_in_the_map() -> None:
     stage.hears(G0, attach())
     attachment = stage.machine._attached.get(G0)
     assert attachment is not None
-    attachment.keys[HOME.key] = None
+    attachment.keys[HOME.key] = True
     with pytest.raises(InvariantBroken, match="is not in the map"):
         stage.machine.check()
 
