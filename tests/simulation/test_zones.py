@@ -243,7 +243,7 @@ def test_a_worker_that_cannot_reach_its_bridge_finds_another_route(
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=1, zones=("a", "b"))
+        stage = WorldStage(seed=1, zones=("a", "b"), nodes=True)  # Each gateway uses its worker.
         people = await people_of_two_zones(stage)
         gateways = [(zone, index) for zone in ("a", "b") for index in (0, 1)]
         there = [

@@ -81,6 +81,7 @@ async def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> 
         with blocking.connect(url, login()) as alice:
             friends = alice.watch(["bob"], permit=fetch)
             status = friends.stream.get(timeout_s=20)
+            alice.set_status("away")  # The refusal is a second frame, which precedes this answer.
             assert (status.status, status.reason, friends.users) == ("unknown", "forbidden", [])
             assert len(permits) == 2
 
