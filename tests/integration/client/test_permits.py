@@ -68,22 +68,21 @@ def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(enco
 
 
 @pytest.mark.slow
-async def test_a_function_is_called_again_and_the_watch_ends_when_it_fails() -> None:
+async def test_a_function_is_called_again_and_the_watch_waits_while_it_fails() -> None:
     permits: list[str] = []
 
     def fetch() -> str:
         if len(permits) == 2:
             raise ConnectionError("the app server is down")
-        permits.append(permit(ttl_ms=1_500 if permits else 3_000))
+        permits.append(permit(ttl_ms=3_000))
         return permits[-1]
 
     def program(url: str) -> None:
         with blocking.connect(url, login()) as alice:
             friends = alice.watch(["bob"], permit=fetch)
             status = friends.stream.get(timeout_s=20)
-            alice.set_status("away")  # The refusal is a second frame, which precedes this answer.
-            assert (status.status, status.reason, friends.users) == ("unknown", "forbidden", [])
-            assert len(permits) == 2
+            assert (status.status, status.reason) == ("unknown", "forbidden")
+            assert (friends.users, len(permits)) == (["bob"], 2)
 
     async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
         await asyncio.to_thread(program, cluster.urls[0])
