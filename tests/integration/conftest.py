@@ -16,9 +16,7 @@ _BY_FILE = ("cli", "machines", "ray")
 _LONGEST = (
     "test_promise",
     "test_healing",
-    "test_launcher",
     "test_machines",
-    "test_production",
     "test_stories",
     "test_changes",
     "test_cluster_commands",

@@ -44,8 +44,8 @@ def steps(page: str, heading: str) -> list[str]:
 
 def download_wheels(folder: Path) -> None:
     """Download the locked versions of what the service needs, for the system's Python."""
-    pins = re.findall(r"^[\w.-]+==\S+", text_of(ROOT / "requirements.lock"), re.MULTILINE)
-    (folder / "pins").write_text("\n".join(pins))
+    pins = re.findall(r"(?m)^([\w.-]+)(?:\[.*\])?(==\S+)", text_of(ROOT / "requirements.lock"))
+    (folder / "pins").write_text("\n".join(map("".join, pins)))
     needed = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]["dependencies"]
     pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON]
     subprocess.run([*pip, "download", "-qq", "-c", "pins", *needed], cwd=folder, check=True)
