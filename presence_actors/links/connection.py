@@ -105,11 +105,6 @@ class LinkConnection(asyncio.Protocol):
         self.gone = asyncio.Event()
 
     @property
-    def is_open(self) -> bool:
-        """Whether the link is open."""
-        return self._machine.state is LinkState.OPEN
-
-    @property
     def rtt_ms(self) -> int | None:
         """The latest measured round trip."""
         return self._machine.rtt_ms

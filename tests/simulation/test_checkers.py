@@ -137,7 +137,7 @@ def test_i14_reports_a_tombstone_that_is_never_dropped(swarm: Swarm) -> None:
     swarm.world.run(500)
     calm_since_the_beginning(swarm)
     assert list(replica_checks.i14_tombstones_are_dropped(swarm.scene)) == []
-    swarm.world.instant = Instant(swarm.world.instant + 10 * swarm.plan.retention_ms)
+    swarm.world.instant = Instant(swarm.world.instant + 10 * swarm.plan.knobs.horizon.retention_ms)
     wrong = list(replica_checks.i14_tombstones_are_dropped(swarm.scene))
     assert wrong
     assert "keeps a tombstone for" in wrong[0]

@@ -150,7 +150,7 @@ def test_each_run_crosses_its_leases_and_its_horizon() -> None:
     for seed in range(50):
         plan = draw_plan(seed)
         assert plan.span_ms + plan.quiet_ms == 300_000
-        assert plan.retention_ms < 300_000
+        assert plan.knobs.horizon.retention_ms < 300_000
         plan.knobs.check()
 
 

@@ -291,19 +291,6 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Whether workers die together with gateways: as nodes, or in a restart of a zone."""
         return self.nodes or self.disks
 
-    @property
-    def retention_ms(self) -> int:
-        """The minimum time for which tombstones are kept."""
-        knobs = self.knobs
-        return (
-            knobs.horizon_ms
-            + knobs.client_lease_ms
-            + knobs.grace_connection_ms
-            + knobs.grace_gateway_ms
-            + knobs.unreachable_ms_max
-            + 2 * knobs.drift_ms_max
-        )
-
     @cached_property
     def quiet_ms(self) -> int:
         """The time after the heal by which all leases, grace periods and backoffs have expired."""

@@ -108,11 +108,6 @@ class ZoneDirectory:
         """Return the layouts that other zones have reported."""
         return {one.zone: one.layout for one in self.reports_of_others() if one.layout is not None}
 
-    @property
-    def retired(self) -> list[ZoneId]:
-        """The zones that an operator has retired."""
-        return sorted(self._retired)
-
     def announce(self) -> Iterator[Send]:
         """Send our own zone's report to the other zones."""
         return self.forward([self._reports[self._zone]], self._node)

@@ -107,7 +107,6 @@ def test_a_retired_zone_is_neither_dialled_nor_counted_until_it_is_restored() ->
     directory = directory_of("a/w0/01", OF_B, OF_C, retired=(B,))
     assert [zone for zone, _ in directory.others()] == [C]
     assert list(directory.dial.targets) == ["c/w0"]
-    assert directory.retired == [B]
     assert OF_B in directory.reports_of_others()
     directory.note_cluster(ClusterChanged(workers_of("a", 1, 2), version=2))
     assert [zone for zone, _ in directory.others()] == [B, C]
