@@ -13,7 +13,6 @@ ENVIRONMENTS ?= build
 LOWEST := $(ENVIRONMENTS)/lowest
 NEWEST := $(ENVIRONMENTS)/newest
 RECIPES := $(ENVIRONMENTS)/recipes
-UNPACKED := $(abspath $(ENVIRONMENTS)/compiled-wheel)
 COMMUNITY := $(ENVIRONMENTS)/community
 # The newest Python that Ray supports.
 NEWEST_PYTHON := 3.14
@@ -183,17 +182,6 @@ test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and
 test-community: community-build  ## run the example app's own tests, and drive it in Chromium
 	PYTHONPATH=$(COMMUNITY) PYTEST_ADDOPTS= $(PYTEST) examples/community/test_*.py $(ARGS)
 
-# The tests import the packages beside them, so they are copied to the wheel's.
-test-compiled: compiled-wheel  ## test the compiled wheel in the simulator, on sockets and on Ray
-	rm -rf $(UNPACKED)
-	$(BIN)/python -m zipfile --extract dist/compiled/*.whl $(UNPACKED)
-	cp -r tests pyproject.toml $(UNPACKED)
-	ln -s $(abspath deploy docs examples js) $(UNPACKED)
-	cd $(UNPACKED) && PYTHONPATH=$(UNPACKED) $(abspath $(BIN))/python -m pytest -n 3 --dist loadfile \
-	  --no-loadscope-reorder -m "$(QUICK)" -k "not in_the_wheel" tests/released tests/unit/wire/test_peer.py \
-	  $(addprefix tests/integration/,client edge embedded/test_server.py ray/test_stories.py) $(ARGS)
-	$(BIN)/python -m tests.compiled $(UNPACKED)
-
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
 
@@ -248,18 +236,12 @@ bench-zones: $(STAMP)  ## count the traffic between zones, and the cost of a dir
 bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
 	$(BIN)/python -m benchmarks.bench_sim $(ARGS)
 
-dist: $(STAMP)  ## build the wheels, the source archives and the npm package in dist/
+dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/
 	rm -rf dist
 	$(BIN)/python -m hatchling build -d dist
 	cd client-wheel && $(abspath $(BIN))/python -m hatchling build -d ../dist
 	@command -v npm >/dev/null || { echo "The npm package needs npm: install Node.js 20 or newer." >&2; exit 1; }
 	npm pack --loglevel=error --pack-destination dist ./js
-	@$(MAKE) --no-print-directory compiled-wheel
-
-# In a folder of its own, because pip would prefer it to the plain wheel.
-compiled-wheel: $(STAMP)  ## build the compiled wheel in dist/compiled; needs a C compiler
-	rm -rf dist/compiled
-	COMPILE_PRESENCE=1 $(BIN)/python -m hatchling build -t wheel -d dist/compiled
 
 # pip-compile runs in a separate environment, so that it does not end up in the lock files.
 # Extras are kept: pip 23 treats `coverage==X` and `coverage[toml]>=Y` as two packages, and refuses

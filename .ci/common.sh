@@ -3,7 +3,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
 # The caller's environment must not affect the result.
 unset PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONDONTWRITEBYTECODE VIRTUAL_ENV HYPOTHESIS_PROFILE
-unset MAKEFLAGS MFLAGS MAKELEVEL ARGS COMPILE_PRESENCE
+unset MAKEFLAGS MFLAGS MAKELEVEL ARGS
 for name in $(compgen -e | grep -E '^(RAY|PRESENCE)_' || true); do unset "$name"; done
 # With CI=true, a test fails instead of skipping if its program is missing.
 export CI=true RAY_USAGE_STATS_ENABLED=0 PYTEST_ADDOPTS=--cpu-times=30
