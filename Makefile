@@ -196,9 +196,7 @@ mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails 
 	$(BIN)/python -m tests.mutants
 
 compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long runs
-	rm -rf build/compiled
-	$(BIN)/python mypyc_build.py --simulator build/compiled
-	$(BIN)/python -m tests.compiled build/compiled
+	$(BIN)/python -m tests.compiled
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
 	$(BIN)/presence bench --alternate $(ARGS)

@@ -22,7 +22,7 @@ DETERMINISTIC = (
     "presence_actors/lab/sim",
     "presence_actors/lab/experiments/strategies",
 )
-#: The parts of the service that `mypyc_build.py` compiles.
+#: The state machines that `make compiled` compiles, and their driver.
 COMPILED = tuple(
     f"presence_actors/{part}/"
     for part in ("core/gateway", "core/replica", "core/shared", "edge/driver")

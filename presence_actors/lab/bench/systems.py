@@ -29,7 +29,6 @@ from presence_actors.lab.bench.programs import (
     wait_for_line,
 )
 from presence_actors.lab.bench.results import Skipped
-from presence_actors.lab.builds import is_compiled
 
 if TYPE_CHECKING:
     from presence_actors.lab.clusters import ScratchCluster
@@ -145,8 +144,7 @@ def running_of(cluster: ScratchCluster) -> Running:
         process_ids=sorted(cluster.process_ids()),
         ray_process_ids=sorted(cluster.ray_process_ids()),
         server_ids=list(gateways.values()),
-        versions=({"compiled by": "mypyc"} if is_compiled() else {})
-        | {"Python": _python_build(), "Ray": metadata.version("ray")},
+        versions={"Python": _python_build(), "Ray": metadata.version("ray")},
     )
 
 

@@ -16,8 +16,8 @@ from typing import Final
 import msgspec
 
 import crdt
+from presence_actors.core.gateway import machine
 from presence_actors.errors import UsageError
-from presence_actors.lab.builds import is_compiled
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.verdict import Verdict
 
@@ -105,6 +105,11 @@ class Journal:
     def _write(self, one: _Head | Verdict) -> None:
         with self.path.open("ab") as file:
             file.write(msgspec.json.encode(one) + b"\n")
+
+
+def is_compiled() -> bool:
+    """Return whether this process runs the compiled build of the machines."""
+    return not str(machine.__file__).endswith(".py")
 
 
 def code_hash() -> str:
