@@ -564,7 +564,7 @@ MUTANTS: Final = (
         "self._node if before is None else successor_of(before, start_wall_ms=now.wall)",
         "self._node",
         _CHANGES,
-        "and_back and 1-False",
+        "and_back and False-1",
     ),
     Mutant(
         "release a replica before the others have saved its records",
