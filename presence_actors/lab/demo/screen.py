@@ -86,14 +86,15 @@ class Scene:
         self.joins = 0
         self.updates = 0
         self.leaves: Counter[str] = Counter()
-        #: {room: unreachable zones}
+        #: {room: unreachable zones and servers}
         self._silent: dict[str, list[str]] = {}
         self._times: deque[float] = deque()
 
     @property
     def silent(self) -> list[str]:
-        """The zones that any room reports as unreachable."""
-        return sorted({zone for zones in self._silent.values() for zone in zones})
+        """The whole zones and the single servers that any room reports as unreachable."""
+        names = {name for names in self._silent.values() for name in names}
+        return sorted(name for name in names if name.rpartition("/")[0] not in names)
 
     def take_status(self, status: Status) -> None:
         """Record a user's initial status, without logging an event."""
@@ -154,10 +155,9 @@ class Scene:
 
     def _on_view(self, event: View) -> tuple[str, str] | None:
         before = self.silent
-        # The servers of another zone return one by one, but the demo reports only the zone.
-        homes = (name.partition("/")[0] for name in event.silent)
-        names = (n if z == self.zone else z for n, z in zip(event.silent, homes, strict=True))
-        self._silent[event.topic] = list(names)
+        # After a cut, the servers of a zone return one by one. The demo reports only the last.
+        homes = {name: name.partition("/")[0] for name in event.silent}
+        self._silent[event.topic] = [z if z in before else name for name, z in homes.items()]
         after = self.silent
         if before != after and after:
             since = "" if event.as_of is None else f" since {_clock(event.as_of)}"

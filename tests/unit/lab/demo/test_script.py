@@ -216,6 +216,13 @@ def test_a_partition_is_logged_once_and_not_per_room() -> None:
     assert scene.silent == []
 
 
+def test_a_silent_server_is_not_logged_as_its_whole_zone() -> None:
+    scene = Scene(["alice"], "a")
+    assert "no contact with b/g1 since" in scene.handle(_view("lobby", "b/g1"), 1.0).text
+    assert "no contact with b since" in scene.handle(_view("design", "b"), 2.0).text
+    assert scene.handle(_view("design", "b/g0"), 3.0) is None
+
+
 def test_an_uncertain_offline_is_logged_as_such_and_its_mark_alone_is_not() -> None:
     """Otherwise a partition would add two lines for every user who is offline."""
     scene = Scene(["alice"], "a")
