@@ -34,9 +34,9 @@ from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
-from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.storage.claims import keep_claim
 
 _log = logging.getLogger(__name__)

@@ -15,7 +15,7 @@ from aiohttp import http_exceptions, web
 from presence_actors.config import SocketLibrary
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback, is_loopback_host
+from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback_host
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.calls import Api, AskSeats, AskSlice
 from presence_actors.edge.http.commands import new_beat_rates
@@ -38,6 +38,7 @@ from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoi
 from presence_actors.edge.stock.longpoll import LongPoll
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.http_headers import TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
 

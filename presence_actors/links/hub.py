@@ -13,7 +13,6 @@ peer's certificate expires or a CA is removed from the bundle.
 """
 
 import asyncio
-import ipaddress
 import logging
 import random
 import secrets
@@ -37,6 +36,7 @@ from presence_actors.links.link import (
 )
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.peer import VERSIONS
 
 #: Pauses vary by this fraction, so that nodes that lose a peer together do not retry together.
@@ -267,7 +267,7 @@ class LinkHub:
     ) -> None:
         self._limits = limits or LinkLimits()
         self._limits.check()
-        if faults is not None and not _is_loopback(host):
+        if faults is not None and not is_loopback(host):
             raise ConfigError("links.faults", host, "are only for a hub that listens on loopback")
         self._identity = LinkIdentity(
             cluster=cluster,
@@ -718,12 +718,3 @@ class LinkHub:
             version=peer.version if peer is not None else None,
             keys=peer.keys if peer is not None else (),
         )
-
-
-def _is_loopback(host: str) -> bool:
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False

@@ -12,10 +12,11 @@ from presence_actors.actors.local.state_folder import StateFolder, command_for, 
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import ZoneId
-from presence_actors.edge.auth.headers import check_origins, is_loopback
+from presence_actors.edge.auth.headers import check_origins
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.certificates import load_credentials
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.storage.record_file import require_readable
 from presence_actors.storage.worker_disk import files_of_zone
 

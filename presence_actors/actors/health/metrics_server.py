@@ -14,10 +14,11 @@ from prometheus_client.metrics_core import Metric
 from presence_actors.actors.directory import Directory
 from presence_actors.actors.health.metrics import Reading, families
 from presence_actors.actors.local.addresses import bracketed
-from presence_actors.edge.auth.headers import bearer, is_loopback, is_loopback_host
+from presence_actors.edge.auth.headers import bearer, is_loopback_host
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.edge.server import Handler, http_log
 from presence_actors.errors import UsageError
+from presence_actors.runtime.tcp import is_loopback
 
 __all__ = ["Address", "MetricsServer"]
 

@@ -9,8 +9,8 @@ from typing import Final
 
 import psutil
 
-from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.errors import UsageError
+from presence_actors.runtime.tcp import is_loopback
 
 __all__ = [
     "bracketed",

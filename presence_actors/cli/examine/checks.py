@@ -36,8 +36,8 @@ from presence_actors.actors.local.state_folder import command_for
 from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView
-from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.native import SUBPROTOCOL
 
 __all__ = ["Check", "Level", "check_ports", "check_socket", "check_survey", "privacy_check"]

@@ -18,11 +18,11 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.tcp import is_loopback
 
 __all__ = [
     "bearer",
     "check_origins",
-    "is_loopback",
     "is_loopback_host",
     "is_operator",
     "operator_token",
@@ -34,21 +34,6 @@ __all__ = [
 _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _ORIGIN: Final = re.compile(r"https?://[^\s/\\?#@*,;$%\"'<>{}]+")
-
-
-@functools.lru_cache(maxsize=_CACHED_MAX)
-def is_loopback(address: str) -> bool:
-    """Return whether a listening address is reachable from this machine only.
-
-    >>> is_loopback("127.0.0.1"), is_loopback("localhost"), is_loopback("0.0.0.0")
-    (True, True, False)
-    """
-    if address == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(address).is_loopback
-    except ValueError:
-        return False
 
 
 @functools.lru_cache(maxsize=_CACHED_MAX)

@@ -14,10 +14,10 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from presence_actors.edge.auth.headers import is_loopback
 from presence_actors.edge.auth.keys import public_keys
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.http_proxy import via_proxy
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.signing.key_pairs import KEY_RULE
 from presence_actors.signing.keys import Key
 

@@ -5,11 +5,11 @@ import pytest
 from presence_actors.edge.auth.headers import (
     bearer,
     check_origins,
-    is_loopback,
     is_loopback_host,
     origin_allowed,
 )
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.tcp import is_loopback
 
 HOST = "presence.example:4000"
 ALLOWED = frozenset({"https://good.example"})
