@@ -305,10 +305,16 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 #: The product breaks the promise in these; see "Not promised" in docs/semantics.md.
-KNOWN = {24: PAUSED, 1174: "false leave", 1257: "stale", 37240316: "false offline"}
+KNOWN = {
+    24: PAUSED,
+    1174: "false leave",
+    1257: "stale",
+    2067: "false leave",
+    37240316: "false offline",
+}
 KNOWN |= dict.fromkeys((86, 251, 384, 1297, 1427), "needless doubt")
 MENDED = [5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 449, 467, 494, 806, 814, 855]
-MENDED += [1068, 1129, 1194, 1286, 1487]
+MENDED += [1068, 1129, 1194, 1286, 1487, 2051]
 
 
 @pytest.mark.slow

@@ -76,6 +76,23 @@ def test_zones_gossip_around_a_lagging_bridge() -> None:
     assert looks(alice) == {Look.PRESENT}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("late_ms", [12_000, *long_cases(2_000, 3_500, 4_500, 6_000)])
+def test_users_who_sign_in_at_a_gateway_that_only_hears_late_are_not_offline(late_ms: int) -> None:
+    """Its beats arrive in time, while its new sessions wait for the answers of the workers."""
+    world = machines()
+    alice = watcher(world)
+    cut = Cut(MACHINES[:3], MACHINES[3:], world.elapsed_ms)
+    world.lag(cut, late_ms, one_way=True, ramp_ms=3 * late_ms)
+    for user in USERS:
+        sign_in(world, [3], [user])
+        world.run(4_000)
+        status = alice.machine.status(user)
+        assert status.status == "online" or not status.certain
+    cut.end = world.elapsed_ms
+    assert world.run_until(lambda: looks(alice) == {Look.PRESENT}, 30_000)
+
+
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
     world = machines()
     sign_in(world, [3], USERS[1:])

@@ -106,10 +106,11 @@ class PeerClocks:
             return now
         return Now(now.instant, WallMs(now.instant + max(least, min(offset, most))))
 
-    def timing_for(self, peer: NodeName) -> Timing:
-        """Return the timing of a message that leaves now."""
+    def timing_for(self, peer: NodeName, *, age_ms: int = 0) -> Timing:
+        """Return the timing of a message that leaves now, with news that is `age_ms` old."""
         now, reading = self._own, self._readings.get(peer)
-        echo, life = (None, 0) if reading is None else (reading.at(now.instant), reading.life)
+        echo = None if reading is None else Instant(max(0, reading.at(now.instant) - age_ms))
+        life = 0 if reading is None else reading.life
         correction_ms = self.correct(now).wall - now.wall if self._has_votes else None
         return Timing(now.instant, now.wall, echo, life, correction_ms)
 

@@ -410,14 +410,16 @@ class Upstreams:
         return beats
 
     def _beat(self, name: NodeName, state: _WorkerState, relays: _Relays) -> Beat:
+        """Return a beat. New sessions wait for answers, so overdue ones make it count as late."""
         now = self._context.now
+        is_late = state.stream is not None and state.contact is PeerState.LATE
         return Beat(
             0 if state.stream is None else state.stream.number,
             [one.shard for one in state.upstreams if one.worker == name and one.attached],
             now.instant,
             relays,
             self._turned_away.left_ms(now.instant),
-            self.clocks.timing_for(name),
+            self.clocks.timing_for(name, age_ms=max(0, self._overdue_ms(name)) if is_late else 0),
         )
 
     def _move_shards(self, silent: set[NodeName]) -> bool:
@@ -609,12 +611,11 @@ class Upstreams:
     def _finding(self, name: NodeName) -> Finding:
         if self._is_silent(name):
             return Finding.MISSED
-        knobs, age_ms = (
-            self._context.knobs,
-            self._context.now.instant - self._workers[name].answered,
-        )
-        is_late = age_ms >= knobs.peer_silence_ms + knobs.gateway_beat_ms
-        return Finding.LATE if is_late else Finding.IN_TIME
+        return Finding.LATE if self._overdue_ms(name) >= 0 else Finding.IN_TIME
+
+    def _overdue_ms(self, name: NodeName) -> int:
+        knobs, now = self._context.knobs, self._context.now.instant
+        return now - self._workers[name].answered - knobs.peer_silence_ms - knobs.gateway_beat_ms
 
     def _is_silent(self, name: NodeName) -> bool:
         contact = self._workers[name].last_message_at
