@@ -25,11 +25,11 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
 
-def machines(*, nodes: bool = True, zones: str = "a") -> Machines:
+def machines(*, nodes: bool = True, zones: str = "a", **knobs: int) -> Machines:
     """Return four machines under Ray, with a lease of a minute."""
     shape = {"zones": [*zones], "workers": 4, "gateways": 4, "shards": 4, "replicas": 2}
-    plan = replace(draw_outages(1), nodes=nodes, knobs=Knobs(unreachable_ms_max=60_000), **shape)
-    world = Machines(plan, lambda _: None)
+    shape |= {"nodes": nodes, "knobs": Knobs(unreachable_ms_max=60_000, **knobs)}
+    world = Machines(replace(draw_outages(1), **shape), lambda _: None)
     world.run(6_000)
     return world
 
@@ -91,6 +91,16 @@ def test_users_who_sign_in_at_a_gateway_that_only_hears_late_are_not_offline(lat
         assert status.status == "online" or not status.certain
     cut.end = world.elapsed_ms
     assert world.run_until(lambda: looks(alice) == {Look.PRESENT}, 30_000)
+
+
+@pytest.mark.parametrize("pulse_ms", [250, *long_cases(125, 500)])
+def test_gateways_leave_a_lagging_worker_whenever_its_slot_is(pulse_ms: int) -> None:
+    """News of their users would pass its slow links twice."""
+    world = machines(pulse_ms=pulse_ms)
+    world.lag(Cut(MACHINES[3:], MACHINES[:3], world.elapsed_ms), 550, one_way=False, ramp_ms=3_000)
+    world.run(8_000)
+    used = {one.worker for index in range(3) for one in world.gateway(index).inspect().attachments}
+    assert used == {*MACHINES[:3]}
 
 
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:

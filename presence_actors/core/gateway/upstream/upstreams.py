@@ -82,8 +82,8 @@ class _WorkerState:
         #: The shards that have left this stream, until a new attachment opens in it.
         self.left: set[ShardId] = set()
         self.last_message_at: Instant | None = None
-        #: When we sent the newest beat that it has answered.
-        self.answered = Instant(0)
+        #: When we sent the newest beat that it has answered, and how long the answer took.
+        self.answered, self.round_trip_ms = Instant(0), 0
         #: As of the last check while the worker was in use.
         self.contact = PeerState.HEARD
         self.ready: frozenset[ShardId] = frozenset()
@@ -333,7 +333,9 @@ class Upstreams:
         self.clocks.note(ack.worker, ack.timing)
         # A beat of our predecessor may have the time of another machine.
         if self._started <= ack.beat_sent <= self._context.now.instant:
-            state.answered = max(state.answered, ack.beat_sent)
+            if ack.beat_sent > state.answered:
+                state.answered = ack.beat_sent
+                state.round_trip_ms = self._context.now.instant - ack.beat_sent
             if not ack.is_removed:
                 self.lease.note_answer(ack.worker, ack.beat_sent)
 
@@ -611,7 +613,9 @@ class Upstreams:
     def _finding(self, name: NodeName) -> Finding:
         if self._is_silent(name):
             return Finding.MISSED
-        return Finding.LATE if self._overdue_ms(name) >= 0 else Finding.IN_TIME
+        # With a pulse, each check may come just after an answer, when none is overdue.
+        is_slow = self._workers[name].round_trip_ms > self._context.knobs.peer_silence_ms
+        return Finding.LATE if is_slow or self._overdue_ms(name) >= 0 else Finding.IN_TIME
 
     def _overdue_ms(self, name: NodeName) -> int:
         knobs, now = self._context.knobs, self._context.now.instant
