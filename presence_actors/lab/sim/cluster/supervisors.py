@@ -110,13 +110,13 @@ class Supervisors:
             first = Layout(hosts, self._config.replicas)
             self.layouts[zone] = dealt(first, shards=self._config.shards) if self.deals else first
         layout = self.layouts[zone]
+        # As on Ray, a late worker has no host until the layout changes, and so knows to catch up.
+        hosts = layout.hosts | {
+            n: at for n, at in self._machines.items() if layout.hosts.get(n, at)
+        }
         return ClusterChanged(
             workers=[
-                Worker(
-                    name,
-                    self._machines.get(name) or layout.hosts.get(name, ""),
-                    (name, 1) if self.has_run(name) else None,
-                )
+                Worker(name, hosts.get(name, ""), (name, 1) if self.has_run(name) else None)
                 for name in workers
             ],
             gateways={name: url_of(name) for name in in_zone if "/g" in name},
