@@ -452,7 +452,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     zones: dict[ZoneId, WallMs]
     #: The workers with a replica of the shard. Origins of their zones' other workers have ended.
     members: tuple[NodeName, ...] = ()
-    #: The names of those `holders` that may be running, and so may have further sessions.
+    #: The names of those `holders` that may be running, and so may have further sessions. Also
+    #: the name of the replica itself, while none of its zone can take new sessions.
     hiding: dict[NodeName, WallMs] = {}
     #: Whether the replica stays unsynced until a file, a peer or an operator opens the shard.
     awaits_records: bool = False

@@ -12,6 +12,7 @@ from presence_actors.core.ids import user_topic
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.shared.rules import ALL
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set
+from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.promise.judge import Cut, Look
 from presence_actors.lab.sim.promise.machines import Machines
@@ -101,6 +102,24 @@ def test_gateways_leave_a_lagging_worker_whenever_its_slot_is(pulse_ms: int) -> 
     world.run(8_000)
     used = {one.worker for index in range(3) for one in world.gateway(index).inspect().attachments}
     assert used == {*MACHINES[:3]}
+
+
+@pytest.mark.parametrize("disks", [True, *long_cases(False)])
+@pytest.mark.parametrize("gap_ms", [0, 1_500, *long_cases(2_500, 8_000)])
+def test_users_who_waited_for_a_shard_are_not_offline_at_a_new_gateway(gap_ms, disks) -> None:
+    world = World(ClusterConfig(nodes=3, shards=4), seed=1, disks=disks, late=MACHINES[1:3])
+    world.run(10_000)
+    sign_in(world, [0])
+    world.run(9_000)
+    world.set_faults(Faults(delay=1, delay_ms=80))
+    world.start("a/w1")
+    world.run(gap_ms)
+    world.start("a/w2")
+    alice = watcher(world, 2)
+    world.run(9_000)
+    frames = [one for user in USERS for one in status_frames(alice, user)]
+    assert all(one.as_of for one in frames if one.status == "offline")
+    assert looks(alice) == {Look.PRESENT}
 
 
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:

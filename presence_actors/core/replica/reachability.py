@@ -14,8 +14,16 @@ import msgspec
 
 from crdt import Origin, Row
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.ids import (
+    NodeId,
+    NodeName,
+    ZoneId,
+    is_newer,
+    name_of,
+    started_wall,
+    zone_of,
+)
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise, Reach
 from presence_actors.core.replica.context import Context
@@ -72,6 +80,11 @@ class Readiness:
         # The gateways' announcements are authoritative. A new cluster has nothing to announce.
         old_enough = context.now.instant - self._started >= context.knobs.startup_grace_ms
         return self._is_first or (old_enough and self._attached.all_announced)
+
+    @property
+    def is_out(self) -> bool:
+        """Whether the zone runs without a synced replica of the shard."""
+        return not (self._context.is_ready or self._is_first) and self._gossip.all_restarted()
 
     def note_ready(self) -> None:
         """Record that the replica has synced."""
@@ -169,6 +182,10 @@ class Reachability:
         )
         if is_alone and not context.is_ready:
             reach = msgspec.structs.replace(reach, awaits_records=True)
+        if self._readiness.is_out:
+            # Sessions wait for the shard. A gateway that has just started has seen no sign of that.
+            ours = {name_of(context.node): WallMs(started_wall(context.node))}
+            reach = msgspec.structs.replace(reach, hiding=reach.hiding | ours)
         has_trouble = reach.origins or self.zones or reach.holders or self._gossip.unmet()
         self._is_whole = reach.ready and may_stamp and not has_trouble
         self._set_reach(reach)
