@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from tests.model.explore import Scope
 from tests.model.parts import Spans
 
-__all__ = ["HISTORIES", "LACKING", "RESTORED", "History"]
+__all__ = ["HISTORIES", "LACKING", "RESTORED", "UNREFUTED", "History"]
 
 #: A very long horizon, so that garbage collection cannot hide a violation that must clear quickly.
 _LONG: Final = Spans(horizon=12, retention=24)
@@ -192,5 +192,19 @@ LACKING: Final = _history(
     "sleep 2",
     *["round 1>3,3>1,2>0,0>2"] * 3,
     *[_ALL] * 6,
+    scope=_THREE,
+)
+
+#: The newer incarnation ends session 0, which lives at the older one. The tombstone gets there in
+#: the last tick of its retention, so the holder never sees it, and announces the same epoch again.
+UNREFUTED: Final = _history(
+    "twin 0",
+    _ALL,
+    *["round 2>1"] * 4,
+    "round 2>0,0>2",
+    *["round 1>2,2>1"] * 2,
+    _ALL,
+    f"{_ALL} !0",
+    _ALL,
     scope=_THREE,
 )
