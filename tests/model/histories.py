@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from tests.model.explore import Scope
 from tests.model.parts import Spans
 
-__all__ = ["HISTORIES", "LACKING", "RESTORED", "UNREFUTED", "History"]
+__all__ = ["HISTORIES", "LACKING", "OVERSLEPT", "RESTORED", "UNREFUTED", "History"]
 
 #: A very long horizon, so that garbage collection cannot hide a violation that must clear quickly.
 _LONG: Final = Spans(horizon=12, retention=24)
@@ -206,5 +206,25 @@ UNREFUTED: Final = _history(
     _ALL,
     f"{_ALL} !0",
     _ALL,
+    scope=_THREE,
+)
+
+#: Worker 2 sleeps while session 0 ends and its tombstone expires. It wakes with the live row, and
+#: sends it in a transfer before its first sweep.
+OVERSLEPT: Final = _history(
+    "attach 0 2",
+    "sleep 2",
+    "twin 1",
+    "round 2>1,1>2",
+    "crash 0",
+    *["round 2>1,1>2"] * 2,
+    _ALL,
+    *["round 0>2,2>0,1>0"] * 2,
+    "round 0>2,2>0,1>0 !0",
+    *["round 0>2,2>0"] * 3,
+    "wake 2",
+    "part 3 2",
+    "sleep 1",
+    f"{_ALL} !0",
     scope=_THREE,
 )
