@@ -122,6 +122,24 @@ def test_users_who_waited_for_a_shard_are_not_offline_at_a_new_gateway(gap_ms, d
     assert looks(alice) == {Look.PRESENT}
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "restarts",
+    [True, pytest.param(False, marks=pytest.mark.xfail(strict=True, reason="it sends old rows"))],
+)
+def test_a_node_that_slept_through_the_tombstones_brings_nobody_back(restarts: bool) -> None:
+    world = cluster(knobs=Knobs(horizon_ms=300_000))
+    alice, clients = watcher(world, 0), sign_in(world, [1, 0])
+    world.pause("a/w1")
+    world.run(90_000)
+    for client in clients:
+        client.ask(Bye())
+    world.run(900_000)
+    assert looks(alice) == {Look.ABSENT}
+    world.kill("a/w1", restart_after_ms=100) if restarts else world.resume("a/w1")
+    assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 30_000)
+
+
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
     world = machines()
     sign_in(world, [3], USERS[1:])
