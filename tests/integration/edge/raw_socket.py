@@ -79,7 +79,7 @@ class RawSocket:
         writer.transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
         )
-        gateway.leftovers.append(writer.close)
+        gateway.leftovers.callback(writer.close)
         return cls(reader, writer)
 
     @classmethod

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from typing import Any, Self, TypeVar
 
@@ -274,8 +274,8 @@ class Gateway:
         options.setdefault("sockets", SOCKETS.get())
         self.server = EdgeServer(self.driver, host="127.0.0.1", port=0, **options)
         self.port = 0
-        #: Callbacks that close the remaining clients on exit.
-        self.leftovers: list[Callable[[], object]] = []
+        #: Closes the remaining clients on exit.
+        self.leftovers = AsyncExitStack()
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -284,8 +284,7 @@ class Gateway:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for end in self.leftovers:
-            end()
+        await self.leftovers.aclose()
         await self.http.close()
         await self.server.stop()
 

@@ -59,7 +59,8 @@ async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:
         cwd=FOLDER,
         stdout=asyncio.subprocess.PIPE,
     )
-    gateway.leftovers.append(process.kill)
+    gateway.leftovers.push_async_callback(process.communicate)  # Runs after the kill.
+    gateway.leftovers.callback(process.kill)
     return process
 
 
