@@ -65,6 +65,8 @@ _CHANGING_SECONDS: Final = 0.2
 _SETTLED_SECONDS: Final = 15.0
 #: Timeout of each call to an actor. Ray itself takes a minute to detect a silent partition.
 _CALL_SECONDS: Final = 2.0
+#: An actor that is silent for longer gets one call in each round. More would pile up at it.
+_RESTART_MS_MAX: Final = 10_000
 #: Timeout of each call to Ray's control service, which may start a process.
 _RAY_SECONDS: Final = 30.0
 #: Timeout for an actor to close its connections, and again to save its records.
@@ -408,7 +410,7 @@ class SupervisorActor:
             if name not in self._handles and not await self._find_or_create(name):
                 self._supervision.remove(name)
                 return False
-            for description in await self._call(self._handles[name], "describe"):
+            for description in await self._describe(name):
                 self._supervision.learn(description)
             self._never_run.discard(name)
         except ActorDiedError as error:
@@ -428,6 +430,25 @@ class SupervisorActor:
         else:
             return True
         return False
+
+    async def _describe(self, name: str) -> list[Description]:
+        """Ask an actor again and again, and return the first answer.
+
+        Ray holds a call to a restarting actor for up to 2 s and then fails it, even if the new
+        process has started meanwhile. That process serves nothing until it gets the directory.
+        """
+        silent_ms = self._supervision.silent_ms(name, self._clock.now().instant) or 0
+        gap_s = _CHANGING_SECONDS if silent_ms < _RESTART_MS_MAX else None
+        calls: list[asyncio.Future[list[Description]]] = []
+        try:
+            while True:
+                calls.append(asyncio.ensure_future(self._call(self._handles[name], "describe")))
+                done, _ = await asyncio.wait(calls, timeout=gap_s, return_when="FIRST_COMPLETED")
+                if done:
+                    return min(done, key=lambda call: call.exception() is not None).result()
+        finally:
+            for call in calls:
+                call.cancel()
 
     async def _find_or_create(self, name: str) -> bool:
         """Get an actor's handle. Return False if the actor is gone and is not wanted."""

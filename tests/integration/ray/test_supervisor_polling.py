@@ -15,6 +15,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId
 
 CONFIG = ClusterConfig(nodes=1)
+SETTINGS = Settings(config=CONFIG, link_secret=Secret(b"s" * 32))
 #: Far below the longest pause between two rounds.
 SOON_S = 5
 
@@ -25,6 +26,8 @@ class FakeNode:
     def __init__(self) -> None:
         self.port = 1
         self.rounds = 0
+        self.loses_a_call = False
+        self.rounds_when_given_up = None
         self.is_awaited = asyncio.Event()
         self.dies = asyncio.Event()
         self._version = 0
@@ -50,6 +53,12 @@ class FakeNode:
         ]
 
     async def _count_round(self) -> list[Description]:
+        if self.loses_a_call:
+            self.loses_a_call = False
+            try:
+                await asyncio.Future()
+            finally:
+                self.rounds_when_given_up = self.rounds
         self.rounds += 1
         return self._descriptions()
 
@@ -66,29 +75,42 @@ class FakeNode:
         await NodeActor.wait_for_change(self, known, timeout_s)
 
 
-def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+@pytest.fixture
+def node(monkeypatch):
+    node = FakeNode()
     monkeypatch.setattr(supervisor, "is_restarted", lambda: False)
     monkeypatch.setattr(supervisor, "start_logging", lambda *_config, **_names: None)
     monkeypatch.setattr(supervisor, "exit_on_failure", lambda _task: None)
     monkeypatch.setattr(supervisor, "_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(supervisor.actor_factory, "create_actor", lambda *_, **__: node.handle())
+    monkeypatch.setattr(supervisor.actor_factory, "machines", lambda _config: {})
+    return node
 
+
+@pytest.mark.parametrize(("restart_ms", "waits"), [(10_000, False), (0, True)])
+def test_only_a_long_silent_node_waits_for_a_lost_call(node, monkeypatch, restart_ms, waits):
+    """Ray does not pass a call on to a process that has started after it."""
+    monkeypatch.setattr(supervisor, "_RESTART_MS_MAX", restart_ms)
+    node.loses_a_call = True
+
+    async def scenario():
+        actor = supervisor.SupervisorActor(SETTINGS)
+        await asyncio.wait_for(node.is_awaited.wait(), SOON_S)
+        assert (await actor.directory()).workers[0].link_address == ("h", 1)
+        assert node.rounds_when_given_up == (0 if waits else 1)
+
+    asyncio.run(scenario())
+
+
+def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(node) -> None:
     async def scenario() -> None:
-        node = FakeNode()
-        monkeypatch.setattr(
-            supervisor.actor_factory, "create_actor", lambda *_, **__: node.handle()
-        )
-        monkeypatch.setattr(supervisor.actor_factory, "machines", lambda _config: {})
-
         async def rounds_until_settled() -> int:
             await asyncio.wait_for(node.is_awaited.wait(), SOON_S)
             node.is_awaited.clear()
             await asyncio.sleep(0.1)
             return node.rounds
 
-        settings = Settings(config=CONFIG, link_secret=Secret(b"s" * 32))
-        actor = supervisor.SupervisorActor(settings)
+        actor = supervisor.SupervisorActor(SETTINGS)
         assert await rounds_until_settled() == 1
         node.port = 2
         assert await rounds_until_settled() == 2
