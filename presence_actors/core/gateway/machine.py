@@ -494,7 +494,7 @@ class GatewayMachine:
     def _note_reach(self) -> None:
         gateway = self._gateway
         for upstream in gateway.upstreams.take_reach_changes():
-            gateway.subscriptions.review_shard(upstream.shard, absent_too=True)
+            gateway.subscriptions.review_shard(upstream.shard)
             self._connections.doubts.is_outdated = True
         if self._connections.doubts.update():
             self._queries.review_statuses()

@@ -105,9 +105,12 @@ class Merger:
         if reach.ready and not upstream.health.was_synced:
             self._topics.review_rooms()  # Entries of this shard's users may have been withheld.
         upstream.note_reach(reach)
+        if reach.ready != before.ready:
+            self._topics.review_shard(upstream.shard)
         # Subscribers see nothing of the members, and a move changes them in all shards at once.
-        if reach != msgspec.structs.replace(before, members=reach.members):
-            self._topics.review_shard(upstream.shard, absent_too=before.ready != reach.ready)
+        elif reach != msgspec.structs.replace(before, members=reach.members):
+            silent = frozenset([*before.origins, *before.holders, *reach.origins, *reach.holders])
+            self._topics.review_servers(upstream.shard, silent)
 
     def _hold_back(
         self, upstream: Upstream, view: View, dirty: dict[Topic, bool], *, is_live: bool

@@ -229,12 +229,21 @@ class Subscriptions(TopicTable):
 
     # Changes of reach.
 
-    def review_shard(self, shard: ShardId, *, absent_too: bool) -> None:
-        """Publish the topics of a shard again: those with entries, or all."""
+    def review_shard(self, shard: ShardId) -> None:
+        """Publish all topics of a shard again, those with entries first."""
         views = self.shards[shard]
         self.sweeps.add(("entries", shard), views.with_entries.values(), self._review_early)
-        if absent_too:
-            self._later_sweeps.add(shard, views.users.values(), self._review_user)
+        self._later_sweeps.add(shard, views.users.values(), self._review_user)
+
+    def review_servers(self, shard: ShardId, servers: frozenset[str]) -> None:
+        """Publish a shard's rooms again, and the users with a row from one of these servers."""
+
+        def visit(view: View) -> int:
+            rows = view.rows[PRESENCE].values()
+            is_theirs = (row.origin in servers or row.holder in servers for row in rows)
+            return self._review_early(view) if isinstance(view, RoomView) or any(is_theirs) else 1
+
+        self.sweeps.add((shard, servers), self.shards[shard].with_entries.values(), visit)
 
     def review_rooms(self) -> None:
         """Publish all rooms again."""
@@ -292,7 +301,7 @@ class Subscriptions(TopicTable):
         """Also look for a step of the wall clock, after which intents may expire or apply again."""
         self.update_visibility()
         for upstream in self._upstreams if self._clock.was_set(self._context.now) else ():
-            self.review_shard(upstream.shard, absent_too=True)
+            self.review_shard(upstream.shard)
         super().keep_up()
 
     def run_due(self) -> None:

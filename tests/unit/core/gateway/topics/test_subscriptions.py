@@ -10,6 +10,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.entries import EntryStatus, entry_ref
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
+from presence_actors.core.gateway.topics import statuses
 from presence_actors.core.ids import ConnectionId, NodeId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX, LAG_BRIEF_MS, LAG_STATE_MS
@@ -416,6 +417,28 @@ def test_entries_of_a_silent_gateway_are_unreachable_except_our_own() -> None:
     assert only(stage.ticks(), carol) == view(
         Quality.PARTIAL, as_of=SILENT, unreachable=[ref("bob")]
     )
+
+
+@pytest.mark.parametrize(("origins", "holders"), [({W1: SILENT}, {}), ({}, {G1: SILENT})])
+def test_a_silence_costs_no_status_of_the_users_elsewhere(monkeypatch, origins, holders):
+    stage = Stage()
+    carol = watcher(stage, Sub(users=["bob", "dave"]))
+    stage.enters("dave")
+    bob = entry("bob", topic="default/user:bob", origin=W1, holder=G1, written=3)
+    stage.hears(stage.replica.says(bob))
+    stage.ticks()
+    folded, fold_user = set(), statuses.fold_user
+
+    def fold(user, *rows, **options):
+        folded.add(user)
+        return fold_user(user, *rows, **options)
+
+    monkeypatch.setattr(statuses, "fold_user", fold)
+    silence = Reach(ready=True, origins=origins, holders=holders, zones={})
+    for reach, status in ((silence, "unreachable"), (ALL_REACHABLE, "online")):
+        stage.hears(stage.replica.says(reach=reach))
+        assert only(stage.ticks(), carol).status == status
+    assert folded == {"bob"}
 
 
 def test_as_of_is_the_oldest_last_contact() -> None:
