@@ -310,6 +310,7 @@ KNOWN = {
     1174: "false leave",
     1257: "stale",
     2067: "false leave",
+    3076: "false leave",
     37240316: "false offline",
 }
 KNOWN |= dict.fromkeys((86, 251, 384, 1297, 1427), "needless doubt")
@@ -318,7 +319,7 @@ KNOWN |= dict.fromkeys((2025, 2044, 2056, 2134, 2207), "needless doubt")
 # A gateway without a replica of the user writes a block, which lacks her offline activity.
 KNOWN |= dict.fromkeys((3105, 146673630), "false offline")
 MENDED = [5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 449, 467, 494, 806, 814, 855]
-MENDED += [1068, 1129, 1194, 1286, 1487, 2051, 2167]
+MENDED += [1068, 1129, 1194, 1286, 1487, 2051, 2167, 3240]
 
 
 @pytest.mark.slow

@@ -374,6 +374,8 @@ class ReplicaMachine:
             self._forget()
         if not self.erasure.is_idle:
             self._erase()
+        for origin in self._store.take_new_origins():
+            self._reachability.note_origin(origin)
         if now.instant >= self._gossip.next_round:
             self._round()
         notifications = self._records.notifications

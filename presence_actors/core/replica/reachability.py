@@ -153,6 +153,12 @@ class Reachability:
             self._liveness.note_awaited(promise.awaited_s, context.now)
         self._has_reports |= promise.ready and is_level
 
+    def note_origin(self, origin: Origin) -> None:
+        """Sweep at once if a silent origin's first entries arrive, so they go out with a mark."""
+        context, after_ms = self._context, self._context.knobs.unreachable_after_ms
+        if context.reach.ready and context.store.is_silent(origin, context.now, after_ms=after_ms):
+            self._gossip.want_idle_round(context.now)
+
     def is_calm(self, gateways_ms: int) -> bool:
         """Return whether a sweep would find nothing, given the longest silence of a gateway."""
         context, knobs = self._context, self._context.knobs

@@ -69,6 +69,8 @@ class ShardStore:
         self._liveness = OriginLiveness(horizon)
         #: {origin: count of its live presence rows}.
         self._live_by_origin: Counter[str] = Counter()
+        #: Those origins at the last call of `take_new_origins`.
+        self._taken_origins: set[str] = set()
         #: {bare origin: when it was last active, according to the sender of its first rows}.
         self._bare: dict[Origin, Instant] = {}
         #: Bare origins for which that sender had no component either.
@@ -92,6 +94,13 @@ class ShardStore:
     def origins(self) -> list[Origin]:
         """Return the origins with live entries, sorted."""
         return [Origin(origin) for origin in sorted(self._live_by_origin)]
+
+    def take_new_origins(self) -> list[Origin]:
+        """Return the origins that have live entries, and had none at the last call."""
+        if self._live_by_origin.keys() == self._taken_origins:
+            return []
+        before, self._taken_origins = self._taken_origins, {*self._live_by_origin}
+        return [origin for origin in self.origins() if origin not in before]
 
     def holders_of(self, origin: Origin) -> list[NodeId]:
         """Return the holders of the live entries that an origin stamped."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from crdt import Origin, Row, Rows, VersionVector
@@ -14,7 +15,7 @@ from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, stamp
-from tests.unit.core.replica.replica_stage import gossip, merge
+from tests.unit.core.replica.replica_stage import Stage, attach, bodies, gossip, merge, operations
 
 KNOBS = Knobs()
 LATER, FAR = incarnation("a/w0", 2), incarnation("b/w0")
@@ -143,3 +144,19 @@ def test_a_restarted_origin_is_unreachable_while_its_successor_is_silent() -> No
     scene.g0_dies()
     merge(scene.store, gossip(seen=VersionVector({Origin(W1_LATER): stamp(10)})), at(10))
     assert unreachable(scene, LATER) == {W1, W1_LATER, FAR}
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_the_first_entries_of_a_silent_origin_go_out_with_their_mark(is_forwarded) -> None:
+    old = entry("erin", origin=FAR, holder=incarnation("b/g0"), written=1)
+    stage = Stage(peers=[W1])
+    stage.replies(G0, attach(topics=[old.key[0]]))
+    stage.passes(20_010, beating=[G0])  # Between two idle rounds.
+    if is_forwarded:
+        said = stage.replies(G0, msgspec.structs.replace(operations(), forwarded=[old]))
+    else:
+        said = stage.replies(W1, gossip(old))
+    [changed] = bodies(said)
+    assert changed.rows == [old]
+    assert changed.reach is not None
+    assert FAR in changed.reach.origins
