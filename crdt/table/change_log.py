@@ -49,19 +49,19 @@ class ChangeLog:
         "_count",
         "_length",
         "_marks",
-        "_position",
         "_position_at",
         "_positions",
         "_row_at",
         "_rows",
+        "position",
     )
 
     _position_at: memoryview
     _row_at: memoryview
 
     def __init__(self, *, rows: int) -> None:
-        #: The position of the last change; 0 before the first.
-        self._position = 0
+        #: The position of the last change, or 0 before the first. It only grows.
+        self.position = 0
         #: uint64[rows]: the current position of each row.
         self._positions: NDArray[np.uint64] = np.full(rows, _NOWHERE, dtype=np.uint64)
         self._position_at = self._positions.data
@@ -79,11 +79,6 @@ class ChangeLog:
 
     def __len__(self) -> int:
         return self._count
-
-    @property
-    def position(self) -> int:
-        """The position of the last change; it only grows."""
-        return self._position
 
     @property
     def capacity(self) -> int:
@@ -129,7 +124,7 @@ class ChangeLog:
             new_count = int(np.count_nonzero(self._positions.take(rows) == _NOWHERE))
         if self._length + count > len(self._rows):
             self._compact()
-        first = self._position + 1
+        first = self.position + 1
         fresh = np.arange(first, first + count, dtype=np.uint64)
         run = run_of(rows)
         if run is not None:
@@ -139,11 +134,11 @@ class ChangeLog:
             self._positions[rows] = fresh
             if not (self._positions.take(rows, mode="clip") == fresh).all():
                 # Otherwise these positions would be mistaken for those of the next attempt.
-                self._positions[rows] = self._position
+                self._positions[rows] = self.position
                 return False
         self._rows[self._length : self._length + count] = rows
         self._length += count
-        self._position += count
+        self.position += count
         self._count += new_count
         return True
 
@@ -153,8 +148,8 @@ class ChangeLog:
             self._compact()
         if self._position_at[row] == _NOWHERE:
             self._count += 1
-        self._position += 1
-        self._position_at[row] = self._position
+        self.position += 1
+        self._position_at[row] = self.position
         self._row_at[self._length] = row
         self._length += 1
 
@@ -188,15 +183,10 @@ class ChangeLog:
 
         Return None if there was a compaction, or more than ``most`` changes, since ``position``.
         """
-        if position < self._compacted_position or self._position - position > most:
+        if position < self._compacted_position or self.position - position > most:
             return None
-        start = self._scan_start(position)
-        position_at, first = (
-            self._position_at,
-            self._compacted_position + 1 + start - self._compacted,
-        )
-        rows = self._rows[start : self._length].tolist()
-        return [row for place, row in enumerate(rows, first) if position_at[row] == place]
+        rows = self._row_at[self._compacted + position - self._compacted_position : self._length]
+        return [row for at, row in enumerate(rows, position + 1) if self._position_at[row] == at]
 
     def _scan_start(self, position: int) -> int:
         """Return an index at or before the first change after ``position``."""
@@ -209,5 +199,5 @@ class ChangeLog:
         rows = np.concatenate([np.empty(0, dtype=np.int64), *self.beyond(0)])
         self._rows[: len(rows)] = rows
         self._length = self._compacted = len(rows)
-        self._compacted_position = self._position
+        self._compacted_position = self.position
         self._marks = self._positions.take(rows[::_MARK_EVERY]).tolist()

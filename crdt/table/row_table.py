@@ -78,9 +78,9 @@ class RowTable:
     __slots__ = (
         "_free",
         "_free_count",
-        "_used",
         "births",
         "capacity",
+        "end",
         "epochs",
         "epochs_at",
         "generations",
@@ -128,19 +128,14 @@ class RowTable:
         self.ids: NDArray[np.object_] | None = None
         self.values: NDArray[np.object_] | None = None
         #: Rows below this have been used; row 0 is reserved.
-        self._used = 1
+        self.end = 1
         #: A stack of freed rows. Only the first `_free_count` items are valid.
         self._free: NDArray[np.uint32] = np.empty(16, dtype=np.uint32)
         self._free_count = 0
         self._view()
 
     def __len__(self) -> int:
-        return self._used - 1 - self._free_count
-
-    @property
-    def end(self) -> int:
-        """The exclusive upper bound of the rows in use."""
-        return self._used
+        return self.end - 1 - self._free_count
 
     @property
     def nbytes(self) -> int:
@@ -153,21 +148,21 @@ class RowTable:
 
     def rows(self) -> NDArray[np.int64]:
         """Return the rows in use, ascending."""
-        return places_where(self.marks[: self._used])
+        return places_where(self.marks[: self.end])
 
     def live_rows(self) -> NDArray[np.int64]:
         """Return the rows in use that are not tombstones, ascending."""
-        return places_where(self.statuses[: self._used])
+        return places_where(self.statuses[: self.end])
 
     def ended_rows(self) -> NDArray[np.int64]:
         """Return the tombstones, ascending."""
-        ended = self.statuses[: self._used] == 0
-        ended &= self.marks[: self._used] > 0
+        ended = self.statuses[: self.end] == 0
+        ended &= self.marks[: self.end] > 0
         return places_where(ended)
 
     def reserve(self, count: int) -> bool:
         """Make room for ``count`` more rows. Return whether the columns were reallocated."""
-        needed = self._used + count - self._free_count
+        needed = self.end + count - self._free_count
         if needed <= self.capacity:
             return False
         self._grow(max(needed, int(self.capacity * _GROWTH)))
@@ -179,8 +174,8 @@ class RowTable:
         self._free_count -= reused
         rows = np.empty(count, dtype=np.int64)
         rows[:reused] = self._free[self._free_count : self._free_count + reused]
-        rows[reused:] = np.arange(self._used, self._used + count - reused)
-        self._used += count - reused
+        rows[reused:] = np.arange(self.end, self.end + count - reused)
+        self.end += count - reused
         return rows
 
     def take_one(self) -> int:
@@ -188,8 +183,8 @@ class RowTable:
         if self._free_count:
             self._free_count -= 1
             return int(self._free[self._free_count])
-        self._used += 1
-        return self._used - 1
+        self.end += 1
+        return self.end - 1
 
     def free(self, rows: NDArray[np.int64]) -> None:
         """Release rows and invalidate their handles."""
@@ -281,15 +276,15 @@ class RowTable:
 
     def _grow(self, capacity: int) -> None:
         heads = records_of(capacity, HEAD_WORDS)
-        heads[: self._used] = self.heads[: self._used]
+        heads[: self.end] = self.heads[: self.end]
         self.heads = heads
         marks: NDArray[np.uint64] = np.zeros(capacity, dtype=self.marks.dtype)
-        marks[: self._used] = self.marks[: self._used]
+        marks[: self.end] = self.marks[: self.end]
         self.marks = marks
         for name, (kind, free) in _COLUMNS.items():
             column: NDArray[np.uint64] = getattr(self, name)
             longer = _column(capacity, kind, free)
-            longer[: self._used] = column[: self._used]
+            longer[: self.end] = column[: self.end]
             setattr(self, name, longer)
         self.ids = _longer(self.ids, capacity)
         self.values = _longer(self.values, capacity)
