@@ -185,7 +185,7 @@ class ChangeLog:
         """
         if position < self._compacted_position or self.position - position > most:
             return None
-        rows = self._row_at[self._compacted + position - self._compacted_position : self._length]
+        rows = self._row_at[self._scan_start(position) : self._length]
         return [row for at, row in enumerate(rows, position + 1) if self._position_at[row] == at]
 
     def _scan_start(self, position: int) -> int:
