@@ -266,6 +266,11 @@ export interface Options {
   status?: "online" | "away" | "dnd"
   /** Whether the client follows its page through reloads, Back and closing. Default: true. */
   lifecycle?: boolean
+  /**
+   * How long rooms keep a page that has closed or reloads. Default, and at most: the grace period.
+   * The user's status always keeps the whole grace period.
+   */
+  roomLingerMs?: number
   /** Whether input in the page is activity, and 60 s of being hidden is `away`. Default: false. */
   activity?: boolean
   /** React Native's `AppState`. With it, the device is `away` while the app is in the background. */

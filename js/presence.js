@@ -25,8 +25,8 @@ const JITTER_MS = 10_000
 const GREETING_MS = 5_000
 const GREETING_MS_MAX = 20_000
 const ANSWER_MS = 5_000
-/** How long a session outlasts its page, which may only be reloading. */
-const LINGER_MS = 1_800
+/** The grace period that a page assumes if it is left before its first welcome. */
+const GRACE_MS = 15_000
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
 /** The minimum time between two reports of activity. */
 const ACTIVITY_MS = 60_000
@@ -618,7 +618,7 @@ class Client extends Emitter {
   /** The session to resume. Before the first welcome, that of the previous page. */
   #session
   #resume = 0
-  /** When the session ends in the background. A time of day: the other clock stops while a phone sleeps. */
+  /** When the session ends after a hang-up. A time of day: the other clock stops while a phone sleeps. */
   #lingersUntil = Infinity
   /** The attempt that the welcome answered. */
   #welcomedAs = 0
@@ -685,6 +685,8 @@ class Client extends Emitter {
       ...options,
     }
     if (!this.#options.WebSocket) throw new TypeError("no WebSocket: pass one in the options")
+    const { roomLingerMs = 0 } = this.#options
+    if (!Number.isInteger(roomLingerMs) || roomLingerMs < 0) throw new TypeError("roomLingerMs must be 0 or more whole ms")
     this.#tokens = new Tokens(this.#options.token, {
       random: this.#options.random,
       show: (token) => this.#requests.send({ type: "hello", token }),
@@ -695,7 +697,7 @@ class Client extends Emitter {
       onRefused: (error) => this._fire("refused", error),
       noteUse: (report) => this.#noteUse(report),
       leave: (status) => this.#enterBackground(status),
-      dial: () => this.#enterForeground(),
+      dial: () => this.#dial(),
     })
     this.#dial()
     if (globalThis.document && this.#options.lifecycle !== false) this.#followPage()
@@ -984,31 +986,35 @@ class Client extends Emitter {
 
   // The life cycle of the page or app.
 
-  /** Take over the session of the page that this one replaces, so that a reload goes unnoticed. */
   #followPage() {
-    const { session, resume, at } = swapStored(this.#given[0]) ?? {}
-    if (Date.now() - at < LINGER_MS) {
-      this.#session = session
-      // A skipped number makes the gateway end the rooms that this page does not join.
-      this.#resume = resume + 1
-    }
+    this.#takeOver()
     for (const type of PAGE_EVENTS) globalThis.addEventListener?.(type, this.#onPage)
   }
 
+  /** Take over the session of the tab's last page, so that a reload or a link goes unnoticed. */
+  #takeOver() {
+    const { session, resume = 0, until = 0 } = swapStored(this.#given[0]) ?? {}
+    this.#session = session
+    // A skipped number makes the gateway end the rooms that this page does not join.
+    this.#resume = resume + 1
+    this.#lingersUntil = until
+  }
+
   #onPage = ({ type, persisted }) => {
-    if (type === "pagehide") return this.#suspend(persisted)
+    if (type === "pagehide") return this.#suspend()
+    // The pages since have counted the session's resumes, or have ended it.
+    if (type === "pageshow" && persisted) this.#takeOver()
     const isBack = type === "pageshow" ? persisted : type === "online" || !document.hidden
     if (isBack && !this.#socket && !this.#attempt) this.#dialIn(0)
   }
 
   /** Disconnect until the page is shown again. An open socket would keep it out of the cache. */
-  #suspend(isCached) {
-    const session = this.#session
-    // A cached page keeps its session for its return. Otherwise two pages would count its resumes.
-    if (session && !isCached) {
-      swapStored(this.#given[0], { session, resume: this.#resume, at: Date.now() })
-    }
-    this.#hangUp(LINGER_MS, "the page was left")
+  #suspend() {
+    // The page cannot know whether it is closed or reloaded, so the user keeps her grace period.
+    const linger_ms = this.welcome?.grace_ms ?? GRACE_MS
+    const until = Math.min(this.#lingersUntil, Date.now() + linger_ms)
+    if (this.#session) swapStored(this.#given[0], { session: this.#session, resume: this.#resume, until })
+    this.#hangUp({ linger_ms, rooms_ms: this.#options.roomLingerMs }, "the page was left")
   }
 
   /** Disconnect, and leave no timer behind, since the system is about to suspend the app. */
@@ -1016,27 +1022,26 @@ class Client extends Emitter {
     // Otherwise the user would get no push during the grace period. The next hello undoes it.
     if (status === "away") this.#requests.send({ type: "set", status })
     if (this.connected) this.#lingersUntil = Date.now() + this.#graceMs
-    this.#hangUp(this.welcome?.grace_ms, "the app is in the background")
+    this.#hangUp({ linger_ms: this.#session && (this.welcome?.grace_ms ?? GRACE_MS) }, "the app is in the background")
     this.#tokens.stop()
     clearTimeout(this.#staleTimer)
     if (this.welcome) this.#publishStale()
   }
 
-  #enterForeground() {
-    // An ended session is not resumed, or it would seem to have been in its rooms all the time.
+  /** An ended session is not resumed, or it would seem to have been in its rooms all the time. */
+  #dropEndedSession() {
     if (Date.now() > this.#lingersUntil) {
       this.#session = undefined
       this.#resume = 0
       for (const room of this.#rooms.values()) room.since = undefined
     }
     this.#lingersUntil = Infinity
-    this.#dial()
   }
 
-  /** Close the connection and plan no other. The session can be resumed for `lingerMs`. */
-  #hangUp(lingerMs, reason) {
+  /** Close the connection and plan no other. */
+  #hangUp(bye, reason) {
     const url = this.#url
-    this.#sayBye(this.#session && lingerMs)
+    this.#sayBye(bye)
     this.#attempt?.close()
     this.#attempt = null
     if (this.#socket) this.#lost(this.#socket, reason)
@@ -1106,6 +1111,7 @@ class Client extends Emitter {
     try {
       const token = await this.#tokens.forHello()
       ifActive(() => {
+        this.#dropEndedSession()
         const session = this.#session
         const hello = {
           type: "hello",
@@ -1272,10 +1278,10 @@ class Client extends Emitter {
     return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now()))
   }
 
-  #sayBye(linger_ms) {
+  #sayBye(fields) {
     // Also send it before the welcome, since the session may already be visible.
     for (const socket of [this.#attempt, this.#socket]) {
-      if (socket?.readyState === OPEN) socket.send(textOf({ type: "bye", linger_ms }))
+      if (socket?.readyState === OPEN) socket.send(textOf({ type: "bye", ...fields }))
     }
   }
 

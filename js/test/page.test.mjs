@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
 
-import { AppState, Peer } from "./peer.mjs"
+import { AppState, Peer, WELCOME } from "./peer.mjs"
 
 let window
 const fire = (type, fields) => window.dispatchEvent(Object.assign(new Event(type), fields))
@@ -30,24 +30,55 @@ beforeEach(() => {
   })
 })
 
-test("a cached page is silent, keeps its session, and returns with its rooms", async () => {
+test("a cached page is silent, and returns with its rooms in a new session if its own has ended", async () => {
   const peer = load()
-  const first = window
   peer.client.join("lobby")
   await peer.stand()
   fire("pagehide", { persisted: true })
-  assert.deepEqual([peer.said(), peer.socket.isClosed], [[{ type: "bye", linger_ms: 1800 }], true])
-  assert.equal((await load().open()).session, undefined)
+  assert.deepEqual([peer.said(), peer.socket.isClosed], [[{ type: "bye", linger_ms: 15_000 }], true])
   await peer.pass(600_000)
   assert.equal(peer.sockets.length, 1)
-  window = first
   fire("pageshow", { persisted: true })
   await peer.pass(0)
-  assert.deepEqual((await peer.stand()).map(({ type }) => type), ["set", "sub"])
+  assert.equal((await peer.open()).session, undefined)
+  await peer.tell({ ...WELCOME, session: "s2" })
+  assert.deepEqual(peer.said().map(({ type }) => type), ["set", "sub"])
   assert.equal(peer.socket.url, "ws://one/ws")
 })
 
-test("reloads pass the session on, also before a welcome, and only once and briefly", async () => {
+test("a link and Back stay one device, though the cache keeps both pages", async () => {
+  const peer = load()
+  const first = window
+  await peer.stand()
+  fire("pagehide", { persisted: true })
+  const there = await load().open()
+  fire("pagehide", { persisted: true })
+  window = first
+  fire("pageshow", { persisted: true })
+  await peer.pass(0)
+  const back = await peer.open()
+  assert.deepEqual([there.session, there.resume, back.session, back.resume], ["s1", 2, "s1", 4])
+})
+
+test("an unload asks for the gateway's whole grace period, also if rooms may drop the page sooner", async () => {
+  const peer = load({ roomLingerMs: 2_000 })
+  await peer.stand({ grace_ms: 40_000 })
+  fire("pagehide")
+  peer.client.close() // As the cleanup of a framework may.
+  assert.deepEqual(peer.said(), [{ type: "bye", linger_ms: 40_000, rooms_ms: 2_000 }])
+  mock.timers.tick(39_000)
+  assert.equal((await load().open()).session, "s1")
+  for (const roomLingerMs of [-1, 0.5, "2s"]) assert.throws(() => load({ roomLingerMs }), /roomLingerMs/)
+})
+
+test("an unload before the first welcome is no goodbye either", async () => {
+  const peer = load()
+  await peer.open()
+  fire("pagehide")
+  assert.deepEqual(peer.said(), [{ type: "bye", linger_ms: 15_000 }])
+})
+
+test("reloads pass the session on, also before a welcome, and only once and within the grace period", async () => {
   await load().stand()
   for (const resume of [2, 4]) {
     fire("pagehide")
@@ -57,7 +88,7 @@ test("reloads pass the session on, also before a welcome, and only once and brie
   assert.equal((await load().open()).session, undefined, "a duplicated tab")
   await load().stand()
   fire("pagehide")
-  mock.timers.tick(1_800)
+  mock.timers.tick(15_001)
   assert.equal((await load().open()).session, undefined)
 })
 

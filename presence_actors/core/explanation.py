@@ -89,7 +89,7 @@ _TEXTS: Final[dict[str, str]] = {
     Cause.AWAITED: "grace period over while clients are turned away; the session is unreachable",
     Cause.GRACE_OVER: "grace period over; the session ended",
     Cause.HTTP_LEASE_EXPIRED: "no HTTP request within the lease; the session ended",
-    Cause.LINGERING: "the page was left; the session waits briefly for a reload",
+    Cause.LINGERING: "the page was left; the session waits for a reload",
     Cause.BYE: "signed off",
     Cause.KICKED: "kicked by an app server",
     Cause.REVOKED: "the token was revoked; the session ended",

@@ -368,10 +368,12 @@ class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit
 
 
 class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True, omit_defaults=True):
-    """End the session without a grace period."""
+    """End the session: at once, or after the grace period if it lingers."""
 
-    #: How long the session can still be resumed, for a page that may only be reloading.
+    #: Unless 0, the client may return, like a page that reloads. Its rooms wait for so long.
     linger_ms: int = 0
+    #: A shorter wait of the rooms. Gateways of 0.2.0 end the whole session after `linger_ms`.
+    rooms_ms: int | None = None
 
 
 ClientMessage = (

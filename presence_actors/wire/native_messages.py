@@ -262,7 +262,8 @@ def _checked(message: ClientMessage) -> ClientMessage:  # noqa: C901, PLR0911  #
     if isinstance(message, _Aged) and message.age_ms:
         message = msgspec.structs.replace(message, age_ms=_span(message.age_ms, "age_ms"))
     elif isinstance(message, Bye):
-        message = Bye(linger_ms=_span(message.linger_ms, "linger_ms"))
+        rooms_ms = message.rooms_ms and _span(message.rooms_ms, "rooms_ms")
+        message = Bye(linger_ms=_span(message.linger_ms, "linger_ms"), rooms_ms=rooms_ms)
     match message:
         case Hello():
             return _checked_hello(message)

@@ -115,6 +115,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "ping-quiet": Ping(quiet=True),
     "bye": Bye(),
     "bye-lingering": Bye(linger_ms=1_800),
+    "bye-rooms": Bye(linger_ms=15_000, rooms_ms=2_000),
 }
 
 NATIVE_SERVER: Final[dict[str, ServerMessage]] = {

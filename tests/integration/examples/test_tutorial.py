@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -135,6 +134,14 @@ async def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
         await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
 
 
+_SLOW_TOKEN = """{
+  const quick = fetch
+  window.fetch = (url, ...rest) =>
+    new Promise((go) => setTimeout(go, url.includes("token") ? sessionStorage.tokenMs : 0))
+      .then(() => quick(url, ...rest))
+}"""
+
+
 @pytest.mark.browser
 async def test_the_page_survives_back_and_reloads_behind_nginx(
     browser_program: str,  # noqa: F811  # as above
@@ -158,26 +165,20 @@ async def test_the_page_survives_back_and_reloads_behind_nginx(
             assert (event.status, event.reason or None) == (status, reason)
 
         await page.look("window.wasHere = true; location.href = '/friends'")
-        await ben_sees("offline", "left")
+        await page.until("the page is left", "location.pathname === '/friends'")
         await ben.set_status("away")
         await page.look("history.back()")
-        await ben_sees("online")
         is_live = _shows("ben is away", "cho is offline")
         await page.until("the cached page is live", f"window.wasHere && {is_live}")
 
-        quick = 0
-        async with asyncio.timeout(120):
-            while quick < 8:
-                began = time.monotonic()
-                await page.look("window.wasHere = true; location.reload()")
-                await page.until("the new page is live", f"!window.wasHere && {is_live}")
-                if time.monotonic() - began < 1.8:
-                    quick += 1
-                    assert watch.stream.take() is None
-                    assert await _sessions(http, tutorial.cluster) == 2  # Ann's and Ben's
-                else:  # On a busy machine a reload may outlast the session.
-                    await asyncio.sleep(2)
-                    watch.stream.clear()
+        await page.say("Page.addScriptToEvaluateOnNewDocument", source=_SLOW_TOKEN)
+        for token_ms in (0, 0, 0, 4_000):
+            await page.look(f"sessionStorage.tokenMs = {token_ms}")
+            await page.look("window.wasHere = true; location.reload()")
+            await page.until("the new page is live", f"!window.wasHere && {is_live}")
+            assert watch.stream.take() is None
+            assert await _sessions(http, tutorial.cluster) == 2  # Ann's and Ben's
+        assert await page.look("performance.now()") > 4_000
 
         await page.say("Target.createTarget", url="about:blank")
         await page.say("Page.close")

@@ -291,7 +291,9 @@ class ClientRequests:
             self._gateway.send(connection_id, msgspec.structs.replace(err, id=message.id))
 
     def _on_bye(self, connection_id: ConnectionId, session: Session, message: Bye) -> None:
-        session.linger_ms = min(message.linger_ms, self._gateway.knobs.grace_connection_ms)
+        rooms_ms = message.linger_ms if message.rooms_ms is None else max(1, message.rooms_ms)
+        grace_ms = self._gateway.knobs.grace_connection_ms
+        session.linger_ms = min(message.linger_ms, rooms_ms, grace_ms)
         cause = Cause.LINGERING if session.linger_ms else None
         self._connections.on_disconnected(connection_id, orderly=cause is None, cause=cause)
 

@@ -210,8 +210,7 @@ class SessionRegistry:
             return self.begin(self._new_guest(identity, slot, family, device, resume), Hello())
         resume = guest_resume(now.wall, previous=max(session.resume, previous or 0))
         session.family = family
-        session.unconfirm_rooms()
-        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session))
+        self._await_rooms(session)
         self.resume(session, Hello(resume=resume, device=device), session.status)
         return session
 
@@ -271,6 +270,17 @@ class SessionRegistry:
             self._end_unconfirmed(session)
         return topic in session.entries or len(session.entries) <= ROOMS_PER_SESSION_MAX
 
+    def _await_rooms(self, session: Session) -> None:
+        """End each room of a session unless its client restates it in time."""
+        session.unconfirm_rooms()
+        wait_ms = session.linger_ms or self._context.knobs.grace_connection_ms
+        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._context.after(wait_ms))
+
+    def _hurry_rooms(self, session: Session) -> None:
+        """End the rooms before the grace period does, if the client's `bye` has asked for that."""
+        if 0 < session.linger_ms < self._context.knobs.grace_connection_ms:
+            self._await_rooms(session)
+
     def _end_unconfirmed(self, session: Session) -> None:
         for topic in list(session.unconfirmed):
             self.end_entry(session, topic, LeaveReason.LEFT)
@@ -281,8 +291,9 @@ class SessionRegistry:
         session.overdue = None
         self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
-            session.unconfirm_rooms()
-            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(session))
+            self._await_rooms(session)
+        else:
+            self._hurry_rooms(session)
         session.linger_ms = 0
         before = (session.resume, session.effective_status, session.device)
         session.resume, session.status, session.device = hello.resume, status, hello.device
@@ -312,7 +323,8 @@ class SessionRegistry:
             self._forget(session)
         elif session.state is not State.REPLACED:
             self.history.note(session, cause, detail)
-            self._table.enter(session, State.GRACE, self._grace_end(session))
+            self._table.enter(session, State.GRACE, self._grace_end())
+            self._hurry_rooms(session)
             own = session.topic
             is_guest = session.family is not None and own in session.entries
             if is_guest and has_siblings(self._subscriptions.get(own), session):
@@ -379,8 +391,9 @@ class SessionRegistry:
         """End the session's entry in a topic."""
         if session.is_written(topic):
             self.ends += 1
-            has_timed_out = reason is LeaveReason.TIMEOUT and topic == session.topic
-            heard_at = session.heard_at(self._context.now) if has_timed_out else None
+            has_waited = reason is LeaveReason.TIMEOUT or session.linger_ms > 0
+            is_late = has_waited and topic == session.topic
+            heard_at = session.heard_at(self._context.now) if is_late else None
             row = session.end_row(topic, self._context.node, reason, heard_at)
             self._upstreams.of(topic).queue.write(row)
         elif session.resume and not session.is_announced:
@@ -602,7 +615,8 @@ class SessionRegistry:
         if not session.entries or session.intent == IntentStatus.INVISIBLE:
             self._forget(session)
         elif session.state is not State.REPLACED:
-            self._table.enter(session, State.REPLACED, self._grace_end(session))
+            self._table.enter(session, State.REPLACED, self._grace_end())
+            self._hurry_rooms(session)
         return moved or session
 
     def _move(self, session: Session, connection: ConnectionId) -> Session:
@@ -634,10 +648,10 @@ class SessionRegistry:
         """Handle up to `DUE_AT_ONCE` due deadlines of each kind. The rest stay due."""
         for session, deadline in self._table.take_due(self._context.now.instant):
             match deadline:
-                case Deadline.GRACE if session.linger_ms and session.state is State.GRACE:
-                    self.end(session, LeaveReason.LEFT)
                 case Deadline.GRACE if self._prolong_grace(session):
                     pass
+                case Deadline.GRACE if session.linger_ms and session.state is State.GRACE:
+                    self.end(session, LeaveReason.LEFT)
                 case Deadline.GRACE | Deadline.HTTP_LEASE:
                     replaced = session.state is State.REPLACED
                     self.end(session, LeaveReason.REPLACED if replaced else LeaveReason.TIMEOUT)
@@ -699,5 +713,5 @@ class SessionRegistry:
             self._rewrite(session)
         return True
 
-    def _grace_end(self, session: Session) -> Instant:
-        return self._context.after(session.linger_ms or self._context.knobs.grace_connection_ms)
+    def _grace_end(self) -> Instant:
+        return self._context.after(self._context.knobs.grace_connection_ms)

@@ -104,7 +104,7 @@ class Deadline(enum.IntEnum):
     GRACE = enum.auto()
     #: Ends a session in `POSTING`.
     HTTP_LEASE = enum.auto()
-    #: Ends the entries in rooms that the client has not restated after a resume.
+    #: Ends the entries in rooms that the client has not restated after a resume or a `bye`.
     CONFIRM_ROOMS = enum.auto()
     #: Stops waiting for the user's intent.
     ANNOUNCE = enum.auto()
@@ -262,7 +262,7 @@ class Session:
         self.last_frame_at = Instant(0)
         #: When the connection was lost, if the session is kept past its grace period.
         self.overdue: Now | None = None
-        #: Replaces the grace period from a lingering `bye` until a resume; otherwise 0.
+        #: How long the rooms wait for the client, from a lingering `bye` until a resume; else 0.
         self.linger_ms = 0
         #: What the client last showed, while it has no connection. An app server shows nothing.
         self.credentials: Credentials | None = None
