@@ -10,7 +10,8 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.vocabulary import ClientMessage, ErrorCode, ServerMessage
+from presence_actors.core.vocabulary import ClientMessage, ErrorCode, ServerMessage, StatusFrame
+from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "retry_event", "retry_later_stream"]
@@ -35,7 +36,8 @@ class EventAdapter:
 
     def encode(self, message: ServerMessage) -> bytes:
         """Encode a message as one event."""
-        return _event(str(message.__struct_config__.tag), message)
+        data = with_certain(message) if isinstance(message, StatusFrame) else message
+        return _event(str(message.__struct_config__.tag), data)
 
 
 def mark_event(cursor: str) -> bytes:

@@ -18,6 +18,7 @@ from presence_actors.edge.auth.headers import is_operator
 from presence_actors.edge.http.calls import REFUSALS, Api, Call
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.errors import GatewayBusy
+from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.peer import decode_report, encode_question
 from presence_actors.wire.validation import identifier
 
@@ -169,7 +170,8 @@ async def explanation(call: Call) -> web.Response:
         raise TypeError(result)
     answers = await _ask_seats(call.api, encode_question(user_topic(call.identity.namespace, user)))
     reports = {name: decode_report(one) for name, one in answers.items()}
-    return answer(explain(result.standing, reports))
+    explained = explain(result.standing, reports)
+    return answer(msgspec.structs.replace(explained, shown=with_certain(explained.shown)))
 
 
 async def _ask_seats(api: Api, question: bytes) -> Mapping[NodeName, bytes | None]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from presence_actors.core.commands import FindSources
 from presence_actors.core.ids import UserId
@@ -13,6 +14,7 @@ from presence_actors.edge.http.calls import Call
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
+from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.peer import decode_slice, encode_slice_question
 from presence_actors.wire.validation import identifier
 
@@ -27,7 +29,8 @@ async def page(call: Call) -> web.Response:
     """Answer with a page of the users that have a session."""
     query = call.request.query
     after = UserId(identifier(query["page"], what="page")) if "page" in query else None
-    return answer((await _walk(call, after, limit_of(query.get("limit")))).page())
+    found = (await _walk(call, after, limit_of(query.get("limit")))).page()
+    return answer(replace(found, users=[*map(with_certain, found.users)]))
 
 
 async def count(call: Call) -> web.Response:

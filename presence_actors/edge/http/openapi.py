@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from presence_actors.core.vocabulary import StatusFrame
 from presence_actors.edge.http.calls import PERMIT_HEADER
 from presence_actors.edge.http.responses import Failure
 from presence_actors.edge.http.schemas import (
@@ -60,6 +61,11 @@ _DEADLINE: Final = Parameter(
 _ISSUED_BEFORE: Final = Parameter(
     ISSUED_BEFORE_HEADER, SECONDS, "The present second by the clock of the tokens' issuer."
 )
+#: The field that `wire/certainty.py` adds to each status.
+_CERTAIN: Final = {
+    "type": "boolean",
+    "description": "False for `unreachable`, `unknown` and with `as_of`. Check it before you act.",
+}
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -106,6 +112,9 @@ def describe(operations: Sequence[Operation]) -> dict[str, object]:
         schemas[name] |= COMBINATIONS.get(body, {})
         for field, rules in FIELDS.get(body, {}).items():
             schemas[name]["properties"][field] |= rules
+    if status := schemas.get(StatusFrame.__name__):
+        status["properties"]["certain"] = _CERTAIN
+        status["required"].append("certain")
     paths: dict[str, dict[str, object]] = {}
     for operation in operations:
         paths.setdefault(operation.path, {})[operation.method] = _operation_object(operation)

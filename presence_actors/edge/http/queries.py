@@ -39,6 +39,7 @@ from presence_actors.edge.http.calls import (
 )
 from presence_actors.edge.http.responses import HEADERS, ErrorResponse, answer, encode
 from presence_actors.errors import Unavailable
+from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.event_stream import (
     BEAT,
     EventAdapter,
@@ -119,7 +120,7 @@ async def statuses(call: Call) -> web.Response:
     if result.stale:
         oldest = min((user.as_of for user in result.users if user.as_of), default=None)
         return _too_stale("the users", "partial" if oldest else "starting", oldest)
-    body = Users(result.users, result.cursor)
+    body = Users([*map(with_certain, result.users)], result.cursor)
     return _conditional_response(call.request, body, _tag(result.users))
 
 

@@ -82,7 +82,8 @@ async def test_messages_arrive_as_events_followed_by_the_cursor(play: Play) -> N
             "snap",
             {"type": "snap", "topic": "room:lobby", "state": []},
         )
-        assert (await events.event())[0] == "status"
+        status = {"type": "status", "user": "bob", "status": "online", "certain": True}
+        assert await events.event() == ("status", status)
         assert await events.block() == "id: gQA\nevent: mark\ndata: {}"
 
 

@@ -71,6 +71,7 @@ async def test_users_can_be_polled_many_at_once(play: Play) -> None:
             "user": "bob",
             "status": "offline",
             "last_seen": 1,
+            "certain": True,
         }
 
 
