@@ -45,8 +45,14 @@ class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     #: The time of the change, in milliseconds since 1970.
     at: int
-    #: Set if an `offline` is uncertain.
+    #: Set if an `offline` is uncertain: the time of the last contact with a silent server.
     as_of: int | None = None
+    #: Whether you can act on it. An uncertain `offline` is later confirmed or corrected.
+    certain: bool = True
+
+    def __post_init__(self) -> None:
+        if self.as_of is not None:  # A service of 0.2.0 sends no `certain`.
+            msgspec.structs.force_setattr(self, "certain", False)  # noqa: FBT003  # a value
 
 
 class _Notification(msgspec.Struct, frozen=True):

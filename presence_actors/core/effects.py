@@ -124,7 +124,7 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     namespace: str
     user: UserId
     status: UserStatus
-    #: The status in the preceding notification, delivered or not; offline if there was none. It can
+    #: The status that was announced before, delivered or not; offline if there was none. It can
     #: equal `status` after two replicas sent conflicting notifications.
     previous: UserStatus
     #: Orders the notifications about this user: a greater number is newer.
@@ -132,6 +132,7 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     #: The time of the latest change that led to this status.
     at: WallMs
     #: For `offline` while a server is silent at this attempt: the last contact with it.
+    #: The same `offline` follows without it and with the next number, unless the user returns.
     as_of: WallMs | None = None
 
 

@@ -62,6 +62,8 @@ class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
     dead_total: int
     #: The most recent dead notifications.
     dead: list[DeadNotice]
+    #: Why a notification keeps failing, or why none is sent any more; None if neither is so.
+    failure: str | None = None
 
 
 class ReplicaView(msgspec.Struct, frozen=True):

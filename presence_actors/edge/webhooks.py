@@ -49,6 +49,7 @@ def body_of(notify: Notify) -> bytes:
                 "namespace": notify.namespace,
                 "user": notify.user,
                 "status": notify.status,
+                "certain": notify.as_of is None,
                 "previous": notify.previous,
                 "number": notify.number,
                 "at": notify.at,
@@ -114,7 +115,7 @@ class WebhookSender:
         finally:
             self._pending.discard(notify.id)
         if reason:
-            _log.warning("NoticeRefused id=%s reason=%r", notify.id, reason)
+            _log.warning("NoticeRefused id=%s reason=%r", notify.id, f"webhook failed: {reason}")
         self._answered(
             NoticeAnswered(
                 notify.shard,

@@ -8,14 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import msgspec
+import pytest
 
 from presence_actors.config import ClusterConfig
+from presence_actors.core.commands import Forget
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
-from presence_actors.core.vocabulary import Bye, Intent
-from presence_actors.lab.sim.cluster.world import World
+from presence_actors.core.vocabulary import Bye, Intent, Set
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
 
@@ -48,6 +50,15 @@ class Receiver:
         """Return the (user, status) pairs that the same recipe passes on."""
         return self._followed()[1]
 
+    def newest(self, user: str, zone: str = "a") -> list[tuple[str, bool]]:
+        """Return the status and `certain` of each of a zone's notifications that was the newest."""
+        found, greatest = [], 0
+        for name, notify in self.accepted:
+            if (notify.user, name[0]) == (user, zone) and notify.number > greatest:
+                greatest = notify.number
+                found.append((notify.status, notify.as_of is None))
+        return found
+
     def _followed(self) -> tuple[dict[str, tuple[int, str]], list[tuple[str, str]]]:
         shown: dict[str, tuple[int, str]] = {}
         pushes = []
@@ -74,7 +85,7 @@ class WebhookWorld(World):
             webhook="http://127.0.0.1:1/",
             knobs=knobs,
         )
-        super().__init__(config, seed=1, zones=zones)
+        super().__init__(config, seed=1, zones=zones, disks=bool(zones))
         self.notified = self._take_webhook
         self.run(600)
 
@@ -287,7 +298,23 @@ def test_the_receiver_of_each_zone_hears_of_every_user() -> None:
         assert sorted(heard) == [(name, one) for name in names for one in ("offline", "online")]
 
 
-def test_an_offline_has_a_mark_during_a_silence_and_the_mark_alone_is_not_sent() -> None:
+MARKED, CERTAIN = ("offline", False), ("offline", True)
+ONLINE = ("online", True)
+
+
+def cut_zones(*names: str) -> tuple[WebhookWorld, list[Client]]:
+    """Return two zones that are cut apart, and the clients of users in zone a."""
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
+    world.run(2_000)
+    clients = [arrive(world, name, [0]) for name in names]
+    world.run(DEBOUNCE_MS + 1_000)
+    world.cut([W[0], G[0]], [NodeName("b/w0"), NodeName("b/g0")])
+    world.run(KNOBS.unreachable_after_ms + 1_000)
+    return world, clients
+
+
+def test_only_an_offline_that_had_a_mark_is_confirmed() -> None:
+    """Alice has left before the cut. A receiver that ignores marks passes Bob's leave on once."""
     world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
     world.run(2_000)
     alice, bob = arrive(world, "alice", [0]), arrive(world, "bob", [0])
@@ -297,11 +324,84 @@ def test_an_offline_has_a_mark_during_a_silence_and_the_mark_alone_is_not_sent()
     world.cut([W[0], G[0]], [NodeName("b/w0"), NodeName("b/g0")])
     world.run(KNOBS.unreachable_after_ms + 1_000)
     bob.ask(Bye())
+    world.run(DEBOUNCE_MS + 2_000)
+    assert world.receiver.newest("bob") == [ONLINE, MARKED]
+    world.heal()
+    world.run(10_000)
+    for zone in "ab":
+        assert world.receiver.newest("alice", zone) == [ONLINE, CERTAIN]
+    assert world.receiver.newest("bob") == [ONLINE, MARKED, CERTAIN]
+    assert world.receiver.newest("bob", "b")[-1] == CERTAIN
+    assert [name for name, _ in world.receiver.accepted].count(W[0]) == 5
+    assert world.receiver.pushes().count(("bob", "offline")) == 1
+
+
+def test_a_user_who_has_moved_behind_the_cut_is_corrected_and_not_confirmed() -> None:
+    world, (alice,) = cut_zones("alice")
+    alice.ask(Bye())
+    world.client("alice", gateways=[0], zone="b")
     world.run(DEBOUNCE_MS + 1_000)
     world.heal()
     world.run(10_000)
-    sent = [one for name, one in world.receiver.accepted if name == W[0]]
-    assert [(one.user, one.as_of is None) for one in sent[2:]] == [("alice", True), ("bob", False)]
+    assert world.receiver.newest("alice") == [ONLINE, MARKED, ONLINE]
+
+
+def test_a_mark_is_confirmed_even_if_the_answer_to_it_was_lost() -> None:
+    """The retry has no mark, and the receiver must not drop it as a repeat."""
+    world, (alice,) = cut_zones("alice")
+    world.receiver.is_mute = True
+    alice.ask(Bye())
+    world.run(DEBOUNCE_MS + 1_000)
+    world.heal()
+    world.receiver.is_mute = False
+    world.run(NOTIFICATION_ANSWER_MS_MAX + 3_000)
+    assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_hidden_user_is_confirmed_when_an_absent_one_is(restarts: bool) -> None:
+    """Also by a cluster that has only its files, and although her device keeps changing."""
+    world, (alice, bob) = cut_zones("alice", "bob")
+    alice.ask(Intent(status="invisible"))
+    bob.ask(Bye())
+    world.run(DEBOUNCE_MS + 1_000)
+    for name in world.processes if restarts else ():
+        world.kill(name, restart_after_ms=100)
+    world.heal()
+    for step in range(100):
+        alice.ask(Set(status="away" if step % 2 else "online"))
+        world.run(100)
+        assert world.receiver.newest("alice") == world.receiver.newest("bob")
+    assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
+
+
+def test_the_last_offline_of_a_forgotten_user_is_confirmed_too() -> None:
+    world, _ = cut_zones("alice")
+    world.act(G[0], Forget("alice"))
+    world.run(DEBOUNCE_MS + 2_000)
+    assert world.receiver.newest("alice") == [ONLINE, MARKED]
+    assert len(world.receiver.accepted) == 3
+    world.heal()
+    world.run(5_000)
+    assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
+
+
+def test_an_offline_is_not_retried_for_a_user_who_has_returned_to_a_gateway_that_died() -> None:
+    """Her status is then in doubt, although no server is silent."""
+    world = WebhookWorld()
+    alice = arrive(world, "alice", [1])
+    world.run(DEBOUNCE_MS + 300)
+    world.receiver.is_up = False
+    alice.ask(Bye())
+    world.run(DEBOUNCE_MS + 1_500)
+    alice = arrive(world, "alice", [1])
+    alice.reachable = False
+    world.kill(G[1], restart_after_ms=100)
+    world.receiver.is_up = True
+    world.run(KNOBS.lost_grace_ms - 100)
+    alice.reachable = True
+    world.run(10_000)
+    assert CERTAIN not in world.receiver.newest("alice")
 
 
 def test_a_retry_gets_a_greater_number_than_what_another_sender_delivered_meanwhile() -> None:

@@ -105,6 +105,14 @@ def test_a_watcher_without_marks_ends_with_the_truth(interface) -> None:
     assert broken(record_of(Stay("x", 10 * S)), interface, {0: ABSENT}) == [("final state", 599)]
 
 
+def test_an_offline_webhook_with_a_mark_must_be_followed_by_one_without() -> None:
+    record = record_of(Stay("x", 0, 30 * S, has_left=True), faults=((20 * S, 90 * S),))
+    marked = {0: PRESENT, 32: MAYBE_ABSENT}
+    assert broken(record, WEBHOOK, marked | {210: ABSENT}) == []
+    assert broken(record, WEBHOOK, marked | {211: ABSENT}) == [("lasting mark", 210)]
+    assert broken(record, WEBHOOK, marked) == [("lasting mark", 210)]
+
+
 @pytest.mark.parametrize("look", [MAYBE_PRESENT, MAYBE_ABSENT, Look.NOTHING])
 def test_only_a_trouble_of_the_two_excuses_doubt_about_a_connected_user(look) -> None:
     record = record_of(Stay("x", 0), faults=((20 * S, 50 * S),))

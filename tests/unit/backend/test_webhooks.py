@@ -4,6 +4,7 @@ import base64
 import datetime as dt
 import json
 
+import msgspec
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
@@ -56,6 +57,13 @@ REQUESTS = {
     "no id": (lambda: signed(OURS, id=None), BODY, "webhook-id is missing"),
     "no signature": (signed, BODY, "webhook-signature is missing"),
 }
+
+
+@pytest.mark.parametrize(("mark", "certain"), [({}, True), ({"as_of": 5}, False)])
+def test_certain_is_derived_if_the_service_sends_none(mark, certain):
+    data = json.loads(BODY)["data"] | mark
+    del data["certain"]
+    assert msgspec.convert(data, StatusChange).certain is certain
 
 
 @pytest.mark.parametrize("case", REQUESTS)

@@ -45,11 +45,17 @@ def test_a_body_has_the_standard_webhooks_format() -> None:
             "namespace": "shop",
             "user": "alice",
             "status": "online",
+            "certain": True,
             "previous": "offline",
             "number": 3,
             "at": 1_764_000_000_007,
         },
     }
+
+
+def test_an_offline_with_a_mark_is_not_certain() -> None:
+    data = json.loads(body_of(msgspec.structs.replace(NOTIFY, status="offline", as_of=5)))["data"]
+    assert (data["certain"], data["as_of"]) == (False, 5)
 
 
 # The key of the test vector in the specification's reference library.

@@ -21,7 +21,10 @@ time.
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or the
-  replica is not synced). During a silence `offline` has `as_of`, which alone causes nothing.
+  replica is not synced).
+* Each `offline` has two numbers. During a silence it is sent with a mark, under the lower one, and
+  its record stays `ANNOUNCED`. So whichever replica is the sender when the silence ends sends it
+  again without the mark, under the record's own number, which outranks every marked copy.
 * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
 * A forgotten user gets one last `offline` (`Farewells`), and no more until signing up again.
 """
@@ -35,7 +38,6 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import filterfalse, islice
 
-import msgspec
 from msgspec.structs import replace
 
 from crdt import Origin, Row, Stamp, VersionVector, epoch_resume, pack_epoch
@@ -92,13 +94,34 @@ __all__ = ["ACCEPTED", "DISPUTED", "Notifications", "is_known_offline"]
 _DOUBLINGS_MAX = NOTIFICATION_RETRY_MS_MAX.bit_length()
 
 
-def notification(shard: ShardId, key: tuple[str, str], number: int, value: NotifiedValue) -> Notify:
+#: A user's topic and name.
+_UserKey = tuple[str, str]
+
+
+def _id_of(key: _UserKey, number: int, status: str) -> str:
+    identity = "\x00".join((*key, str(number), status))
+    return hashlib.blake2b(identity.encode(), digest_size=16).hexdigest()
+
+
+def _number_after(number: int, status: str) -> int:
+    """Return the least number for a record. An `offline` leaves one free for its marked copy."""
+    return number + (2 if status == UserStatus.OFFLINE else 1)
+
+
+def _with_mark(key: _UserKey, notify: Notify, as_of: WallMs | None) -> Notify:
+    """Return the marked copy of an `offline` if there is a silence, or else the notification."""
+    if as_of is None or notify.status != UserStatus.OFFLINE:
+        return notify
+    number = notify.number - 1
+    return replace(notify, id=_id_of(key, number, notify.status), number=number, as_of=as_of)
+
+
+def notification(shard: ShardId, key: _UserKey, number: int, value: NotifiedValue) -> Notify:
     """Return the notification for a user's topic and name. Its id is equal at all replicas."""
     topic, user = key
-    identity = "\x00".join((topic, user, str(number), value.status))
     return Notify(
         shard=shard,
-        id=hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(),
+        id=_id_of(key, number, value.status),
         namespace=topic.partition("/")[0],
         user=UserId(user),
         status=UserStatus(value.status),
@@ -112,13 +135,18 @@ def notification(shard: ShardId, key: tuple[str, str], number: int, value: Notif
 class Delivery:
     """A notification that is in flight or waiting for a retry."""
 
+    #: As in its record, without a mark.
     notify: Notify
     began: Instant
     #: Whether its user is forgotten, so that it never changes and leaves no record.
     is_farewell: bool = False
     attempts: int = 0
+    #: The id of the last attempt, which is that of the marked copy during a silence.
+    sent_id: str = ""
     #: Set by a failed attempt, cleared by the next one.
     is_waiting: bool = False
+    #: Why the last failed attempt failed.
+    failure: str | None = None
 
     def back_off(self, start: Instant) -> Instant:
         """Begin to wait, and return when to retry: with exponential backoff and jitter."""
@@ -132,17 +160,13 @@ class Delivery:
         """Return what operators see of an abandoned delivery."""
         notify = self.notify
         return DeadNotice(
-            id=notify.id,
+            id=self.sent_id,
             namespace=notify.namespace,
             user=notify.user,
             status=notify.status,
             at=notify.at,
             reason=reason,
         )
-
-
-#: A user's topic and name.
-_UserKey = tuple[str, str]
 
 
 @dataclass(slots=True)
@@ -160,7 +184,7 @@ class Farewell:
         """Return what follows the last notification about a user who was forgotten `at`."""
         previous = last.previous if last.status == UserStatus.OFFLINE else last.status
         notified = replace(last, status=UserStatus.OFFLINE, previous=previous, at=at)
-        return cls(max(number + 1, at // 1_000), notified, is_own)
+        return cls(max(_number_after(number, notified.status), at // 1_000), notified, is_own)
 
 
 class Farewells:
@@ -197,10 +221,15 @@ class Farewells:
         is_new, self._is_sender = is_sender and not self._is_sender, is_sender
         return list(self._by_user) if is_new else []
 
-    def drop_ended(self, now: Instant, *, waiting: LeaseTable[_UserKey]) -> None:
-        """Drop the farewells that have been kept long enough, unless they are `waiting`."""
+    def note_unconfirmed(self, key: _UserKey) -> None:
+        """Owe a farewell again, because it was delivered with a mark."""
+        if key in self._by_user:
+            self._by_user[key].is_sent = False
+
+    def drop_ended(self, now: Instant, *, is_waiting: Callable[[_UserKey], bool]) -> None:
+        """Drop the farewells that have been kept long enough, unless they wait to be sent."""
         for key in self._ends.take_expired(now):
-            if key in waiting and self.owed(key):
+            if is_waiting(key) and self.owed(key):
                 self._ends.renew(key, Instant(now + self._kept_ms))
             else:
                 del self._by_user[key]
@@ -212,6 +241,8 @@ _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
 _DEBOUNCES_MAX = 10
+#: A notification that fails for less than this is no trouble yet.
+_FAILING_MS_MIN = 5_000
 _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLINE)
 
 
@@ -241,6 +272,8 @@ class Notifications:
         self._returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
         #: Until then, a user without any row may be reconnecting, or behind a silent server.
         self._returns_until = Instant(0)
+        #: When the oldest replica started, and until when the clients from before may reconnect.
+        self._began, self._restart_ends = 0, Instant(0)
         #: When to check each user's status, after a change or while it is uncertain.
         self._checks: LeaseTable[_UserKey] = LeaseTable()
         #: When each user's intent expires.
@@ -254,12 +287,16 @@ class Notifications:
         #: whether it was accepted.
         self._last_sent: dict[_UserKey, tuple[int, str, bool]] = {}
         self._deliveries: dict[_UserKey, Delivery] = {}
+        #: The users whose `offline` was accepted with a mark, each with the number of its record.
+        #: They wait for the end of the silence.
+        self._unconfirmed: dict[_UserKey, int] = {}
         self._farewells = Farewells(knobs.horizon_ms)
         #: When each delivery is retried or times out.
         self._retries: LeaseTable[_UserKey] = LeaseTable()
-        #: The end of a pause that the receiver requested, and whether it is permanently gone.
+        #: The end of a pause that the receiver requested.
         self._paused_until = Instant(0)
-        self._is_receiver_gone = False
+        #: Whether the receiver is permanently gone, and the answer with which it has said so.
+        self._is_receiver_gone, self._why_gone = False, ""
         self._unwritten: dict[_UserKey, Row] = {}
         #: Records from files, which wait to be compared with those of the synced replica.
         self._filed: list[Row] = []
@@ -271,12 +308,15 @@ class Notifications:
 
     def inspect(self) -> NoticesView:
         """Return a view of the state for operators and metrics."""
+        since = self._read_at - _FAILING_MS_MIN
+        failures = (one.failure for one in self._deliveries.values() if one.began <= since)
         return NoticesView(
             waiting=len({*self._checks.keys(), *self._backlog, *self._deliveries}),
             sent=self._sent,
             failed=self._failed,
             dead_total=self._dead_total,
             dead=list(self._dead),
+            failure=self._why_gone or next(filter(None, failures), None),
         )
 
     # Events.
@@ -300,9 +340,9 @@ class Notifications:
         Those are the users with an entry, and the users that app servers do not know as offline.
         """
         presence, durable = self._store.maps
-        began = min(map(started_wall, presence.vector.origins()), default=now.wall)
-        left_ms = self._returns_ms - max(0, now.wall - began)
-        self._returns_until = Instant(now.instant + left_ms)
+        self._began = min(map(started_wall, presence.vector.origins()), default=now.wall)
+        left_ms = self._returns_ms - max(0, now.wall - self._began)
+        self._returns_until = self._restart_ends = Instant(now.instant + left_ms)
         self._unread = {PRESENCE: (0, presence.log_position), DURABLE: (0, durable.log_position)}
         self._read_on(now)
 
@@ -362,11 +402,12 @@ class Notifications:
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
         """Record a receiver's answer, which may also pause or stop all notifications."""
-        self._is_receiver_gone |= answer.is_gone
+        if answer.is_gone:
+            self._is_receiver_gone, self._why_gone = True, answer.reason
         if answer.retry_after_ms:
             span_ms = min(answer.retry_after_ms, NOTIFICATION_SPAN_MS_MAX)
             self._paused_until = max(self._paused_until, Instant(now.instant + span_ms))
-        key = next((k for k, f in self._deliveries.items() if f.notify.id == answer.id), None)
+        key = next((k for k, f in self._deliveries.items() if f.sent_id == answer.id), None)
         if key is None or self._drop_if_forgotten(key):
             return
         delivery = self._deliveries[key]
@@ -384,7 +425,7 @@ class Notifications:
         if is_rival and not self._markers.erases(row):
             if status != notified.status:
                 # Two replicas sent during a partition, and the order of arrival is unknown.
-                self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+                self._record(key, number, replace(notified, state=DISPUTED))
             elif is_accepted and notified.zones.get(self._zone) is False:
                 self._record_accepted(key, number, notified)  # Another zone overwrote that.
         self._schedule_check(key, now)
@@ -398,7 +439,7 @@ class Notifications:
             notified, number = self._last_notified(key := row.key[:2])
             is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
             if is_rival and notified.status != decode_notified(row.value).status:
-                self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+                self._record(key, number, replace(notified, state=DISPUTED))
 
     def _note_intent(self, key: _UserKey, intent: bytes, now: Now) -> None:
         until = decode_intent(intent).until
@@ -416,7 +457,7 @@ class Notifications:
 
     def deadline(self) -> Instant | None:
         """Return when the next status check, intent expiry or retry is due."""
-        if self._unread:
+        if self._unread or (self._unconfirmed and self._silence.since is None):
             return self._read_at
         ends = (self._checks.deadline(), self._intent_expiries.deadline(), self._retries.deadline())
         return min((end for end in ends if end is not None), default=None)
@@ -437,7 +478,9 @@ class Notifications:
         taken_over = self._farewells.note_role(is_sender=is_sender)
         for key in (*self._take_expired_intents(now), *taken_over):
             self._schedule_check(key, now)
-        self._farewells.drop_ended(now.instant, waiting=self._checks)
+        self._farewells.drop_ended(
+            now.instant, is_waiting=lambda key: key in self._checks or key in self._unconfirmed
+        )
         out: list[Notify] = []
         status_of = partial(self._status_of, reach=reach, now=now, is_synced=is_synced)
         for key in self._retries.take_expired(now.instant):
@@ -445,9 +488,8 @@ class Notifications:
         room = NOTIFICATIONS_IN_FLIGHT_MAX - len(self._deliveries)
         may_send = is_sender and now.instant >= self._paused_until
         waiting = list(islice(self._backlog, room)) if may_send else []
-        for key in dict.fromkeys(
-            [*self._checks.take_expired(now.instant, at_most=_STEP), *waiting]
-        ):
+        due = self._checks.take_expired(now.instant, at_most=_STEP)
+        for key in dict.fromkeys([*due, *waiting, *self._take_confirmable()]):
             self._backlog.pop(key, None)
             is_forgotten = self._drop_if_forgotten(key)
             if key in self._deliveries:
@@ -460,16 +502,14 @@ class Notifications:
                 continue
             elif status is None:
                 self._schedule_check(key, now)
-            elif self._is_delivered(key, status):
+            elif self._is_delivered(key, status) or self._awaits_certainty(key, status):
                 self._differs_since.pop(key, None)
-            elif now.instant < self._returns_until and not self._has_rows(key):
-                self._checks.renew(key, self._returns_until)
-            elif (left_ms := self._debounce_left_ms(key, now)) > 0:
-                self._checks.renew(key, Instant(now.instant + left_ms))
+            elif (due_at := self._due_at(key, status, now)) > now.instant:
+                self._checks.renew(key, due_at)
             elif not may_send or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
                 self._backlog[key] = None
             else:
-                del self._differs_since[key]
+                self._differs_since.pop(key, None)
                 delivery = Delivery(self._announce(key, status, now), now.instant)
                 out.append(self._send(key, delivery, now))
         return out
@@ -481,7 +521,32 @@ class Notifications:
             until = Instant(now.instant + knobs.lost_grace_ms)
             self._returns_until = max(self._returns_until, until)
 
+    def _take_confirmable(self) -> list[_UserKey]:
+        """Remove and return the next users who got a mark, once the silence has ended."""
+        if self._silence.since is not None:
+            return []
+        return [self._unconfirmed.popitem()[0] for _ in range(min(_STEP, len(self._unconfirmed)))]
+
+    def _awaits_certainty(self, key: _UserKey, status: UserStatus) -> bool:
+        """Return whether the receiver has this status with a mark, and the silence goes on."""
+        if self._silence.since is None or key not in self._unconfirmed:
+            return False
+        is_same = self._unconfirmed[key] == self._last_notified(key)[1]
+        return is_same and self._is_announced(key, status)
+
+    def _due_at(self, key: _UserKey, status: UserStatus, now: Now) -> Instant:
+        """Return when a status that the receiver lacks may be sent."""
+        if status == UserStatus.OFFLINE and self._is_announced(key, status):
+            # Only a hidden user has rows that change now, so rows must not decide this time.
+            is_from_before = self._last_notified(key)[0].at < self._began
+            return self._restart_ends if is_from_before else now.instant
+        if now.instant < self._returns_until and not self._has_rows(key):
+            return self._returns_until
+        return Instant(now.instant + self._debounce_left_ms(key, now))
+
     def _send_farewell(self, key: _UserKey, farewell: Farewell, now: Now) -> list[Notify]:
+        if self._silence.since is not None and self._unconfirmed.get(key) == farewell.number:
+            return []
         if now.instant < self._paused_until or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
             self._checks.renew(key, Instant(now.instant + NOTIFICATION_RETRY_MS_MIN))
             return []
@@ -512,6 +577,9 @@ class Notifications:
             return [self._send(key, delivery, now)]
         elif (status := status_of(key)) is not None and self._is_delivered(key, status):
             del self._deliveries[key]
+        elif status is None and delivery.notify.status == UserStatus.OFFLINE:
+            del self._deliveries[key]  # The user has returned since, and may still be there.
+            self._schedule_check(key, now)
         else:
             # Another replica may have used greater numbers since the last attempt.
             if status is not None:
@@ -548,7 +616,8 @@ class Notifications:
         if row is None or (zone_of(row.origin) == self._zone and not notified.zones):
             return notified.state == ACCEPTED
         # The sender did not know of this zone, whose receiver takes users as offline until told.
-        return status == UserStatus.OFFLINE and self._last_sent.get(key, (0, status))[1] == status
+        _, sent, is_accepted = self._last_sent.get(key, (0, status, True))
+        return status == sent == UserStatus.OFFLINE and is_accepted
 
     def _may_be_passed(self, key: _UserKey) -> bool:
         """Return whether a removed machine may have sent more about a user of the last horizon."""
@@ -650,14 +719,22 @@ class Notifications:
         ]
         return WallMs(max(newest, default=0))
 
+    def _greatest_sent(self, key: _UserKey) -> int:
+        return max(self._last_sent.get(key, _NOTHING_SENT)[0], self._farewells.number_of(key))
+
+    def _is_announced(self, key: _UserKey, status: UserStatus) -> bool:
+        """Return whether the record has this status, under a number that nothing has passed."""
+        notified, number = self._last_notified(key)
+        is_newest = number >= max(self._greatest_sent(key), self._least, 1)
+        return notified.status == status and is_newest and notified.state != DISPUTED
+
     def _announce(self, key: _UserKey, status: UserStatus, now: Now) -> Notify:
         """Record and return the notification for `status`: the announced one, or a new one."""
         notified, number = self._last_notified(key)
-        sent = max(self._last_sent.get(key, _NOTHING_SENT)[0], self._farewells.number_of(key))
-        is_outdated = notified.status != status or number < max(sent, self._least, 1)
-        if is_outdated or notified.state == DISPUTED:
+        if not self._is_announced(key, status):
             at = self._changed_at(key) or now.wall
-            number = max(number + 1, sent + 1, self._least, at // _MS_PER_SECOND)
+            used = max(number, self._greatest_sent(key), self._least - 1)
+            number = max(_number_after(used, status), at // _MS_PER_SECOND)
             zones = dict.fromkeys([self._zone, *self._others] if self._others else (), False)
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
             self._record(key, number, notified)
@@ -669,11 +746,13 @@ class Notifications:
         delivery.attempts += 1
         delivery.is_waiting = False
         self._retries.renew(key, Instant(now.instant + NOTIFICATION_ANSWER_MS_MAX))
-        as_of = self._silence.since if delivery.notify.status == UserStatus.OFFLINE else None
-        return msgspec.structs.replace(delivery.notify, as_of=as_of)
+        sent = _with_mark(key, delivery.notify, self._silence.since)
+        delivery.sent_id = sent.id
+        return sent
 
     def _fail(self, key: _UserKey, delivery: Delivery, reason: str, now: Now) -> None:
         self._failed += 1
+        delivery.failure = reason
         if now.instant - delivery.began < NOTIFICATION_SPAN_MS_MAX and not self._is_receiver_gone:
             self._retries.renew(key, delivery.back_off(max(now.instant, self._paused_until)))
             return
@@ -688,10 +767,15 @@ class Notifications:
             self._settle(key, delivery, now)
 
     def _settle(self, key: _UserKey, delivery: Delivery, now: Now) -> None:
-        """End a delivery, and record the notification as delivered unless it is outdated."""
+        """End a delivery, and record it as delivered unless it had a mark or is outdated."""
         del self._deliveries[key]
         self._retries.release(key)
         self._schedule_check(key, now)
+        if delivery.sent_id != delivery.notify.id:
+            self._unconfirmed[key] = delivery.notify.number
+            if delivery.is_farewell:
+                self._farewells.note_unconfirmed(key)
+            return
         if delivery.is_farewell:
             return
         notify, (stored, number) = delivery.notify, self._last_notified(key)
@@ -702,7 +786,7 @@ class Notifications:
 
     def _record_accepted(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
         zones = {**notified.zones, self._zone: True} if self._others or notified.zones else {}
-        self._record(key, number, msgspec.structs.replace(notified, state=ACCEPTED, zones=zones))
+        self._record(key, number, replace(notified, state=ACCEPTED, zones=zones))
 
     def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
         generation = generation_of(self._markers.forgotten_at(*key))
@@ -713,9 +797,7 @@ class Notifications:
             epoch=pack_epoch(number, generation << STATE_BITS | notified.state),
             status=1,
             holder="",
-            value=encode_value(
-                msgspec.structs.replace(notified, ephemeral=self._is_ephemeral(key))
-            ),
+            value=encode_value(replace(notified, ephemeral=self._is_ephemeral(key))),
         )
         waiting = self._unwritten.get(key)
         if waiting is None or waiting.epoch <= row.epoch:

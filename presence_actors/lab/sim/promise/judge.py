@@ -13,6 +13,7 @@
 Stock clients have no marks, and webhooks are late by design. They are judged on false leaves in
 place of the ages in 1 and 2. A leave is false unless a device has signed off, hidden, stayed away
 for too long, roamed across a cut or been kicked, or its machine has been silent for `doubt_ms`.
+The mark of a webhook stands until the next webhook about its user, and must end like any other.
 
 A profile or an activity is a *detail*, and is judged like a room of those who have it. Its name is
 that of the room, or `STATUS`, with a suffix such as `+profile`.
@@ -404,6 +405,8 @@ class Judge:
             listed_since = (
                 (at if listed_since is None else listed_since) if look in _LISTED else None
             )
+        if screen.interface is Interface.WEBHOOK:
+            yield from self._judge_confirmations(looks)
         if not screen.is_closed and (is_late or not screen.is_momentary):
             last, final = looks[-1][1], _without([(end - 1, end)], self._unsettled)
             is_listed = last in _LISTED
@@ -411,6 +414,14 @@ class Judge:
                 _without(final, truth.may_show) if is_listed else _within(final, truth.must_show)
             )
             yield "final state", last, final if last is Look.NOTHING else wrong
+
+    def _judge_confirmations(
+        self, looks: list[tuple[int, Look]]
+    ) -> Iterator[tuple[str, Look, list[Span]]]:
+        """Yield the webhooks with a mark, each of which stands until the user's next one."""
+        for (at, look), (until, _) in pairwise([*looks, (self._record.end, Look.NOTHING)]):
+            if look in _MARKED:
+                yield "lasting mark", look, _without([(at, until)], self._unsettled)
 
     def _judge_use(
         self, screen: Screen, topic: str, user: str, looks: list[tuple[int, Look]], truth: _Truth

@@ -230,6 +230,7 @@ class Checkers:
         if scene.plan.app is not None:
             yield "I5", partial(command_checks.i5_kicked_sessions_are_ended, scene)
             yield "webhooks", partial(command_checks.webhooks_converge, scene)
+            yield "webhooks", partial(command_checks.webhooks_end_without_marks, scene)
         if scene.plan.disks:
             yield "disks", partial(replica_checks.files_match_replicas, scene)
         meter = scene.world.network.meter

@@ -10,8 +10,8 @@ def test_a_farewell_is_dropped_after_its_time_unless_it_waits_to_be_sent() -> No
     farewells = Farewells(kept_ms=10)
     farewell = Farewell(7, NotifiedValue("offline", 0, "online", 1), is_own=True)
     farewells.add(ANN, farewell, 0)
-    farewells.drop_ended(10, waiting=[ANN])
+    farewells.drop_ended(10, is_waiting=lambda key: key == ANN)
     assert farewells.owed(ANN) is farewell
     farewell.is_sent = True
-    farewells.drop_ended(20, waiting=[ANN])
+    farewells.drop_ended(20, is_waiting=lambda key: key == ANN)
     assert farewells.number_of(ANN) == 0

@@ -207,6 +207,18 @@ def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
     assert len(view.dead) <= DEAD_NOTIFICATIONS_MAX
 
 
+def test_a_notification_that_keeps_failing_is_shown_with_its_cause_until_it_is_accepted() -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(notification, taken=False, reason="status 401")
+    assert stage.machine.inspect().notices.failure is None
+    stage.waits(5_500)
+    assert stage.machine.inspect().notices.failure == "status 401"
+    stage.answers(notification)
+    assert stage.machine.inspect().notices.failure is None
+
+
 def test_retry_after_pauses_all_notifications() -> None:
     stage = Notifier()
     stage.writes(ALICE)
@@ -225,6 +237,7 @@ def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
     stage.writes(unstamped(end(ALICE, written=2)))
     assert stage.waits(10 * NOTIFICATION_ANSWER_MS_MAX) == []
     assert [dead.reason for dead in stage.machine.inspect().notices.dead] == ["410"]
+    assert stage.machine.inspect().notices.failure == "410"
 
 
 def test_a_replica_without_webhooks_sends_no_notifications() -> None:
