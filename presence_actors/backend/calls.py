@@ -199,7 +199,8 @@ class AsyncBackend(Signer):
 
     It works in any event loop, and opens a connection for each request. Within ``async with`` it
     keeps its connections. Each call may raise `RequestRefused`, or `Unavailable` if no gateway
-    answers. A command may then still take effect, and can be repeated.
+    answers. A command may then still take effect. Any number of calls may be made at once: they
+    wait for their turn.
     """
 
     _transport: ClassVar[type[Transport]] = AsyncTransport
@@ -361,12 +362,16 @@ class AsyncBackend(Signer):
         await self._command("DELETE", f"{_path(user)}/activities/{_quoted(name)}", Scope.INTENT)
 
     async def send(self, room: str, event: str, payload: object = None) -> None:
-        """Send a message without a user to a room's listeners. A retry may deliver it twice."""
+        """Send a message without a user to a room's listeners, at most once.
+
+        If the answer is lost, this raises `Unavailable`, and the message may have arrived.
+        """
         topic = topic_of(room)
         checked(Speak(topic=topic, event=event, payload=payload))
         body = {"messages": [{"topic": topic, "event": event, "payload": payload}]}
         # The route has no scope. This one opens all rooms, also those of a closed cluster.
-        await self._command("POST", "/realtime/v1/api/broadcast", Scope.READ, body)
+        call = Call("POST", "/realtime/v1/api/broadcast", (Scope.READ,), body, is_repeatable=False)
+        await self._gateways.ask(call, _Done)
 
     async def publish(
         self,

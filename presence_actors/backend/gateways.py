@@ -1,7 +1,9 @@
 """Signs each request, and repeats it at one gateway after the other until a deadline.
 
-Every command is idempotent, so a request with an unknown outcome can be sent again. The abandoned
-copy must not run after the app's next command, so each attempt tells the gateway its own deadline.
+Neither copy of a repeated command may undo what has happened since the call. So each attempt tells
+the gateway its own deadline, and each repeat also when the call was made. Both times are by the
+gateway's clock, since ours may be wrong. A message has no time, and so is not repeated once it may
+have been sent.
 """
 
 from __future__ import annotations
@@ -19,13 +21,18 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 import yarl
 
-from presence_actors.backend.transports import Reply, Request, Transport
+from presence_actors.backend.transports import NotConnected, Reply, Request, Transport
 from presence_actors.client.connector import gateway_url
 from presence_actors.core.grants import Scope
 from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailable, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.signing.tokens import mint
-from presence_actors.wire.http_headers import DEADLINE_HEADER, ISSUED_BEFORE_HEADER, TIME_HEADER
+from presence_actors.wire.http_headers import (
+    DEADLINE_HEADER,
+    ISSUED_BEFORE_HEADER,
+    MADE_HEADER,
+    TIME_HEADER,
+)
 
 __all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
 
@@ -36,6 +43,8 @@ _NAME: Final = "(backend)"
 #: After all gateways have failed, the pause before the next round doubles from this.
 _PAUSE_S: Final = 0.1
 _PAUSE_S_MAX: Final = 2.0
+#: A time that is further ahead of another comes from a wrong clock, and not from a late answer.
+_SKEW_MS_MAX: Final = 5_000
 #: A gateway without the route, which may be of an earlier release than the others.
 _NO_ROUTE: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
 _PASSING: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
@@ -78,6 +87,8 @@ class Call(NamedTuple):
     token_ms: int = 300_000
     #: For a command that also revokes: the last second of the tokens, by the clock that signs them.
     issued_before: int | None = None
+    #: False if a second copy would have an effect of its own.
+    is_repeatable: bool = True
 
 
 class _Failure(msgspec.Struct, frozen=True):
@@ -111,7 +122,19 @@ class Gateways:
     look_up: Callable[[float], Access] | None = None
     #: How far the clock of the gateway that answered last is ahead of ours, at least.
     ahead_s: float = 0.0
+    #: The latest time that a gateway has told. All finished commands have run by then.
+    heard_ms: int = 0
+    #: When a call last succeeded, by the monotonic clock.
+    _answered_at: float = -math.inf
     _first: str = ""
+
+    def __getstate__(self) -> dict[str, object]:
+        return {**vars(self), "_answered_at": -math.inf}  # Each machine has its own such clock.
+
+    def note_time(self, wall_ms: int) -> None:
+        """Record the time in a gateway's response."""
+        self.ahead_s = wall_ms / 1_000 - time.time()
+        self.heard_ms = _not_before(self.heard_ms, wall_ms)
 
     def pass_over(self, url: str) -> None:
         """Let calls begin at the gateway after this one."""
@@ -122,26 +145,33 @@ class Gateways:
     async def ask(self, call: Call, kind: type[T]) -> T:
         """Return the decoded answer of the first gateway that gives one.
 
+        The wait for a turn counts against the timeout only while no other call succeeds. So a long
+        queue drains, and during an outage all its calls fail after one timeout.
+
         Raises:
             RequestRefused: A gateway refuses the request.
             Unavailable: No gateway has answered in time.
             RemoteProtocolError: The answer is not that of a gateway.
         """
-        attempts = _Attempts(self, call, self.timeout_s)
-        while True:
-            url, request = await attempts.next()
-            try:
-                async with self.transport.open(request) as reply:
-                    if await attempts.accepts(url, reply):
-                        empty = b"{}" if reply.status == HTTPStatus.ACCEPTED else b""
-                        return _decoded(await reply.body() or empty, kind, url)
-            except OSError as error:
-                attempts.note_failure(url, str(error) or "no answer in time")
+        called_at = time.monotonic()
+        async with self.transport.turn():
+            attempts = _Attempts(self, call, max(called_at, self._answered_at) + self.timeout_s)
+            while True:
+                url, request = await attempts.next()
+                try:
+                    async with self.transport.open(request) as reply:
+                        if await attempts.accepts(url, reply):
+                            empty = b"{}" if reply.status == HTTPStatus.ACCEPTED else b""
+                            body = await reply.body() or empty
+                            self._answered_at = time.monotonic()
+                            return _decoded(body, kind, url)
+                except OSError as error:
+                    attempts.note_error(url, error)
 
     @contextlib.asynccontextmanager
     async def stream(self, call: Call, timeout_s: float) -> AsyncIterator[tuple[str, Reply]]:
         """Yield the first gateway that begins to answer, and its reply. Raises like `ask`."""
-        attempts = _Attempts(self, call, timeout_s)
+        attempts = _Attempts(self, call, time.monotonic() + timeout_s)
         while True:
             url, request = await attempts.next()
             async with contextlib.AsyncExitStack() as stack:
@@ -150,7 +180,7 @@ class Gateways:
                     reply = await stack.enter_async_context(opening)
                     is_accepted = await attempts.accepts(url, reply)
                 except OSError as error:
-                    attempts.note_failure(url, str(error) or "no answer in time")
+                    attempts.note_error(url, error)
                     continue
                 if is_accepted:
                     yield url, reply
@@ -175,10 +205,13 @@ class Gateways:
 class _Attempts:
     """The progress of one call through rounds of all gateways."""
 
-    def __init__(self, gateways: Gateways, call: Call, timeout_s: float) -> None:
+    def __init__(self, gateways: Gateways, call: Call, deadline: float) -> None:
         self._gateways = gateways
         self._call = call
-        self._deadline = time.monotonic() + timeout_s
+        self._began, self._deadline = time.monotonic(), deadline
+        self._heard_before_ms = gateways.heard_ms
+        #: When the call began, by the clock of each gateway that has responded since.
+        self._made_ms: dict[str, int] = {}
         self._untried = gateways.in_order()
         self._failures: dict[str, str] = {}
         self._without_route: set[str] = set()
@@ -215,13 +248,23 @@ class _Attempts:
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         silence_s = min(call.silence_s, left_s)
         if call.method != "GET":
-            self._gives_up_at = round((time.time() + gateways.ahead_s + silence_s) * 1_000)
-            headers[DEADLINE_HEADER] = str(self._gives_up_at)
+            headers |= self._date(url, silence_s)
         if call.issued_before is not None:
             headers[ISSUED_BEFORE_HEADER] = str(call.issued_before)
         body = None if call.body is None else _encoded(call.body)
         is_retry = bool(self._failures)
         return url, Request(call.method, url + call.path, headers, body, silence_s, is_retry)
+
+    def _date(self, url: str, silence_s: float) -> dict[str, str]:
+        """Set the deadline of an attempt at a command, and return the headers with its times."""
+        self._gives_up_at = round((time.time() + self._gateways.ahead_s + silence_s) * 1_000)
+        headers = {}
+        if self._failures and self._call.is_repeatable:
+            if url in self._made_ms:
+                headers[MADE_HEADER] = str(self._made_ms[url])
+            else:
+                self._gives_up_at = 0  # The gateway refuses this, and so tells its time.
+        return {**headers, DEADLINE_HEADER: str(self._gives_up_at)}
 
     async def _begin_round(self) -> None:
         gateways, before = self._gateways, self._gateways.access
@@ -239,7 +282,10 @@ class _Attempts:
         """Return whether a reply is the answer. Raise `RequestRefused` if no other will be."""
         gateways, status = self._gateways, reply.status
         if wall := _number_in(reply, TIME_HEADER):
-            gateways.ahead_s = wall / 1_000 - time.time()
+            gateways.note_time(wall)
+            # This is early by the response's way to us, and so might precede our previous call.
+            made_ms = wall - math.ceil((time.monotonic() - self._began) * 1_000)
+            self._made_ms[url] = _not_before(self._heard_before_ms, made_ms)
         if status < HTTPStatus.MULTIPLE_CHOICES:
             return True
         try:
@@ -247,7 +293,7 @@ class _Attempts:
         except ValueError:
             failure = _Failure(f"HTTP {status}")
         if status == HTTPStatus.SERVICE_UNAVAILABLE and wall > self._gives_up_at:
-            # We are still waiting, so the deadline came from a wrong `ahead_s`.
+            # We are still waiting, so the deadline only asked for the time, or `ahead_s` was wrong.
             self._failures[url] = failure.message
             self._untried.insert(0, url)
             return False
@@ -262,22 +308,40 @@ class _Attempts:
         if is_final:
             reason = f"{url}: {failure.message}"
             raise RequestRefused(reason, status=status, code=failure.code, remedy=remedy)
-        self.note_failure(url, failure.message, _number_in(reply, "Retry-After"))
+        # A gateway refuses a message before it sends it, but a proxy may fail afterwards.
+        may_have_run = not wall and status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        wait_s = _number_in(reply, "Retry-After")
+        self._note_failure(url, failure.message, wait_s, may_have_run=may_have_run)
         return False
 
-    def note_failure(self, url: str, reason: str, wait_s: int = 0) -> None:
-        """Record why a gateway gave no answer."""
+    def note_error(self, url: str, error: OSError) -> None:
+        """Record why a gateway gave no answer. Raise `Unavailable` if the call must end here."""
+        reason = str(error) or "no answer in time"
+        self._note_failure(url, reason, 0, may_have_run=not isinstance(error, NotConnected))
+
+    def _note_failure(self, url: str, reason: str, wait_s: int, *, may_have_run: bool) -> None:
         self._failures[url] = reason
         self._waits_s.append(wait_s)
         self._gateways.pass_over(url)
+        if may_have_run and not self._call.is_repeatable:
+            what = f"the message may have been sent, and is not repeated ({url}: {reason})"
+            raise Unavailable(what=what, where="")
 
     def _unavailable(self) -> Unavailable:
         reasons = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
+        untried = (
+            "the call waited behind others" if self._gateways.access.urls else "none is running"
+        )
         return Unavailable(
-            what=f"no gateway has answered in time ({reasons or 'none is running'})",
+            what=f"no gateway has answered in time ({reasons or untried})",
             where="",
             retry_after_ms=1_000 * min(self._waits_s, default=0) or None,
         )
+
+
+def _not_before(earlier_ms: int, wall_ms: int) -> int:
+    """Return a time, or an earlier one that is greater, unless that came from a wrong clock."""
+    return earlier_ms if 0 < earlier_ms - wall_ms <= _SKEW_MS_MAX else wall_ms
 
 
 def _number_in(reply: Reply, header: str) -> int:

@@ -1,4 +1,4 @@
-"""Sends one HTTP request, in asyncio or blocking.
+"""Sends one HTTP request, in asyncio or blocking, and never sends it again by itself.
 
 Both transports offer coroutines, so that the code above them exists once. Those of the blocking
 one never suspend: `finish` and `iterate` run them without an event loop.
@@ -12,7 +12,9 @@ import contextlib
 import functools
 import http.client
 import os
+import selectors
 import ssl
+import threading
 import time
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
@@ -27,6 +29,7 @@ from presence_actors.runtime.http_proxy import proxy_for, via_proxy
 __all__ = [
     "AsyncTransport",
     "BlockingTransport",
+    "NotConnected",
     "Reply",
     "Request",
     "Transport",
@@ -40,9 +43,16 @@ _CONNECT_S: Final = 3.0
 #: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
 _IDLE_S: Final = 15.0
 _CHUNK_BYTES: Final = 64 * 1024
+#: The calls under way in one loop or process. Thousands at once would use up its open files, and
+#: keep it so busy that it takes the gateways for silent.
+_CALLS_MAX: Final = 64
 
 #: Idle connections, each with the time of its last use.
 _Idle = list[tuple[http.client.HTTPConnection, float]]
+
+
+class NotConnected(ConnectionError):
+    """No connection could be opened, so the server has nothing of the request."""
 
 
 class Request(NamedTuple):
@@ -79,6 +89,10 @@ class Reply(NamedTuple):
 class Transport(Protocol):
     """Everything that a call waits for."""
 
+    def turn(self) -> contextlib.AbstractAsyncContextManager[object]:
+        """Wait until fewer than `_CALLS_MAX` calls are under way, and count as one in the block."""
+        ...
+
     def open(self, request: Request) -> contextlib.AbstractAsyncContextManager[Reply]:
         """Send a request, and follow no redirect. Any failure in the block is an `OSError`."""
         ...
@@ -97,6 +111,8 @@ class AsyncTransport:
 
     def __init__(self) -> None:
         self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
+        #: Only a loop's calls keep its entry, so that a finished loop leaves nothing behind.
+        self._turns = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), ()
@@ -111,6 +127,10 @@ class AsyncTransport:
         """Close the connections of the running loop."""
         if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
             await session.close()
+
+    def turn(self) -> asyncio.Semaphore:
+        """Return the queue of the running loop; see `Transport`."""
+        return self._turns.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_CALLS_MAX))
 
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:
@@ -131,6 +151,8 @@ class AsyncTransport:
                 ) as response,
             ):
                 yield Reply(response.status, response.headers.get, response.content.readany)
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            raise NotConnected(str(error)) from error
         except aiohttp.ClientError as error:
             # The text of a response's error has the URL, and so the names of users.
             is_response = isinstance(error, aiohttp.ClientResponseError)
@@ -148,7 +170,19 @@ class AsyncTransport:
 def _session() -> aiohttp.ClientSession:
     # Without a limit, since event streams would otherwise use up the connections of the calls.
     connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_IDLE_S)
-    return aiohttp.ClientSession(connector=connector, middlewares=[via_proxy])
+    return aiohttp.ClientSession(connector=connector, middlewares=[_once, via_proxy])
+
+
+async def _once(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Replace the errors after which aiohttp would repeat a PUT or DELETE, without its date."""
+    try:
+        return await send(request)
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        if isinstance(error, aiohttp.ClientConnectorError):
+            raise
+        raise aiohttp.ClientConnectionError(str(error)) from error
 
 
 class BlockingTransport:
@@ -157,6 +191,8 @@ class BlockingTransport:
     def __init__(self) -> None:
         #: By process id and origin. After a `fork` the child must not write to the parent's.
         self._idle: dict[tuple[int, yarl.URL], _Idle] = {}
+        #: By process id, since a child does not have the threads that would end their turns.
+        self._turns: dict[int, threading.Semaphore] = {}
         weakref.finalize(self, _close_all, self._idle)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -165,6 +201,12 @@ class BlockingTransport:
     def close(self) -> None:
         """Close the idle connections."""
         _close_all(self._idle)
+
+    @contextlib.asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Block until it is this thread's turn; see `Transport`."""
+        with self._turns.setdefault(os.getpid(), threading.Semaphore(_CALLS_MAX)):
+            yield
 
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:
@@ -210,32 +252,42 @@ def _send(
     target = request.url if is_relayed else url.raw_path_qs
     if request.is_retry:
         _close(idle)
-    kept = _take(idle)
-    while True:
-        connection = kept or _connection(url, proxy, min(_CONNECT_S, request.silence_s))
-        try:
-            if kept is None:
-                connection.connect()
-            connection.sock.settimeout(request.silence_s)
-            connection.request(request.method, target, request.body, headers)
-            return connection, connection.getresponse()
-        except BaseException as error:
-            connection.close()
-            _close(idle)
-            if kept is None or not isinstance(error, ConnectionError | ssl.SSLEOFError):
-                raise
-            kept = None
+    connection = _take(idle) or _connection(url, proxy, min(_CONNECT_S, request.silence_s))
+    try:
+        if connection.sock is None:
+            _connect(connection)
+        connection.sock.settimeout(request.silence_s)
+        connection.request(request.method, target, request.body, headers)
+        return connection, connection.getresponse()
+    except BaseException:
+        connection.close()
+        _close(idle)
+        raise
+
+
+def _connect(connection: http.client.HTTPConnection) -> None:
+    try:
+        connection.connect()
+    except OSError as error:
+        raise NotConnected(str(error)) from error
 
 
 def _take(idle: _Idle) -> http.client.HTTPConnection | None:
-    """Remove and return the connection that was used last. Close those that have expired."""
+    """Remove and return the connection that was used last. Close those that are of no use."""
     with contextlib.suppress(IndexError):
         while True:
             connection, used = idle.pop()
-            if time.monotonic() - used < _IDLE_S:
+            if time.monotonic() - used < _IDLE_S and not _is_closed(connection):
                 return connection
             connection.close()
     return None
+
+
+def _is_closed(idle: http.client.HTTPConnection) -> bool:
+    """Return whether the server has closed an idle connection, which makes it readable."""
+    with selectors.DefaultSelector() as selector:
+        selector.register(idle.sock, selectors.EVENT_READ)
+        return bool(selector.select(0))
 
 
 def _connection(url: yarl.URL, proxy: yarl.URL | None, wait_s: float) -> http.client.HTTPConnection:

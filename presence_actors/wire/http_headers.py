@@ -10,12 +10,14 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["DEADLINE_HEADER", "ISSUED_BEFORE_HEADER", "TIME_HEADER", "time_in"]
+__all__ = ["DEADLINE_HEADER", "ISSUED_BEFORE_HEADER", "MADE_HEADER", "TIME_HEADER", "time_in"]
 
 #: In each response: the gateway's clock, in milliseconds since 1970.
 TIME_HEADER: Final = "Presence-Time"
 #: When the caller stops waiting for the answer, by that clock.
 DEADLINE_HEADER: Final = "Presence-Deadline"
+#: In a repeated command: when it was first made, by that clock.
+MADE_HEADER: Final = "Presence-Made"
 #: The last second of the tokens that a logout or an erasure revokes, by their issuer's clock.
 ISSUED_BEFORE_HEADER: Final = "Presence-Issued-Before"
 

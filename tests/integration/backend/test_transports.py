@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import re
+import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -11,6 +13,7 @@ import yarl
 
 from presence_actors.backend import AsyncBackend, Backend, transports
 from presence_actors.backend.gateways import Call
+from presence_actors.errors import Unavailable
 
 pytestmark = pytest.mark.sockets
 
@@ -57,6 +60,90 @@ async def test_forgotten_connections_cost_at_most_one_attempt(kind, idle_s, lost
         monkeypatch.setattr("presence_actors.backend.calls.Call", partial(Call, silence_s=0.1))
         await kick("x")
     assert nat.lost == lost
+
+
+class Counter:
+    """Answers each request after a moment, or hangs up instead, and counts those under way."""
+
+    def __init__(self, *, hangs_up_at=None, keeps_alive=True):
+        self.requests, self.open, self.most = [], 0, 0
+        self.hangs_up_at, self.keeps_alive = hangs_up_at, keeps_alive
+        self.has_closed = asyncio.Event()
+
+    async def serve(self, reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
+            while head := await reader.readuntil(b"\r\n\r\n"):
+                await reader.readexactly(int([0, *re.findall(rb"Length: (\d+)", head)][-1]))
+                self.requests.append(head)
+                if len(self.requests) == self.hangs_up_at:
+                    return
+                self.open += 1
+                self.most = max(self.most, self.open)
+                await asyncio.sleep(0.02)
+                self.open -= 1
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
+                if not self.keeps_alive:
+                    break
+        await writer.wait_closed()
+        self.has_closed.set()
+
+
+@contextlib.asynccontextmanager
+async def calling(kind, counter, *, others=(), is_entered=True):
+    """Yield a function that starts a call of a backend of this kind, by its name."""
+    async with (
+        await asyncio.start_server(counter.serve, "127.0.0.1", 0) as server,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        backend = kind([*others, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"])
+        if kind is Backend:
+            stack.enter_context(backend)
+            threads = stack.enter_context(ThreadPoolExecutor(CALLERS))
+            start = partial(asyncio.get_running_loop().run_in_executor, threads)
+            yield lambda name, *arguments: start(getattr(backend, name), *arguments)
+        else:
+            if is_entered:
+                await stack.enter_async_context(backend)
+            yield lambda name, *arguments: getattr(backend, name)(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_entered"), [(Backend, True), (AsyncBackend, True), (AsyncBackend, False)]
+)
+async def test_many_calls_at_once_wait_for_their_turn(kind, is_entered, monkeypatch):
+    monkeypatch.setattr(transports, "_CALLS_MAX", 2)
+    counter = Counter()
+    async with calling(kind, counter, is_entered=is_entered) as call:
+        await asyncio.gather(*(call("kick", "x") for _ in range(CALLERS)))
+    assert len(counter.requests) == CALLERS
+    assert counter.most <= 2
+
+
+@pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+async def test_no_transport_repeats_a_command_behind_the_back_of_the_kit(kind):
+    counter = Counter(hangs_up_at=2)
+    async with calling(kind, counter) as call:
+        await call("kick", "x")
+        await call("kick", "x")
+        assert b"Presence-Deadline: 0\r" in counter.requests[2]
+        counter.hangs_up_at = 4
+        with pytest.raises(Unavailable, match="may have been sent"):
+            await call("send", "x", "y")
+    assert len(counter.requests) == 4
+
+
+@pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+async def test_a_message_passes_a_stopped_gateway_and_a_closed_connection(kind):
+    counter = Counter(keeps_alive=False)
+    with socket.socket() as stopped:
+        stopped.bind(("127.0.0.1", 0))
+        others = [f"http://127.0.0.1:{stopped.getsockname()[1]}"]
+        async with calling(kind, counter, others=others) as call:
+            await call("send", "x", "y")
+            await counter.has_closed.wait()
+            await asyncio.sleep(0.01)  # For aiohttp to read the end.
+            await call("send", "x", "y")
+    assert len(counter.requests) == 2
 
 
 def test_no_tls_context_is_used_after_gevent_has_replaced_its_class(monkeypatch):

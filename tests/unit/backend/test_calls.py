@@ -17,7 +17,7 @@ import pytest
 
 from presence_actors import Connected, Interrupted, Join, Leave, Refused, Snapshot, View
 from presence_actors.backend import AsyncBackend, Backend, RequestRefused
-from presence_actors.backend.transports import Reply
+from presence_actors.backend.transports import NotConnected, Reply
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.routes import ROUTES
@@ -34,6 +34,8 @@ HEADERS = ("Retry-After", "Presence-Time")
 
 class Script:
     """Answers each request with the next reply: (status, body, *HEADERS), or an error."""
+
+    turn = contextlib.nullcontext
 
     def __init__(self, replies):
         self.replies, self.requests, self.now = list(replies), [], 0.0
@@ -144,6 +146,77 @@ def test_a_command_s_deadline_follows_the_clock_of_the_gateway(scripted, ahead_s
     backend.kick("x")
     backend.kick("x")
     assert ({*left_ms[1:]}, {*script.hosts}, script.now) == ({3_000}, {"a"}, 0)
+
+
+def gateway_with_clock(script, ahead_ms, *, way_s=0.0):
+    """Return a reply that obeys the deadline, and takes `way_s` to reach the kit."""
+
+    def reply(request):
+        wall = round(script.time() * 1_000) + ahead_ms
+        script.now += way_s
+        is_late = int(request.headers["Presence-Deadline"]) < wall
+        return *(BUSY if is_late else (200, {}, "")), str(wall)
+
+    return reply
+
+
+@pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
+def test_a_repeated_first_call_is_dated_by_a_clock_that_it_has_yet_to_learn(scripted, ahead_ms):
+    backend, script = scripted(TimeoutError())
+    script.replies.append(gateway_with_clock(script, ahead_ms, way_s=0.25))
+    called_ms = round(script.time() * 1_000) + ahead_ms
+    backend.kick("x")
+    first, question, repeat = (request.headers for request in script.requests)
+    assert "Presence-Made" not in {*first, *question}
+    assert (question["Presence-Deadline"], script.hosts) == ("0", "abb")
+    assert int(repeat["Presence-Made"]) == called_ms - 250
+
+
+@pytest.mark.parametrize(("first_ahead_ms", "made_ms"), [(0, 0), (1_500, 1_500), (60_000, -250)])
+def test_a_repeat_follows_the_previous_call_unless_that_met_a_wrong_clock(
+    scripted, first_ahead_ms, made_ms
+):
+    backend, script = scripted()
+    start_ms = round(script.time() * 1_000)
+    script.replies = [(200, {}, "", str(start_ms + first_ahead_ms)), ConnectionResetError()]
+    script.replies.append(gateway_with_clock(script, 0, way_s=0.25))
+    backend.block("x", "y")
+    backend.unblock("x", "y")
+    assert int(script.requests[-1].headers["Presence-Made"]) == start_ms + made_ms
+
+
+@pytest.mark.parametrize("failure", [TimeoutError(), ConnectionResetError(), (504, b"<html>")])
+def test_a_message_that_may_have_been_sent_is_not_repeated(scripted, failure):
+    backend, script = scripted(failure, (202, b""))
+    with pytest.raises(Unavailable, match="may have been sent"):
+        backend.send("x", "y")
+    backend.send("x", "z")
+    assert script.hosts == "ab"
+
+
+@pytest.mark.parametrize("failure", [NotConnected(), (*BUSY, "1"), (429, {}, "1")])
+def test_a_message_that_was_not_sent_is_repeated(scripted, failure):
+    backend, script = scripted(failure, (202, b""))
+    backend.send("x", "y")
+    assert script.hosts == "ab"
+
+
+@pytest.mark.parametrize("others_succeed", [True, False])
+def test_the_queue_uses_up_the_timeout_only_while_no_call_succeeds(scripted, others_succeed):
+    backend, script = scripted(NOBODY)
+
+    @contextlib.asynccontextmanager
+    async def long_turn():
+        del script.turn
+        script.now += 60
+        if others_succeed:
+            backend.absent(["x"])
+        yield
+
+    script.turn = long_turn
+    fails = pytest.raises(Unavailable, match="waited behind others")
+    with contextlib.nullcontext() if others_succeed else fails:
+        backend.absent(["x"])
 
 
 def test_each_route_for_app_servers_has_a_call(scripted):
