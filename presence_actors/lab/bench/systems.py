@@ -205,12 +205,12 @@ def running_redis(build_dir: Path, *further: str) -> Iterator[tuple[int, int]]:
 
 @contextlib.contextmanager
 def _running_with_redis(
-    server: list[str], argument: str, build_dir: Path, *packages: str, count: int = 2
+    server: list[str], arguments: list[str], build_dir: Path, *packages: str, count: int = 2
 ) -> Iterator[Running]:
-    """Run one Redis, and Node.js servers that get its port and the argument."""
+    """Run one Redis, and Node.js servers that get its port and the arguments."""
     with contextlib.ExitStack() as stack:
         redis_port, redis_id = stack.enter_context(running_redis(build_dir))
-        command = [*server, str(redis_port), argument]
+        command = [*server, str(redis_port), *arguments]
         servers = [stack.enter_context(child_process(command)) for _ in range(count)]
         yield Running(
             ports=[int(wait_for_line(one, "node")) for one in servers],
@@ -222,17 +222,18 @@ def _running_with_redis(
 
 
 def _running_ws(
-    program: str, build_dir: Path, argument: str, count: int = 2
+    program: str, build_dir: Path, *arguments: str, count: int = 2
 ) -> AbstractContextManager[Running]:
     require_program("redis-server")
     server = build_node(program, build_dir)
-    return _running_with_redis(server, argument, build_dir, "ws", count=count)
+    return _running_with_redis(server, [*arguments], build_dir, "ws", count=count)
 
 
 def _running_ws_day(folder: Path, token_key: bytes, count: int) -> AbstractContextManager[Running]:
     key_file = folder / "token.key"
     key_file.write_bytes(token_key)
-    return _running_ws("node_redis_day", folder, str(key_file), count)
+    grace_ms = Knobs().grace_connection_ms
+    return _running_ws("node_redis_day", folder, str(key_file), str(grace_ms), count=count)
 
 
 NODE_REDIS: Final = System(
@@ -252,8 +253,9 @@ NODE_REDIS_DAY: Final = DaySystem(
     name=NODE_REDIS.name,
     title=NODE_REDIS.title,
     setup=(
-        "Node.js servers, and one Redis with an expiring key and a channel per user. No replica, "
-        "grace period, devices, blocks or storage. The killed server stays down."
+        "Node.js servers, and one Redis with an expiring key and a channel per user. The same "
+        "grace period as ours, but no replica, devices, blocks or storage. The killed server stays "
+        "down."
     ),
     run=_running_ws_day,
 )
@@ -279,7 +281,7 @@ def _running_socket_io(setup: Setup) -> AbstractContextManager[Running]:
         "socket_io", folder, sources=_SOCKET_IO_PROJECT, packages=_SOCKET_IO_PROJECT
     )
     interval = str(round(setup.heartbeat_s * 1_000))
-    return _running_with_redis(server, interval, folder, "socket.io", "@socket.io/redis-adapter")
+    return _running_with_redis(server, [interval], folder, "socket.io", "@socket.io/redis-adapter")
 
 
 SOCKET_IO: Final = System(

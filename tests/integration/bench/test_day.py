@@ -1,5 +1,6 @@
 """The day's load generator notices what a server does wrong, and reconnects like our clients."""
 
+import contextlib
 import json
 import os
 import random
@@ -8,6 +9,7 @@ import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
+import aiohttp
 import msgspec
 import pytest
 
@@ -19,6 +21,7 @@ from presence_actors.lab.bench.day import measure_day
 from presence_actors.lab.bench.day_schedule import make_schedule
 from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.programs import SOURCES, build_node
+from presence_actors.signing.tokens import mint
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
@@ -33,9 +36,43 @@ def _programs():
         (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"needs {missing}")
 
 
+def set_grace(monkeypatch, grace_ms):
+    monkeypatch.setattr(systems, "Knobs", lambda: SimpleNamespace(grace_connection_ms=grace_ms))
+
+
+async def test_the_baseline_signs_off_only_who_says_bye_or_stays_away(tmp_path, monkeypatch):
+    set_grace(monkeypatch, 2_000)
+    key, users = b"thirty-two bytes that guard none", ["same", "other", "lost", "bye"]
+    async with contextlib.AsyncExitStack() as stack:
+        ports = stack.enter_context(systems.NODE_REDIS_DAY.run(tmp_path, key, 2)).ports
+        http = await stack.enter_async_context(aiohttp.ClientSession())
+
+        async def sign_in(user, port):
+            socket = await stack.enter_async_context(http.ws_connect(f"ws://127.0.0.1:{port}"))
+            await socket.send_json({"type": "hello", "token": mint(user, key=key)})
+            await socket.receive_json(timeout=10)
+            return socket
+
+        watcher, same, other, lost, bye = [await sign_in(one, ports[0]) for one in ["w", *users]]
+        await watcher.send_json({"type": "sub", "id": 1, "users": users})
+        await watcher.receive_json(timeout=10)
+        for socket in (same, other, lost):
+            await socket.close()
+        await bye.send_json({"type": "bye"})
+        await bye.receive(timeout=10)
+        await sign_in("same", ports[0])
+        await sign_in("other", ports[1])
+        offline = []
+        while "lost" not in offline:
+            if (frame := await watcher.receive_json(timeout=10)).get("status") == "offline":
+                offline.append(frame["user"])
+    assert offline == ["bye", "lost"]
+
+
 @pytest.fixture
 def day_with(monkeypatch):
     """Return a function that measures the baseline with a fault before each request."""
+    set_grace(monkeypatch, 0)  # A dropped session must end within these short days.
 
     def measure(fault, **plan):
         def build(name, folder):

@@ -1,9 +1,10 @@
 // The baseline of the day: friend lists and rooms on `ws` servers that share one Redis.
 //
-//   node node_redis_day.cjs REDIS_PORT KEY_FILE
+//   node node_redis_day.cjs REDIS_PORT KEY_FILE GRACE_MS
 //
 // Prints its port, and exits at the end of its input. An online user is a key that expires unless
-// heartbeats renew it, and a room is a hash. Each has a channel of the same name.
+// heartbeats renew it, and a room is a hash. Each has a channel of the same name. A user whose
+// connection closes without `bye` stays for the grace period, and may return to any server.
 const { createHmac, timingSafeEqual } = require("node:crypto");
 const { once } = require("node:events");
 const { readFileSync } = require("node:fs");
@@ -12,6 +13,7 @@ const { WebSocketServer } = require("ws");
 
 const TTL_S = 60;
 const TOKEN_KEY = readFileSync(process.argv[3]);
+const GRACE_MS = Number(process.argv[4]);
 
 const redis = new Redis(Number(process.argv[2]), "127.0.0.1", { enableAutoPipelining: true });
 const subscriber = redis.duplicate();
@@ -42,6 +44,9 @@ class Session {
     this.socket = socket;
     this.user = this.status = "";
     this.since = Date.now();
+    this.saidBye = false;
+    /** What this session has last stored in the user's key. */
+    this.frame = "";
     this.rooms = [];
     this.channels = [];
     /** The reads in flight, and the changes that wait for them. An older read would undo one. */
@@ -66,6 +71,7 @@ class Session {
       case "sub":
         return this.subscribe(request);
       case "bye":
+        this.saidBye = true;
         return this.socket.close(1000);
     }
   }
@@ -82,9 +88,9 @@ class Session {
   setStatus(status) {
     const { user, since } = this;
     this.status = status;
-    const frame = JSON.stringify({ type: "status", user, status, devices: ["desktop"], since });
-    redis.setex(keyOf(user), TTL_S, frame);
-    redis.publish(keyOf(user), frame);
+    this.frame = JSON.stringify({ type: "status", user, status, devices: ["desktop"], since });
+    redis.setex(keyOf(user), TTL_S, this.frame);
+    redis.publish(keyOf(user), this.frame);
     for (const topic of this.rooms) this.writeEntry(topic, "updates");
   }
 
@@ -131,10 +137,17 @@ class Session {
     for (const channel of unwatched) watchers.delete(channel);
     if (unwatched.length > 0) subscriber.unsubscribe(unwatched);
 
-    // An abandoned attempt can close after its successor's hello, and must not sign that off.
+    if (this.saidBye) this.signOff();
+    else setTimeout(() => this.signOff(), GRACE_MS);
+  }
+
+  async signOff() {
     const { user } = this;
+    // The user may have returned. If that was at another server, only the key shows it.
+    const stored = this.saidBye ? null : await redis.get(keyOf(user));
     if (sessions.get(user) !== this) return;
     sessions.delete(user);
+    if (stored !== null && stored !== this.frame) return;
     const last_seen = Date.now();
     redis.del(keyOf(user));
     redis.hset("last_seen", user, last_seen);
