@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.core.ids import SessionId
-from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub
+from presence_actors.core.vocabulary import Bye, ClientMessage, Hello, Patch, Ping, Set, Sub
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
@@ -187,6 +187,13 @@ class Crowd:
         """Drop all connections without a close frame."""
         for client in self._clients:
             client.socket.transport.abort()
+
+    async def sign_off(self, *, count: int) -> list[str | None]:
+        """Say goodbye for the oldest clients, and return their users."""
+        leaving, self._clients = self._clients[:count], self._clients[count:]
+        for client in leaving:
+            client.socket.send(frames_of(Bye()))
+        return [client.user for client in leaving]
 
     async def reconnect(self) -> Done:
         """Resume all sessions at once."""

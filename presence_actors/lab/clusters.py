@@ -146,17 +146,25 @@ class ScratchCluster:
 
 
 @contextlib.contextmanager
-def scratch_cluster(*, token_key: bytes | None = None, **fields: Any) -> Iterator[ScratchCluster]:  # noqa: ANN401
+def scratch_cluster(
+    *,
+    token_key: bytes | None = None,
+    webhook_key: bytes | None = None,
+    **fields: Any,  # noqa: ANN401
+) -> Iterator[ScratchCluster]:
     """Run a cluster that cannot collide with another one on this machine.
 
     Args:
         token_key: The key of the clients' tokens. None for development mode.
+        webhook_key: The key that signs webhooks, if `fields` has their URL.
         fields: The fields of `ClusterConfig` that differ from the defaults of `presence up`.
     """
     port = free_ports(_SCRATCH_PORTS)
     config = ClusterConfig(zone=SCRATCH_ZONE, port=port, metrics_port=0, **fields)
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         states = Path(folder)
-        running = running_cluster(config, states, token_key=token_key, timeout_s=_SCRATCH_START_S)
+        running = running_cluster(
+            config, states, token_key=token_key, webhook_key=webhook_key, timeout_s=_SCRATCH_START_S
+        )
         with running as cluster:
             yield ScratchCluster(cluster, states)
