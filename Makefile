@@ -222,6 +222,9 @@ bench-blocks: $(STAMP)  ## measure the CPU cost of blocks in a room of 10,000 (A
 bench-online: $(STAMP)  ## list 19,000 online users, and measure how long clients wait meanwhile (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_online $(ARGS)
 
+bench-webhooks: $(STAMP)  ## let 5,000 of 19,000 users leave during a cut, and time their confirmations (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_webhooks $(ARGS)
+
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 

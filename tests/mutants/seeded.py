@@ -13,6 +13,7 @@ _TRANSFER: Final = "presence_actors/core/replica/peers/repair.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _ROUNDS: Final = "presence_actors/core/replica/peers/gossip.py"
 _WORKER: Final = "presence_actors/core/replica/worker.py"
+_NOTIFICATIONS: Final = "presence_actors/core/replica/records/notifications.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
 _USERS: Final = "tests/simulation/test_scenarios_of_users.py"
@@ -24,6 +25,7 @@ _CHANGES: Final = "tests/simulation/test_changes.py"
 _PROMISE: Final = "tests/simulation/test_promise.py"
 _SICK: Final = "tests/simulation/test_sick_machine.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
+_WEBHOOKS: Final = "tests/simulation/test_notifications.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -709,5 +711,37 @@ MUTANTS: Final = (
         "(name_of(claim.node), here) ==",
         "tests/unit/actors/control/test_supervision.py",
         "its_folder",
+    ),
+    Mutant(
+        "take an offline webhook with a mark as delivered, and never confirm it",
+        _NOTIFICATIONS,
+        "if delivery.sent_id != delivery.notify.id:",
+        "if False:",
+        _PROMISE,
+        "judge_finds_no_breach and 10",
+    ),
+    Mutant(
+        "confirm an offline under the number of its marked copy",
+        _NOTIFICATIONS,
+        "number = notify.number - 1",
+        "number = notify.number",
+        _WEBHOOKS,
+        "answer_to_it_was_lost",
+    ),
+    Mutant(
+        "let a hidden user's rows decide when her offline is confirmed",
+        _NOTIFICATIONS,
+        "if status == UserStatus.OFFLINE and self._is_announced(key, status):",
+        "if False:",
+        _WEBHOOKS,
+        "hidden_user",
+    ),
+    Mutant(
+        "retry an offline for a user who has returned",
+        _NOTIFICATIONS,
+        "elif status is None and delivery.notify.status == UserStatus.OFFLINE:",
+        "elif False:",
+        _WEBHOOKS,
+        "not_retried",
     ),
 )
