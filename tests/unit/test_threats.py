@@ -70,7 +70,12 @@ def test_s_supply_each_dependency_is_installed_from_the_lock():
 
 
 def test_s_supply_the_javascript_client_has_no_dependency_and_its_tools_have_hashes():
-    assert "dependencies" not in json.loads(text_of(ROOT / "js/package.json"))
+    """The package's dependencies belong to `js/server/`, which no module of a page imports."""
+    sources = "".join(map(text_of, [*ROOT.glob("js/*.js"), *ROOT.glob("js/lib/*.js")]))
+    imported = set(re.findall(r'(?:\bfrom |\bimport |\bimport\()"(.+?)"', sources))
+    assert {one for one in imported if not re.fullmatch(r"\.\.?/(lib/)?[\w-]+\.js", one)} == {
+        "react"
+    }
     packages = {
         f"{name_of(path)}: {name}": package
         for path in all_files()

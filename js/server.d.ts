@@ -1,0 +1,271 @@
+// The kit for backends. These are its only declarations: `tsc` checks the code in `server/` against them.
+
+import type { AsJson, Count, Entry, GivenMeta, Intent, JoinEvent, Json, LeaveEvent } from "./presence.js"
+import type { Meta, Profile, Status, StatusEvent, UpdateEvent, View } from "./presence.js"
+
+export type { Entry, Intent, Meta, Profile, Status, View }
+
+/** Any list of names. One string is none, although it is iterable. */
+export type Names = Iterable<string> & object
+
+/** A time, as a `Date` or in milliseconds since 1970. */
+export type Time = Date | number
+
+export interface BackendOptions {
+  /** The secret that signs tokens, or a private key in PEM (PKCS #8). None in development mode. */
+  key?: string | Uint8Array | undefined
+  /** The content of the webhook key file, for `verifyWebhook`. */
+  webhookKey?: string | Uint8Array | undefined
+  /** The tenant of all tokens and calls. Default: `default`. */
+  namespace?: string | undefined
+  /** How long each request is tried, over all gateways. Default: 10,000. */
+  timeoutMs?: number | undefined
+  /** Sends the requests, as through a proxy. Default: the global one. */
+  fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined
+}
+
+export interface PermitOptions {
+  /** The rooms to join, to watch, and to say something in. */
+  join?: Names
+  watch?: Names
+  say?: Names
+  /** The users whose status may be watched. */
+  users?: Names
+  /** Default: one hour. */
+  ttlMs?: number
+  /** The name by which `revokeToken` finds it. */
+  tokenId?: string
+  /** Appears in the user's entries in rooms, such as a name and an avatar. */
+  profile?: Profile
+}
+
+export interface TokenOptions extends PermitOptions {
+  /** Whether the user, such as a guest, leaves no record. */
+  ephemeral?: boolean
+}
+
+/** A user has become `online`, `away`, `dnd` or `offline`. It may arrive late, or again. */
+export interface StatusChange {
+  namespace: string
+  user: string
+  status: "online" | "away" | "dnd" | "offline"
+  previous: Status["status"]
+  /** Of one user's changes, the one with the greatest number is the newest. */
+  number: number
+  /** The time of the change, in milliseconds since 1970. */
+  at: number
+  /** Set if an `offline` is uncertain. */
+  as_of?: number
+  /** False if the user may be connected to a server that is out of contact. */
+  certain: boolean
+}
+
+/** The headers of a request, from `fetch` or from Node's `http`. */
+export type WebhookHeaders = { get(name: string): string | null } | { [name: string]: string | string[] | undefined }
+
+/** The devices in a room, and how far that list can be trusted. */
+export interface RoomState<M = Meta> extends View {
+  entries: Entry<M>[]
+  /** The parts of the service that are out of contact. */
+  silent: string[]
+  /** Refs of the entries that can be confirmed neither as present nor as gone. */
+  unreachable: string[]
+  /** Return the users in the room by name, each with their devices, oldest first. */
+  who(): Map<string, Entry<M>[]>
+}
+
+/** A list that is fetched page by page, anew for each iteration. */
+export interface Listing<T> extends AsyncIterable<T> {
+  /** Set at the end of an iteration, unless items may have been missing from it. */
+  readonly complete: boolean
+  /** Fetch all pages. */
+  all(): Promise<{ items: T[]; complete: boolean }>
+}
+
+/** An occupied room, without its invisible users. */
+export interface RoomCount extends Count {
+  /** The name, without `room:`. */
+  room: string
+}
+
+/** The number of users that have a session, without the invisible ones. */
+export interface OnlineCount {
+  count: number
+  by_status: { [status in Status["status"]]?: number }
+  /** False if users may be missing. */
+  complete: boolean
+}
+
+export interface PublishOptions {
+  /** Exactly the rooms that the device is in, each with its meta. */
+  rooms?: { [room: string]: object }
+  /** Default: `online`. */
+  status?: "online" | "away" | "dnd"
+  /** Default: `web`. */
+  device?: string
+  leaseMs?: number
+  profile?: Profile
+}
+
+/** The session of a device without a socket. */
+export interface HttpSession {
+  since: number
+  /** How long the session lasts without another `publish`, and how often to send one. */
+  lease_ms: number
+  beat_ms: number
+}
+
+export interface Privacy {
+  /** The audience of the last-seen time. */
+  last_seen: "everybody" | "nobody"
+}
+
+/** How far the erasure of a user has come. It goes on by itself. */
+export interface Erasure {
+  done: boolean
+  /** The workers, gateways and shards that may still have data of the user. */
+  awaited: string[]
+}
+
+export interface ChangesOptions {
+  rooms?: Names
+  users?: Names
+  /** Ends the iteration, also while it waits for an event. */
+  signal?: AbortSignal
+}
+
+/** An event of `changes`. A `topic` is `room:NAME`, or in a refusal also `user:NAME`. */
+export type Change<M = Meta> =
+  | { type: "connected"; gateway: string; resumed: boolean }
+  | { type: "interrupted"; reason: string; retryMs: number }
+  | ({ type: "join"; topic: string } & JoinEvent<M>)
+  | ({ type: "update"; topic: string } & UpdateEvent<M>)
+  | ({ type: "leave"; topic: string } & LeaveEvent<M>)
+  | { type: "snapshot"; topic: string }
+  | ({ type: "view"; topic: string } & View)
+  | ({ type: "count"; topic: string } & Count)
+  | ({ type: "status" } & StatusEvent)
+  | { type: "lagging"; step: "snapshot" | "counts" | "whole"; behindMs: number }
+  | { type: "refused"; topic: string; code: string; message: string; action: string }
+
+/**
+ * An app server's access to a cluster. Create one for the whole program.
+ *
+ * A call that sends a request may reject with `RequestRefused`, or with `Unavailable` if no gateway
+ * answers. A command may then still take effect.
+ */
+export class Backend {
+  /** `urls` are the HTTP or WebSocket URLs of one or more gateways, in order of preference. */
+  constructor(urls: string | Names, options?: BackendOptions)
+  /** The HTTP URLs of the gateways. */
+  readonly urls: string[]
+
+  /**
+   * Return a login token for a user's clients. With any of `join`, `watch`, `say` and `users`, it
+   * opens only those. A `*` at the end of a name stands for anything.
+   */
+  token(user: string, options?: TokenOptions): Promise<string>
+  /** Return a permit that adds exactly these rooms and users to a user's token. */
+  permit(user: string, options: PermitOptions): Promise<string>
+  /**
+   * Return the change that a webhook reports. It may be of any namespace. Give a `Request` whose
+   * body is unread, or the headers and the body as it arrived. Rejects with `WebhookRefused` if the
+   * request is forged, altered, or more than 5 minutes old.
+   */
+  verifyWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<StatusChange>
+
+  /** Return the status of any number of users, in their order and by their given spelling. */
+  statuses(users: Names): Promise<Map<string, Status>>
+  /** Return all users but those that are certainly `online` or `dnd`: they need a push or a mail. */
+  absent(users: Names): Promise<string[]>
+  /** List the statuses of all users that have a session, except invisible ones, in no particular order. */
+  online(): Listing<Status>
+  /** Return the number of users that `online` would list. */
+  countOnline(): Promise<OnlineCount>
+  /** Return all entries of a room. The quality is that of its worst page. */
+  room<M = Meta>(room: string): Promise<RoomState<M>>
+  /** Return any number of rooms as `room` does, in few requests, in their order and by their given spelling. */
+  readRooms<M = Meta>(names: Names): Promise<Map<string, RoomState<M>>>
+  /** List the occupied rooms whose names begin with `prefix`, in no particular order. */
+  rooms(options?: { prefix?: string }): Listing<RoomCount>
+  /**
+   * Yield the present state of rooms and users, and then their changes. The reader does not appear
+   * online. After `interrupted` the stream resumes at any gateway, for as long as that takes.
+   */
+  changes<M = Meta>(options: ChangesOptions): AsyncGenerator<Change<M>, void, undefined>
+  /** Return why a user has a status, for operators. It reveals invisible users. */
+  explain(user: string, options?: { watcher?: string }): Promise<Meta>
+  /** Return what a user has chosen, also if that is `invisible`. */
+  intent(user: string): Promise<Intent>
+
+  /** Replace a user's whole intent, or clear it. Any other `status`, or none, ends `invisible`. */
+  setIntent(user: string, intent?: { status?: Intent["status"]; text?: string; emoji?: string; until?: Time }): Promise<void>
+  /** Change the text or the emoji of a user's intent, and keep its status and its expiry. */
+  updateIntent(user: string, fields: { text?: string; emoji?: string }): Promise<void>
+  /**
+   * Show what a user is doing, until a time that is at most 30 days ahead. The activity shows only
+   * while the user is shown as present, or with `offline` always.
+   */
+  setActivity<G = Meta>(user: string, name: string, data: GivenMeta<Meta, G>, options: { until: Time; offline?: boolean }): Promise<void>
+  /** End an activity of `setActivity` at once. */
+  clearActivity(user: string, name: string): Promise<void>
+  /** Send a message without a user to a room's listeners, at most once. */
+  send<P = Json>(room: string, event: string, payload?: Json | (P & AsJson<P>)): Promise<void>
+  /** Keep a device without a socket online. `session` names it. Repeat the call before the lease ends. */
+  publish(user: string, session: string, options?: PublishOptions): Promise<HttpSession>
+  /** End a session of `publish` at once. */
+  withdraw(user: string, session: string): Promise<void>
+  /** End all sessions of a user, or the one that has the entry `ref`. With `revoke`, log the user out. */
+  kick(user: string, options?: { reason?: string; revoke?: boolean; ref?: string }): Promise<void>
+  /** Hide a user from watchers. To them the user has signed off. */
+  block(user: string, watchers: string | Names): Promise<void>
+  /** Show a user to these watchers again. */
+  unblock(user: string, watchers: string | Names): Promise<void>
+  /** Return the watchers from which a user is hidden. */
+  blocked(user: string): Promise<string[]>
+  /** Return what `setPrivacy` has set. */
+  privacy(user: string): Promise<Privacy>
+  /** Set the audience of a user's last-seen time. */
+  setPrivacy(user: string, privacy: { lastSeen: Privacy["last_seen"] }): Promise<void>
+  /**
+   * Refuse a user's tokens and permits up to the end of this second. With `room` or `users`, they
+   * stay valid for everything else. An empty list revokes nothing.
+   */
+  revoke(user: string, options?: { room?: string; users?: Names }): Promise<void>
+  /** Refuse the token or permit with this `tokenId`, which expires by `until`. */
+  revokeToken(tokenId: string, options: { until: Time }): Promise<void>
+  /** Refuse all tokens and permits of the namespace so far. It takes a second. */
+  revokeAll(): Promise<void>
+  /** End a user's sessions, revoke the tokens, and erase all records. Repeat until `done`. */
+  forget(user: string): Promise<Erasure>
+  /** Return how far the erasure of a user has come, or null if none was ordered. */
+  forgotten(user: string): Promise<Erasure | null>
+}
+
+/** An argument is invalid. */
+export class UsageError extends Error {}
+
+/** A key is unusable. */
+export class ConfigError extends Error {}
+
+/** A gateway has refused a request, and would refuse it again. */
+export class RequestRefused extends UsageError {
+  constructor(message: string, status: number, code: string)
+  /** The HTTP status. */
+  readonly status: number
+  /** One of the protocol's error codes, such as `unauthorized`; empty from a proxy. */
+  readonly code: string
+}
+
+/** No gateway has answered in time. A command may still take effect. */
+export class Unavailable extends Error {
+  constructor(message: string, retryAfterMs?: number)
+  /** The wait that the gateways have asked for. */
+  readonly retryAfterMs: number | undefined
+}
+
+/** An answer is not that of a gateway. */
+export class RemoteProtocolError extends Error {}
+
+/** A request is not a recent notification of the cluster. Answer it with 401. */
+export class WebhookRefused extends Error {}

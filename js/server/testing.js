@@ -1,0 +1,127 @@
+// Starts `presence serve` for the tests of an app.
+//
+// The server takes its orders on standard input, and stops when that closes. So it opens no port that
+// could cut it, and the operating system ends it if the test run dies.
+
+import { spawn } from "node:child_process"
+import { randomBytes } from "node:crypto"
+import { mkdtemp, rm, writeFile } from "node:fs/promises"
+import { tmpdir } from "node:os"
+import { join } from "node:path"
+import { env } from "node:process"
+import { createInterface } from "node:readline"
+
+import { listOf, optionsOf } from "./arguments.js"
+import { Backend } from "./calls.js"
+import { UsageError } from "./errors.js"
+import { sleep } from "./transport.js"
+
+/** @import * as Api from "../server-testing.js" */
+
+const POLL_MS = 20
+const LOG_CHARACTERS_MAX = 4_000
+
+/** @type {typeof Api.startServer} */
+export const startServer = async (options = {}) => {
+  const { key = randomBytes(32).toString("hex"), webhookKey = `whsec_${randomBytes(32).toString("base64")}` } = options
+  const { command = ["presence"] } = optionsOf(options, ["nodes", "key", "webhook", "webhookKey", "origins", "knobs", "flags", "command"])
+  const keys = { key: key ?? undefined, webhookKey }
+  // The server takes keys only from files, and has read them when it is ready.
+  const folder = await mkdtemp(join(tmpdir(), "presence-keys-"))
+  try {
+    const keyFlags = []
+    for (const [flag, text] of Object.entries({ "jwt-key-file": key, "webhook-key-file": options.webhook && webhookKey })) {
+      if (typeof text !== "string") continue
+      await writeFile(join(folder, flag), text, { mode: 0o600 })
+      keyFlags.push(`--${flag}=${join(folder, flag)}`)
+    }
+    const child = new Child([...listOf(command, "command"), "serve", ...keyFlags, ...flagsOf(options)])
+    try {
+      return serverOf(child, JSON.parse(await child.line()), keys)
+    } catch (error) {
+      await child.stop().catch(() => {})
+      throw error
+    }
+  } finally {
+    await rm(folder, { recursive: true, force: true })
+  }
+}
+
+/** @param {Api.ServerOptions} options */
+const flagsOf = ({ nodes = 1, webhook, origins = [], knobs = {}, flags = [] }) => [
+  ...`--port=0 --json --stdin --log-level=error --nodes=${nodes}`.split(" "),
+  ...(webhook ? [`--webhook=${webhook}`] : []),
+  ...listOf(origins, "origins").map((origin) => `--origin=${origin}`),
+  ...Object.entries(knobs).map(([name, value]) => `--knob=${name}=${value}`),
+  ...listOf(flags, "flags"),
+]
+
+/**
+ * @param {Child} child
+ * @param {{ url: string, http_url: string, urls: string[] }} addresses
+ * @param {Pick<Api.Server, "key" | "webhookKey">} keys
+ * @returns {Api.Server}
+ */
+const serverOf = (child, { url, http_url, urls }, keys) => {
+  const backend = new Backend(urls, keys)
+  return {
+    url,
+    httpUrl: http_url,
+    urls,
+    backend,
+    ...keys,
+    async waitFor(user, status, { timeoutMs = 10_000 } = {}) {
+      for (const deadline = performance.now() + timeoutMs; ; await sleep(POLL_MS)) {
+        const [found] = (await backend.statuses([user])).values()
+        if (found.status === status) return found
+        if (performance.now() > deadline) throw new Error(`${user} is ${found.status}, and not ${status}, after ${timeoutMs} ms`)
+      }
+    },
+    cut: (node) => child.order(node === undefined ? "cut" : `cut ${Number(node)}`),
+    heal: () => child.order("heal"),
+    killGateway: (node) => child.order(`kill ${Number(node)}`),
+    stop: () => child.stop(),
+  }
+}
+
+/** The server's process. It answers each order with one line. */
+class Child {
+  #input
+  #lines
+  /** @type {Promise<Error | undefined>} Resolves at its end, with the failure if there was one. */
+  #ended
+
+  /** @param {string[]} command */
+  constructor([program, ...args]) {
+    // A developer's own configuration could name a data folder, or a real webhook.
+    const child = spawn(program, args, { env: { ...env, PRESENCE_CONFIG: undefined } })
+    let log = ""
+    child.stderr.setEncoding("utf8").on("data", (text) => (log = (log + text).slice(-LOG_CHARACTERS_MAX)))
+    this.#input = child.stdin.on("error", () => {}) // `#ended` tells why.
+    this.#lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]()
+    this.#ended = new Promise((resolve) => {
+      const remedy = "install presence-actors and activate its environment, or give its path as `command`"
+      child.on("error", ({ message }) => resolve(new UsageError(`${program} cannot be started (${message}); ${remedy}`)))
+      child.on("close", (status, signal) => resolve(status === 0 ? undefined : new Error(`presence serve has ended with ${status ?? signal}: ${log.trim()}`)))
+    })
+  }
+
+  async line() {
+    const { done, value } = await this.#lines.next()
+    if (done) throw (await this.#ended) ?? new UsageError("the server has stopped")
+    return value
+  }
+
+  /** @param {string} text */
+  async order(text) {
+    this.#input.write(`${text}\n`)
+    const answer = await this.line()
+    if (answer !== "ok") throw new UsageError(answer.replace(/^error: /, ""))
+  }
+
+  async stop() {
+    this.#input.end()
+    const failure = await this.#ended
+    if (failure) throw failure
+  }
+}

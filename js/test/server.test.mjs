@@ -1,0 +1,162 @@
+// The kit against a real server. `tests/kit_cases.json` has what it shares with Python's.
+
+import assert from "node:assert/strict"
+import { spawn } from "node:child_process"
+import { once } from "node:events"
+import { createServer } from "node:http"
+import { dirname, join } from "node:path"
+import { buffer } from "node:stream/consumers"
+import { after, before, test } from "node:test"
+import { setTimeout as sleep } from "node:timers/promises"
+import { fileURLToPath } from "node:url"
+import { inspect } from "node:util"
+
+import { connect } from "presence-actors"
+import { Backend } from "presence-actors/server"
+import { startServer } from "presence-actors/server/testing"
+import WebSocket from "ws"
+
+const python = process.env.PRESENCE_PYTHON ?? fileURLToPath(new URL("../../.venv/bin/python", import.meta.url))
+const command = [join(dirname(python), "presence")]
+const inAnHour = () => new Date(Date.now() + 3_600_000)
+
+const webhooks = []
+const receiver = createServer(async (request, response) => {
+  webhooks.push({ headers: request.headers, body: await buffer(request) })
+  response.end()
+})
+let server, presence
+
+before(async () => {
+  await once(receiver.listen(0, "127.0.0.1"), "listening")
+  server = await startServer({ command, nodes: 2, webhook: `http://127.0.0.1:${receiver.address().port}`, flags: ["--closed"] })
+  presence = server.backend
+})
+after(async () => {
+  await server?.stop()
+  receiver.close()
+})
+
+const until = async (condition) => {
+  for (const deadline = Date.now() + 20_000; Date.now() < deadline; await sleep(20)) {
+    const found = await condition()
+    if (found) return found
+  }
+  assert.fail(`never true: ${condition}`)
+}
+
+const clientOf = async (t, user, options) => {
+  const client = connect(server.url, { token: await presence.token(user, options), WebSocket })
+  t.after(() => client.close())
+  return client
+}
+
+test("a token and a permit open their rooms and no others, and show the profile", async (t) => {
+  const client = await clientOf(t, "zoë", { join: ["team:*"], profile: { name: "Zoë" } })
+  await client.join("team:a").ready
+  await client.join("vault", {}, { permit: await presence.permit("zoë", { join: ["vault"] }) }).ready
+  await assert.rejects(client.join("other").ready, { code: "forbidden" })
+  const [entry] = await until(async () => (await presence.room("vault")).who().get("zoë"))
+  assert.deepEqual(entry.profile, { name: "Zoë" })
+})
+
+test("a real webhook is verified from a Request, and from Node's headers and body", async () => {
+  await presence.publish("hooked", "desk")
+  const { headers, body } = await until(() => webhooks.find((one) => one.body.includes("hooked")))
+  const request = new Request("http://app.invalid", { method: "POST", headers, body })
+  const change = await presence.verifyWebhook(request)
+  assert.deepEqual([change.user, change.status, change.certain], ["hooked", "online", true])
+  assert.deepEqual(await presence.verifyWebhook(headers, body), change)
+  assert.deepEqual(await presence.verifyWebhook(request, `${body}`), change)
+  await assert.rejects(presence.verifyWebhook(request), /UsageError: .* already read/)
+  await assert.rejects(presence.verifyWebhook(headers, JSON.parse(body)), /UsageError: .* as it arrived/)
+  await assert.rejects(presence.verifyWebhook({ headers, body }), /UsageError: .* the headers and the body/)
+  const long = new Request("http://app.invalid", { method: "POST", headers, body: Buffer.alloc(100_000) })
+  await assert.rejects(presence.verifyWebhook(long), /WebhookRefused: .* more than 65536 bytes/)
+})
+
+test("the gateway takes each command, and the reads show it", async (t) => {
+  const user = "a/b,c d"
+  const shown = async () => (await presence.statuses([user])).get(user)
+  assert.equal((await presence.publish(user, "desk", { rooms: { hall: { row: 3 } }, leaseMs: 90_000 })).lease_ms, 90_000)
+  await presence.setIntent(user, { status: "dnd", text: "busy" })
+  await presence.updateIntent(user, { emoji: "🎓" })
+  await presence.setActivity(user, "calendar", { text: "Meeting" }, { until: inAnHour() })
+  await until(async () => (await shown()).activities?.calendar)
+  assert.deepEqual(await presence.intent(user), { status: "dnd", text: "busy", emoji: "🎓" })
+  assert.deepEqual(await presence.absent([user, "nobody"]), ["nobody"])
+  assert.ok((await presence.online().all()).items.some((one) => one.user === user))
+  assert.equal((await presence.countOnline()).by_status.dnd, 1)
+  assert.equal((await presence.explain(user)).user, user)
+  await presence.clearActivity(user, "calendar")
+  await until(async () => !(await shown()).activities)
+
+  await presence.block(user, ["bob", "carol"])
+  await presence.unblock(user, "carol")
+  await presence.setPrivacy(user, { lastSeen: "nobody" })
+  assert.deepEqual([await presence.blocked(user), await presence.privacy(user)], [["bob"], { last_seen: "nobody" }])
+  await presence.withdraw(user, "desk")
+  await server.waitFor(user, "offline")
+  assert.equal(await presence.forgotten(user), null)
+  await presence.forget(user)
+  await until(async () => (await presence.forgotten(user))?.done)
+
+  const [kicked, revoked, named] = await Promise.all(["k", "r", "n"].map((name) => clientOf(t, name, { join: ["hall"], tokenId: name })))
+  const messages = []
+  kicked.join("hall").onMessage("notice", ({ payload }) => messages.push(payload))
+  await Promise.all([kicked, revoked, named].map((client) => client.join("hall").ready))
+  await until(() => presence.send("hall", "notice", { at: 5 }).then(() => messages.length))
+  assert.deepEqual(messages[0], { at: 5 })
+  await presence.kick("k", { reason: "spam" })
+  await presence.revoke("r")
+  await presence.revokeToken("n", { until: inAnHour() })
+  await until(() => kicked.ended && revoked.ended && named.ended)
+})
+
+test("5,000 calls at once all succeed", async () => {
+  const users = Array.from({ length: 5_000 }, (_, index) => `u${index}`)
+  const answers = await Promise.all(users.map((user) => presence.absent([user])))
+  assert.deepEqual(answers.flat(), users)
+})
+
+test("a backend shows no key in a log", () => {
+  const shown = inspect(presence, { depth: null, showHidden: true, getters: true }) + JSON.stringify(presence)
+  assert.ok(!shown.includes(server.key) && !shown.includes(server.webhookKey))
+})
+
+// The last test of this server, since it kills a gateway.
+test("changes go on at another gateway, and end at the signal", async () => {
+  const [stopping, seen] = [new AbortController(), []]
+  const reading = (async () => {
+    for await (const event of presence.changes({ rooms: ["stage"], signal: stopping.signal })) seen.push(event)
+  })()
+  await until(() => seen.length === 2)
+  await server.killGateway(0)
+  await new Backend(server.urls, { key: server.key }).publish("singer", "desk", { rooms: { stage: {} } })
+  await until(() => seen.some(({ type, user }) => type === "join" && user === "singer"))
+  const gateways = seen.flatMap((event) => event.gateway ?? [])
+  assert.deepEqual(gateways, presence.urls)
+  stopping.abort()
+  await reading
+})
+
+test("a server that cannot start, or cannot obey, says why", async () => {
+  await assert.rejects(startServer({ command: ["no-such-presence"] }), /UsageError: no-such-presence cannot be started/)
+  await assert.rejects(startServer({ command, key: "short" }), /has ended with \d+: .*32 bytes/s)
+  await assert.rejects(server.cut(7), { name: "UsageError", message: /7/ })
+})
+
+test("the server ends when its test run is killed", async () => {
+  const source = `
+    import { startServer } from "presence-actors/server/testing"
+    console.log((await startServer({ command: ${JSON.stringify(command)}, key: null })).httpUrl)`
+  const run = spawn(process.execPath, ["--input-type=module", "-e", source], { cwd: new URL("..", import.meta.url), stdio: ["ignore", "pipe", "inherit"] })
+  try {
+    const open = new Backend(`${await once(run.stdout, "data")}`.trim(), { timeoutMs: 2_000 })
+    assert.deepEqual([await open.token("bob"), await open.absent(["bob"])], ["dev:bob", ["bob"]])
+    run.kill("SIGKILL")
+    await until(() => open.absent(["bob"]).then(() => false, (error) => /ECONNREFUSED/.test(error.message)))
+  } finally {
+    run.kill("SIGKILL")
+  }
+})
