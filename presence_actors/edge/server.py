@@ -15,7 +15,7 @@ from aiohttp import http_exceptions, web
 from presence_actors.config import SocketLibrary
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.headers import bearer, check_origins, is_loopback_host
+from presence_actors.edge.auth.headers import bearer, check_origins, is_from_afar, is_loopback_host
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.calls import Api, AskSeats, AskSlice
 from presence_actors.edge.http.commands import new_beat_rates
@@ -32,7 +32,7 @@ from presence_actors.edge.sockets.listener import (
     listen,
 )
 from presence_actors.edge.sockets.picows_connection import PicowsSockets
-from presence_actors.edge.sockets.upgrades import FOREIGN_HOST, Upgrades
+from presence_actors.edge.sockets.upgrades import FOREIGN_CLIENT, FOREIGN_HOST, Upgrades
 from presence_actors.edge.stock.broadcasts import Broadcasts
 from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoint
 from presence_actors.edge.stock.longpoll import LongPoll
@@ -53,6 +53,8 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _URL_BYTES_MAX: Final = 40 * 1_024
 #: Enough for the longest accepted token and its scheme.
 _HEADER_BYTES_MAX: Final = 16 * 1_024
+#: The routes for monitoring, which development tokens do not open.
+_WITHOUT_USER_TOKEN: Final = ("/healthz", "/readyz", "/v1/status")
 #: How long an HTTP connection may be idle between requests.
 _KEEP_ALIVE_S: Final = 75
 #: File descriptors reserved for peer links, files and the event loop.
@@ -225,6 +227,9 @@ class EdgeServer:
     async def _admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if self._driver.verifier.is_open and not is_loopback_host(request.headers.get("Host")):
             return failure(FOREIGN_HOST.status, FOREIGN_HOST.code, FOREIGN_HOST.message)
+        is_unguarded = self._driver.verifier.is_open and request.path not in _WITHOUT_USER_TOKEN
+        if is_unguarded and is_from_afar(request.headers):
+            return failure(FOREIGN_CLIENT.status, FOREIGN_CLIENT.code, FOREIGN_CLIENT.message)
         if not _is_utf8(request.raw_path):
             return failure(400, "bad_request", "the percent-decoded URL is not valid UTF-8")
         address = self._proxies.client(request.remote, request.headers.getall(FORWARDED_FOR, []))

@@ -13,6 +13,7 @@ import typer
 from presence_actors.cli.options.config_file import ConfigFile, find_keys, read_config_file
 from presence_actors.cli.options.table import BY_NAME, OPTIONS, Option
 from presence_actors.cli.options.values import (
+    TOKEN_KEYS,
     GivenOptions,
     Value,
     environment_values,
@@ -94,9 +95,17 @@ def given_options(
     in_file = {} if config is None else read_config_file(config)
     lower = in_file | environment_values(os.environ, overridden=typed)
     cleared = frozenset(_unset_keys(unset, typed))
+    empty = {key: one for key, one in in_file.items() if one.value == ""}
+    dropped = cleared | empty.keys()
+    values = overlaid({key: value for key, value in lower.items() if key not in dropped}, typed)
     return GivenOptions(
-        overlaid({key: value for key, value in lower.items() if key not in cleared}, typed),
-        file_keys=None if config is None else tuple(in_file),
+        values,
+        file_keys=None if config is None else tuple(key for key in in_file if key not in empty),
+        empty_keys={
+            key: one
+            for key, one in (empty | values).items()
+            if key in TOKEN_KEYS and key not in cleared and one.value == ""
+        },
         unset=cleared,
         file=config,
     )

@@ -5,11 +5,12 @@ Each source yields `Values`. An option's key is its name; a setting has `knob.NA
 """
 
 import contextlib
+import dataclasses
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -25,12 +26,15 @@ from presence_actors.config import (
     parse_limits,
 )
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.runtime.tcp import is_loopback
 
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Settings
 
 KNOB: Final = "knob."
 LIMIT: Final = "limit."
+#: The options of which any one ends development mode.
+TOKEN_KEYS: Final = ("jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file")
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
 _APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
@@ -122,7 +126,7 @@ def overlaid(lower: Values, upper: Values) -> Values:
     return {key: value for key, value in lower.items() if key not in replaced} | upper
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class GivenOptions:
     """The options that a command was given by flags, the environment and a file."""
 
@@ -132,6 +136,8 @@ class GivenOptions:
     #: The keys that go back to their defaults.
     unset: frozenset[str] = frozenset()
     file: Path | None = None
+    #: Those of `TOKEN_KEYS` that were given as an empty text.
+    empty_keys: Values = dataclasses.field(default_factory=dict)
 
     @property
     def zone(self) -> str:
@@ -226,9 +232,33 @@ class GivenOptions:
         # A key that a flag overrides does not come from the file.
         file_keys = [key for key in base.file_keys if key not in self.values]
         file_keys += [key for key, given in self.values.items() if given.where]
-        return msgspec.structs.replace(
+        settings = msgspec.structs.replace(
             base, config=config, key_files=key_files, file_keys=tuple(file_keys), **fields
         )
+        if read_secrets:
+            self._require_meant_to_be_open(settings)
+        return settings
+
+    def _require_meant_to_be_open(self, settings: "Settings") -> None:
+        """Refuse an empty key behind a proxy. It is the trace of a template, and not a choice."""
+        config = settings.config
+        if any(settings.token_keys) or config.jwt_public_keys or config.idp:
+            return
+        for name, given in self.empty_keys.items():
+            if config.proxies or not _is_local(config.public_url):
+                beside = "proxy" if config.proxies else "public_url"
+                constraint = (
+                    f"must not be empty beside {beside}, because without a key anyone who reaches "
+                    "the proxy can be any user; give a key, or for development leave it out"
+                )
+                raise located(given.where, ConfigError(name, "", constraint))
+
+
+def _is_local(public_url: str) -> bool:
+    with contextlib.suppress(ValueError):
+        host = urlsplit(public_url).hostname or "localhost"
+        return is_loopback(host) or host.endswith(".localhost")
+    return False
 
 
 def located(where: str, error: ConfigError | UsageError) -> ConfigError | UsageError:

@@ -3,7 +3,8 @@
 A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
 exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
 reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
-page rebound to 127.0.0.1 still sends its own host name.
+page rebound to 127.0.0.1 still sends its own host name. A proxy may send a loopback name for any
+client, so the addresses that it reports must be loopback too.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import hmac
 import ipaddress
 import re
 import unicodedata
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -21,8 +22,10 @@ from presence_actors.errors import ConfigError
 from presence_actors.runtime.tcp import is_loopback
 
 __all__ = [
+    "bare_address",
     "bearer",
     "check_origins",
+    "is_from_afar",
     "is_loopback_host",
     "is_operator",
     "operator_token",
@@ -33,6 +36,8 @@ __all__ = [
 #: The size of the caches below. The same few addresses and names recur.
 _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+#: The clients in a header `Forwarded` (RFC 7239).
+_FORWARDED_CLIENT: Final = re.compile(r'\bfor="?([^",;\s]+)', re.IGNORECASE)
 _ORIGIN: Final = re.compile(r"https?://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
@@ -52,6 +57,41 @@ def is_loopback_host(header: str | None) -> bool:
     except ValueError:
         return False
     return is_loopback(name) or name.endswith(".localhost")
+
+
+def is_from_afar(headers: Mapping[str, str]) -> bool:
+    """Return whether a proxy reports that a request came from another machine.
+
+    Every entry counts, since a client that forges one only locks itself out.
+
+    >>> is_from_afar({"X-Forwarded-For": "::1"}), is_from_afar({"Forwarded": "for=192.0.2.7"})
+    (False, True)
+    """
+    entries: list[str] = []
+    for name, value in headers.items():
+        if name.lower() in ("x-forwarded-for", "x-real-ip"):
+            entries += value.replace(",", " ").split()
+        elif name.lower() == "forwarded":
+            entries += _FORWARDED_CLIENT.findall(value)
+    return not all(map(_is_local, entries))
+
+
+def _is_local(entry: str) -> bool:
+    if not (address := bare_address(entry) or bare_address(entry.strip("[]"))):
+        return entry in ("unix:", "localhost")  # nginx reports a Unix socket as `unix:`.
+    found = ipaddress.ip_address(address)
+    return (getattr(found, "ipv4_mapped", None) or found).is_loopback
+
+
+def bare_address(entry: str) -> str:
+    """Return an entry's address without the port that some proxies add; empty if invalid."""
+    text = entry.strip()
+    for candidate in (text, text.rpartition(":")[0].removeprefix("[").removesuffix("]")):
+        try:
+            return str(ipaddress.ip_address(candidate))
+        except ValueError:
+            continue
+    return ""
 
 
 def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[str]) -> bool:

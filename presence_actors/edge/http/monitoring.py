@@ -14,7 +14,7 @@ from presence_actors.core.explanation import explain
 from presence_actors.core.grants import Scope
 from presence_actors.core.ids import NodeName, UserId, user_topic
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.edge.auth.headers import is_operator
+from presence_actors.edge.auth.headers import is_from_afar, is_operator
 from presence_actors.edge.http.calls import REFUSALS, Api, Call
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.errors import GatewayBusy
@@ -82,9 +82,10 @@ class Probes:
         """Answer whether the gateway is ready for clients."""
         name, reason = self._api.gateway_name, self._api.driver.unready
         body: dict[str, object] = {"ready": reason is None, "gateway": name, "reason": reason}
-        with contextlib.suppress(*REFUSALS):
-            await _check_reader(self._api.authorize(request, Scope.READ))
-            body["machine"] = self._api.driver.inspect()
+        if not (self._api.driver.verifier.is_open and is_from_afar(request.headers)):
+            with contextlib.suppress(*REFUSALS):
+                await _check_reader(self._api.authorize(request, Scope.READ))
+                body["machine"] = self._api.driver.inspect()
         if reason is None:
             return answer(body)
         return answer(body, status=503, headers={"Retry-After": "1"})

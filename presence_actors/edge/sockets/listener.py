@@ -14,6 +14,7 @@ from typing import Final, cast
 
 from presence_actors.config import parse_network
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
+from presence_actors.edge.auth.headers import bare_address
 from presence_actors.edge.driver.admission import Lane
 from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.sockets.websocket import (
@@ -397,7 +398,7 @@ class Proxies:
         address = peer or ""
         entries = [entry for header in forwarded for entry in header.split(",")]
         while address and self._is_trusted(address):
-            address = _bare(entries.pop()) if entries else ""
+            address = bare_address(entries.pop()) if entries else ""
         return _network_of(address) if ":" in address else address
 
     def _look_up(self, address: str) -> bool:
@@ -411,14 +412,3 @@ def _network_of(address: str) -> str:
     """Return the /64 of an IPv6 address, or the IPv4 address that it stands for."""
     found = ipaddress.IPv6Address(address)
     return str(found.ipv4_mapped or ipaddress.IPv6Network((int(found), 64), strict=False))
-
-
-def _bare(entry: str) -> str:
-    """Return an entry's address without the port that some proxies add; empty if invalid."""
-    text = entry.strip()
-    for candidate in (text, text.rpartition(":")[0].removeprefix("[").removesuffix("]")):
-        try:
-            return str(ipaddress.ip_address(candidate))
-        except ValueError:
-            continue
-    return ""

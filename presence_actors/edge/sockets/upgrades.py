@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode
-from presence_actors.edge.auth.headers import bearer, is_loopback_host
+from presence_actors.edge.auth.headers import bearer, is_from_afar, is_loopback_host
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.cors import CorsPolicy
@@ -37,7 +37,7 @@ from presence_actors.edge.sockets.websocket import (
 )
 from presence_actors.wire import native, native_msgpack
 
-__all__ = ["FOREIGN_HOST", "Upgrades"]
+__all__ = ["FOREIGN_CLIENT", "FOREIGN_HOST", "Upgrades"]
 
 #: The adapter for each subprotocol of `/ws`.
 _NATIVE: Final[dict[str, Adapter]] = {
@@ -59,6 +59,12 @@ FOREIGN_HOST: Final = Refused(
     403,
     "forbidden_host",
     "this gateway has no key and accepts loopback host names such as localhost only",
+)
+FOREIGN_CLIENT: Final = Refused(
+    403,
+    "forbidden_host",
+    "this gateway has no key, and a proxy has forwarded this request from another machine; "
+    "start it with --jwt-key-file",
 )
 
 
@@ -161,6 +167,8 @@ class Upgrades:
         host = request.headers.get("Host")
         if self._driver.verifier.is_open and not is_loopback_host(host):
             return FOREIGN_HOST
+        if self._driver.verifier.is_open and is_from_afar(request.headers):
+            return FOREIGN_CLIENT
         origin = request.headers.get("Origin")
         if not self._cors.allows(origin, host):
             return Refused(

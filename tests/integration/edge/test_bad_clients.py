@@ -272,6 +272,27 @@ async def test_s_cswsh_an_open_gateway_answers_to_loopback_names_only(play: Play
         assert (await gateway.get("/healthz", Host="localhost:1"))[0] == 200
 
 
+async def test_an_open_gateway_refuses_what_a_proxy_forwards_from_afar(play: Play) -> None:
+    """A plain `proxy_pass` sends a loopback name as the host, whoever the client is."""
+    token = {"Authorization": "Bearer dev-server:x"}
+    async with Gateway() as gateway:
+        for name, value, is_afar in (
+            ("X-Forwarded-For", "192.0.2.7", True),
+            ("X-Forwarded-For", "192.0.2.7, 127.0.0.1", True),
+            ("X-Forwarded-For", "127.0.0.1, 192.0.2.7:4711", True),
+            ("X-Real-IP", "2001:db8::7", True),
+            ("Forwarded", 'proto=https;For="[2001:db8::7]:4711"', True),
+            ("Forwarded", "for=unknown", True),
+            ("X-Forwarded-For", "::ffff:127.0.0.1, ::1, unix:", False),
+            ("Forwarded", 'for="[::1]";host=app.example', False),
+        ):
+            said = {name: value}
+            assert await gateway.refusal(headers=said) == (403 if is_afar else 101), said
+            assert (await gateway.get("/v1/stats", **token, **said))[0] == (403 if is_afar else 200)
+            status, body, _ = await gateway.get("/readyz", **token, **said)
+            assert (status, "machine" in body) == (200, not is_afar)
+
+
 async def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:
     """Tokens protect such a gateway, and it does not know its public name."""
     async with Gateway(key=KEY) as gateway:

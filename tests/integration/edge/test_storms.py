@@ -14,7 +14,7 @@ from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire import native, native_msgpack
 from tests.integration.edge.raw_socket import RawSocket, upgrade
-from tests.integration.edge.scripted import Gateway, Play
+from tests.integration.edge.scripted import KEY, Gateway, Play
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
@@ -187,7 +187,7 @@ async def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessio
 async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
     limit: str, reports: int, play: Play
 ) -> None:
-    async with Gateway(limits=EdgeLimits(**{limit: 1})) as gateway:
+    async with Gateway(key=KEY, limits=EdgeLimits(**{limit: 1})) as gateway:
         connect = partial(
             gateway.http.ws_connect,
             f"{gateway.url}/ws",

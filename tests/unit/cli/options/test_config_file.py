@@ -62,6 +62,31 @@ def refusal(content: str | bytes) -> str:
     return result.stderr
 
 
+@pytest.mark.parametrize("key", ["jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file"])
+@pytest.mark.parametrize("beside", ["proxy = '127.0.0.1'", "public_url = 'wss://app.example'"])
+def test_an_empty_key_is_refused_behind_a_proxy(key, beside):
+    assert f"line 1: {key} = '': must not be empty beside" in refusal(f"{key} = ''\n{beside}")
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "jwt_key_file = ''",
+        "jwt_key_file = ''\npublic_url = 'ws://localhost:8080'",
+        "proxy = '127.0.0.1'",
+        "jwt_key_file = 'key'\njwt_public_keys = ''\nproxy = '127.0.0.1'",
+    ],
+)
+def test_other_empty_or_missing_keys_leave_the_default(content):
+    assert "" not in given(content).settings().key_files.values()
+
+
+def test_a_running_cluster_keeps_its_key_if_the_file_turns_it_empty():
+    running = given("jwt_key_file = 'key'\nproxy = '127.0.0.1'").settings()
+    with pytest.raises(ConfigError, match="must not be empty"):
+        given("jwt_key_file = ''\nproxy = '127.0.0.1'").applied_to(running)
+
+
 def test_each_field_of_the_configuration_has_an_option():
     paths = [option.path for option in OPTIONS if option.name != "address"]
     assert {path[1] for path in paths if path[0] == "config"} | {"knobs", "limits"} == set(
