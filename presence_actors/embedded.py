@@ -54,6 +54,8 @@ class Server:
             accepts `dev:NAME`.
         webhook_key: The secret that signs the requests to `webhook`, by default a random one.
         allowed_origins: Web origins that may connect, in addition to the server's own.
+        open_shards: Whether to start even if a file in `data` is damaged or missing. Its invisible
+            users then show, and its blocks and revocations are gone.
         options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`.
     """
 
@@ -66,6 +68,7 @@ class Server:
         token_key: str | bytes | None = _RANDOM,
         webhook_key: str | bytes = _RANDOM,
         allowed_origins: Sequence[str] = (),
+        open_shards: bool = False,
         **options: Any,  # noqa: ANN401  # by field
     ) -> None:
         if nodes < 1:
@@ -89,7 +92,9 @@ class Server:
         #: The failures in the thread, and whether `check` has raised one.
         self._errors: list[BaseException] = []
         self._is_reported = False
-        self._zone = OneProcessZone(settings, on_broken=self._errors.append)
+        self._zone = OneProcessZone(
+            settings, on_broken=self._errors.append, open_shards=open_shards
+        )
         self._thread = threading.Thread(target=self._run, name="presence-server", daemon=True)
         self._started: Future[asyncio.AbstractEventLoop] = Future()
         self._stopping: Future[None] = Future()
@@ -102,7 +107,8 @@ class Server:
         """Start the server, and wait until it is ready.
 
         Raises:
-            PresenceError: An argument is invalid, or a port or the data folder is taken.
+            PresenceError: An argument is invalid, a port or the data folder is taken, or a file
+                in that folder cannot be read.
         """
         if self._thread.ident is not None or self._stopping.done():
             raise UsageError("a server runs only once", remedy="create a new Server")

@@ -45,7 +45,12 @@ from presence_actors.actors.directory import (
     find_seat,
     seats_of,
 )
-from presence_actors.actors.health.diagnosis import has_clients, restart_wait, unsaved_records
+from presence_actors.actors.health.diagnosis import (
+    has_clients,
+    restart_wait,
+    unread_records,
+    unsaved_records,
+)
 from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.ray_watchdog import RayWatchdog
 from presence_actors.actors.local.state_folder import (
@@ -222,6 +227,8 @@ class Cluster:
     ) -> None:
         """Wait until all gateways are ready, then wait briefly for links to the joined zones.
 
+        Also returns if shards stay closed because a file cannot be read; see `unread`.
+
         Raises:
             Unavailable: An actor is not ready within `timeout_s`.
             UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
@@ -236,7 +243,12 @@ class Cluster:
             ]
 
         wait_until_ready(
-            self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s, lacking=lacking
+            self.config,
+            self._descriptions_or_empty,
+            progress,
+            timeout_s=timeout_s,
+            lacking=lacking,
+            is_closed=lambda: self.unread() is not None,
         )
         self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
 
@@ -410,6 +422,11 @@ class Cluster:
         """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
         gateways = seats_of(self.config, "gateway")
         return restart_wait(self._inspect_seats(gateways).values())
+
+    def unread(self) -> str | None:
+        """Describe the shards that are closed because a file cannot be read, if there are any."""
+        workers = seats_of(self.config, "worker")
+        return unread_records(self._inspect_seats(workers, "report").values(), self.config)
 
     def sample_links(self) -> list[LinkSample]:
         """Return the counters of each seat's links. Raises the same errors as `ask`."""

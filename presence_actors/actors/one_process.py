@@ -21,7 +21,12 @@ from msgspec.structs import replace
 from presence_actors.actors.control import preconditions
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import Fault, Seat, actors_of
-from presence_actors.actors.health.diagnosis import has_clients, restart_wait, unsaved_records
+from presence_actors.actors.health.diagnosis import (
+    has_clients,
+    restart_wait,
+    unread_records,
+    unsaved_records,
+)
 from presence_actors.actors.local.state_folder import read_end, write_end
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.hosting import host_seats
@@ -53,6 +58,7 @@ class OneProcessZone:
         settings: The configuration and the secrets. With port 0, each gateway takes a free one.
         on_broken: Called if a machine fails, which only a bug can cause. Its seat is dead by then.
         limits: The limits of each gateway's edge.
+        open_shards: Whether to serve without the records of files that cannot be read.
     """
 
     def __init__(
@@ -61,10 +67,12 @@ class OneProcessZone:
         *,
         on_broken: Callable[[BaseException], None],
         limits: EdgeLimits | None = None,
+        open_shards: bool = False,
     ) -> None:
         self._settings = settings
         self._on_broken = on_broken
         self._limits = limits
+        self._opens_shards = open_shards
         self._supervision = Supervision(settings.config, started=_CLOCK.now().instant)
         self._cleanup = contextlib.AsyncExitStack()
         self._is_broken = False
@@ -78,7 +86,8 @@ class OneProcessZone:
         """Start all seats, and wait until they are ready.
 
         Raises:
-            PresenceError: The settings are invalid, or a port or the data folder is taken.
+            PresenceError: The settings are invalid, a port or the data folder is taken, or a file
+                with records cannot be read.
         """
         async with contextlib.AsyncExitStack() as stack:
             if self._settings.data_folder is not None:
@@ -169,10 +178,25 @@ class OneProcessZone:
         now = _CLOCK.now()
         self._supervision.renew_directory(instant=now.instant, wall=now.wall)
         self._publish()
-        while not all(one.seat_state().is_ready for one in self.seats.values()):
+        while not self._is_ready():
             if self._is_broken or _CLOCK.now().instant > now.instant + _READY_SECONDS * 1_000:
                 raise Unavailable(what="the server has not become ready; see its log", where="")
             await asyncio.sleep(_POLL_SECONDS)
+
+    def _is_ready(self) -> bool:
+        """Return whether all seats serve. No peer can come, so closed shards end the start."""
+        if all(one.seat_state().is_ready for one in self.seats.values()):
+            return True
+        if unread := unread_records((one.report() for one in self.workers), self._settings.config):
+            if not self._opens_shards:
+                raise UsageError(
+                    unread,
+                    remedy="mend the file or put back a copy, or accept the loss by starting once "
+                    "with --open-shards (for a Server, open_shards=True)",
+                )
+            for one in self.workers:
+                one.open_shards()
+        return False
 
     async def _stop(self) -> None:
         # In this order. Otherwise a worker could acknowledge an intent after closing its file.

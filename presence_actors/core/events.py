@@ -153,6 +153,8 @@ class DiskRead(msgspec.Struct, frozen=True, tag=True):
     files: list[str] = []
     #: False if only other files were read, which have arrived from another machine.
     is_own_read: bool = True
+    #: In the first read: whether a file was damaged, missing or out of reach.
+    is_partial: bool = False
 
 
 class OpenRequested(msgspec.Struct, frozen=True, tag=True):

@@ -326,6 +326,8 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     records: list[Row] = []
     #: Whether the earlier batches had all that a replica of this shard had saved.
     completes: bool = False
+    #: Without a number: whether the sender could not read all its files.
+    is_partial: bool = False
 
 
 class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

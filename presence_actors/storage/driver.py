@@ -42,6 +42,8 @@ class DiskInfo(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     #: When the latest successful save ended; None if there was none.
     saved_at: WallMs | None = None
+    #: The files whose records have not all been read, each with the reason.
+    unread: list[str] = []
 
 
 class DiskDriver:
@@ -77,6 +79,8 @@ class DiskDriver:
         self._discarded: set[ShardKey] = set()
         #: Set by `read`. Cleared by the first `DiskRead`.
         self._owes_read = False
+        #: Whether the machine has started without the files, because the disk hung.
+        self._has_given_up = False
         self._saved_at: WallMs | None = None
         self._is_slow = self.is_closed = False
         self._watchdog = self._loop.call_later(slow_s, self._watch)
@@ -86,8 +90,16 @@ class DiskDriver:
         stuck_s = time.monotonic() - self._progress_at
         slow = f"the disk has not answered for {stuck_s:.0f} s" if self._is_slow else None
         disk = self._disk
+        unread = disk.unread
+        if self._has_given_up:
+            unread = {disk.path: "was not read in time", **unread}
         return DiskInfo(
-            str(disk.path), slow or disk.trouble, disk.incidents, disk.size_bytes, self._saved_at
+            str(disk.path),
+            slow or disk.trouble,
+            disk.incidents,
+            disk.size_bytes,
+            self._saved_at,
+            [f"{path} {why}" for path, why in unread.items()],
         )
 
     async def lock(self) -> None:
@@ -184,4 +196,5 @@ class DiskDriver:
             self._is_slow = True
             _log.error("DiskSlow path=%s", self._disk.path)
         if self._owes_read and stuck_s >= _PERIODS_TO_GIVE_UP * self._slow_s:
-            self._on_read(DiskRead())
+            self._has_given_up = True
+            self._on_read(DiskRead(is_partial=True))

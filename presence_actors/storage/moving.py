@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from presence_actors.storage.errors import FileDamaged, translated_errors
 from presence_actors.storage.folders import make_folder, replace_durably
-from presence_actors.storage.record_file import RecordFile, parts_of
-from presence_actors.storage.worker_disk import files_of_zone
+from presence_actors.storage.record_file import RecordFile
+from presence_actors.storage.worker_disk import delete_record_file, files_of_zone, traces_of_loss
 
 __all__ = ["FileName", "add_file", "list_files", "read_file", "remove_file"]
 
@@ -21,9 +21,10 @@ class FileName(NamedTuple):
 
 
 def list_files(folder: Path, zone: str) -> list[FileName]:
-    """Return the files of a zone's workers."""
+    """Return the files of a zone's workers, and the traces of lost ones, which must move too."""
+    paths = (*files_of_zone(folder, zone), *traces_of_loss(folder, zone))
     with translated_errors():
-        return [FileName(one.name, one.stat().st_mtime_ns) for one in files_of_zone(folder, zone)]
+        return [FileName(one.name, one.stat().st_mtime_ns) for one in paths]
 
 
 def read_file(folder: Path, name: str) -> bytes:
@@ -51,5 +52,4 @@ def add_file(folder: Path, name: str, content: bytes) -> None:
 def remove_file(folder: Path, name: str) -> None:
     """Delete a file that another machine has stored."""
     with translated_errors():
-        for part in parts_of(folder / name):
-            part.unlink(missing_ok=True)
+        delete_record_file(folder / name)

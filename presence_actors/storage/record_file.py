@@ -8,9 +8,13 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from msgspec.structs import replace
+
+from crdt import VersionVector
 from presence_actors.core.stored import ShardChanges, ShardKey, StoredShard
 from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, translated_errors
+from presence_actors.storage.folders import replace_durably
 
 __all__ = [
     "Content",
@@ -48,7 +52,7 @@ class RecordFile:
         wait_s: How long to wait for another process to close it.
 
     Raises:
-        DiskError: The file cannot be opened.
+        DiskError: The file cannot be opened. An empty one counts as damaged.
         FileTooNew: A later release wrote it.
     """
 
@@ -56,9 +60,12 @@ class RecordFile:
         self.path = path
         require_readable(path)
         with translated_errors(), contextlib.ExitStack() as stack:
+            if not os.path.lexists(path):
+                _create(path)
+            _require_content(path)
             # Closing any descriptor of a file releases the process's locks on it, so this one stays
             # open for as long as SQLite's.
-            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, _OWNER_ONLY)
+            self._descriptor = os.open(path, os.O_RDWR)
             stack.callback(os.close, self._descriptor)
             self._database = database = sqlite3.connect(
                 path, timeout=wait_s, isolation_level=None, check_same_thread=False
@@ -66,7 +73,7 @@ class RecordFile:
             stack.callback(database.close)
             # Without shared memory, a full disk cannot keep the file from being read.
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
-            version = tables.version_of(database, path)
+            version = _version_of(database, path)
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA synchronous = NORMAL")
             tables.migrate(database, version)
@@ -144,6 +151,34 @@ class RecordFile:
             yield
 
 
+def _create(path: Path) -> None:
+    """Create a file with its tables in one step, so that a file without them proves a loss."""
+    new = path.with_name(f"{path.name}-new")
+    try:
+        os.close(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, _OWNER_ONLY))
+        with contextlib.closing(sqlite3.connect(new, isolation_level=None)) as database:
+            database.execute("PRAGMA journal_mode = OFF")
+            database.execute("PRAGMA synchronous = OFF")
+            tables.migrate(database, 0)
+        parts_of(path)[1].unlink(missing_ok=True)  # The log of an earlier file would corrupt it.
+        replace_durably(new, path)
+    finally:
+        with contextlib.suppress(OSError):
+            new.unlink()
+
+
+def _require_content(path: Path) -> None:
+    """Refuse a file of 0 bytes. SQLite would take it for a new one, and delete its log."""
+    if not path.stat().st_size:
+        raise FileDamaged("it is empty")
+
+
+def _version_of(database: sqlite3.Connection, path: Path) -> int:
+    if not (version := tables.version_of(database, path)):
+        raise FileDamaged("it is empty")
+    return version
+
+
 def read_content(
     database: sqlite3.Connection, on_progress: Callable[[], None] = lambda: None
 ) -> Content:
@@ -166,7 +201,20 @@ def read_content(
         except FileDamaged as error:
             damage = damage or str(error)
         on_progress()
+    if (flaw := _flaw_of(database)) is not None:
+        # Rows can be missing without an error, so no vector may claim that a shard is complete.
+        return Content([replace(one, vector=VersionVector()) for one in shards], damage or flaw)
     return Content(shards, damage)
+
+
+def _flaw_of(database: sqlite3.Connection) -> str | None:
+    """Return what is wrong with the structure of a file. SQLite reads a missing end as zeros."""
+    try:
+        with translated_errors():
+            verdict: str = database.execute("PRAGMA quick_check(1)").fetchall()[0][0]
+    except FileDamaged as error:
+        return str(error)
+    return None if verdict == "ok" else verdict.splitlines()[-1]
 
 
 @contextlib.contextmanager
@@ -176,6 +224,7 @@ def _connected_read_only(path: Path) -> Iterator[sqlite3.Connection]:
     SQLite can do that only without its locks, and would then delete the log of a running worker if
     it is empty. So this takes a lock of its own.
     """
+    _require_content(path)
     with path.open("rb") as file:
         try:
             fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -212,9 +261,7 @@ def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
     with contextlib.ExitStack() as stack:
         with translated_errors():
             database = stack.enter_context(_connected_read_only(path))
-            version = tables.version_of(database, path)
-            if not version:
-                raise FileDamaged("it is empty")
+            version = _version_of(database, path)
             if not tables.is_current(version):
                 # A database without a name is a temporary file.
                 copy = sqlite3.connect("", isolation_level=None)

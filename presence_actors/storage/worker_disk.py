@@ -2,6 +2,10 @@
 
 A worker writes one file, `ZONE.WORKER.sqlite`. It also takes the files of its zone that belong to
 no worker on this machine, and keeps them locked until their records have been handed over.
+
+A file that is not read in full must not pass for an empty one, also at the next start. So a damaged
+file stays in the folder under another name. And each file has a *witness*, an empty file beside it,
+which shows when it has been deleted.
 """
 
 import contextlib
@@ -32,11 +36,12 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 
-__all__ = ["WorkerDisk", "files_of_zone", "path_of"]
+__all__ = ["WorkerDisk", "delete_record_file", "files_of_zone", "path_of", "traces_of_loss"]
 
 _log = logging.getLogger(__name__)
 
 _SUFFIX: Final = ".sqlite"
+_WITNESS: Final = "-expected"
 #: The previous incarnation may still be exiting.
 _LOCK_SECONDS: Final = 2.0
 #: A worker that starts locks each file for a moment, to read its version.
@@ -45,10 +50,46 @@ _GLANCE_SECONDS: Final = 0.2
 
 def files_of_zone(folder: Path, zone: str) -> list[Path]:
     """Return the files of a zone's workers (`*` for all) in a data folder, which may be missing."""
+    return _matching(folder, f"{zone}.w*{_SUFFIX}")
+
+
+def traces_of_loss(folder: Path, zone: str) -> list[Path]:
+    """Return the files that were set aside, and the witnesses of the missing ones."""
+    return [*_files_aside(folder, zone), *map(_witness_of, _missing_files(folder, zone))]
+
+
+def delete_record_file(path: Path) -> None:
+    """Delete a file on purpose. Its witness goes first, so that a crash leaves no false trace."""
+    for part in (_witness_of(path), *parts_of(path)):
+        part.unlink(missing_ok=True)
+
+
+def _matching(folder: Path, pattern: str) -> list[Path]:
     try:
-        return sorted(folder.glob(f"{zone}.w*{_SUFFIX}"))
+        return sorted(folder.glob(pattern))
     except OSError:
         return []
+
+
+def _witness_of(path: Path) -> Path:
+    return path.with_name(path.name + _WITNESS)
+
+
+def _is_missing(path: Path) -> bool:
+    return not os.path.lexists(path) and os.path.lexists(_witness_of(path))
+
+
+def _missing_files(folder: Path, zone: str) -> list[Path]:
+    witnesses = _matching(folder, f"{zone}.w*{_SUFFIX}{_WITNESS}")
+    return [*filter(_is_missing, (Path(str(one).removesuffix(_WITNESS)) for one in witnesses))]
+
+
+def _files_aside(folder: Path, zone: str) -> list[Path]:
+    return [
+        path
+        for state in ("damaged", "missing")
+        for path in _matching(folder, f"{zone}.w*.{state}-*Z")
+    ]
 
 
 def path_of(folder: Path, worker: NodeName) -> Path:
@@ -66,6 +107,8 @@ class WorkerDisk:
         self.trouble: str | None = None
         #: What has happened to files that were deleted or damaged, oldest first.
         self.incidents: list[str] = []
+        #: {file: why some of its records have not been read}. Replaced, and never changed.
+        self.unread: dict[Path, str] = {}
         #: The size of the file and its log after the latest read or save.
         self.size_bytes = 0
         #: The number of shards read so far. It shows that a long read is not stuck.
@@ -73,6 +116,8 @@ class WorkerDisk:
         #: The open file. Until it has been read, the machine may lack its records.
         self._file: RecordFile | None = None
         self._is_read = False
+        #: Whether it has ever been read. From then on, the machine can write it again.
+        self._was_read = False
         #: Whether records were written since the last sync.
         self._is_dirty = False
         #: The result of `read_ahead`, until `read` returns it.
@@ -105,10 +150,15 @@ class WorkerDisk:
         self._found = None
         others = {self.path, *(path_of(self.path.parent, name) for name in neighbours)}
         left = {path_of(self.path.parent, name) for name in late}
-        for path in files_of_zone(self.path.parent, self._zone):
+        folder, zone = self.path.parent, self._zone
+        for path in (*files_of_zone(folder, zone), *_missing_files(folder, zone)):
             if path not in others:
                 found.strays.extend(self._only_read(path) if path in left else self._take(path))
-        return DiskRead(found.own, found.strays, [*self._taken])
+        for aside in _files_aside(folder, zone):
+            state = aside.suffix[1:].partition("-")[0]
+            if aside.with_suffix("") not in self.unread:
+                self._note_unread(aside.with_suffix(""), f"was {state} (see {aside.name})")
+        return DiskRead(found.own, found.strays, [*self._taken], is_partial=bool(self.unread))
 
     def read_arrived(self, absent: Collection[NodeName] = ()) -> DiskRead:
         """Take the files that `storage.moving` has added, and those of the `absent` workers."""
@@ -149,8 +199,7 @@ class WorkerDisk:
     def delete_file(self, name: str) -> None:
         """Delete a file that `read` has taken."""
         with self._taken.pop(name) as file, contextlib.suppress(OSError):
-            for part in parts_of(file.path):
-                part.unlink(missing_ok=True)
+            delete_record_file(file.path)
             _log.info("FileHandedOver path=%s", file.path)
 
     def close(self) -> None:
@@ -158,7 +207,7 @@ class WorkerDisk:
         with contextlib.suppress(DiskError, OSError):
             if self._file is not None and self._file.is_in_place() and self._file.is_empty():
                 self._close()
-                self.path.unlink()
+                delete_record_file(self.path)
         self._close()
         while self._taken:
             self._taken.popitem()[1].close()
@@ -182,7 +231,11 @@ class WorkerDisk:
         if self._file is None:
             with translated_errors():
                 make_folder(self.path.parent)
+            if not self._was_read and _is_missing(self.path):
+                raise FileDamaged("it is missing")
             self._file = RecordFile(self.path, wait_s=_LOCK_SECONDS)
+            with contextlib.suppress(OSError):  # A full disk must not keep it from being read.
+                _witness_of(self.path).touch(mode=0o600)
         return self._file
 
     def _close(self) -> None:
@@ -206,16 +259,21 @@ class WorkerDisk:
         except (DiskError, FileTooNew) as error:
             self._close()
             self._set_trouble(str(error))
-            if may_only_read and not isinstance(error, FileLocked):
+            if isinstance(error, FileLocked):
+                self._note_unread(self.path, f"cannot be read ({error})")
+            elif may_only_read:
                 return DiskRead(self._only_read(self.path), salvaged)
             return None
-        self._is_read = True
+        self._is_read = self._was_read = True
         self._set_trouble(None)
         self._note_size()
         return DiskRead(shards, salvaged)
 
     def _take(self, path: Path) -> list[StoredShard]:
         """Lock and read the file of a worker that is not on this machine."""
+        if _is_missing(path):
+            self._set_aside(path, "it is missing")
+            return []
         try:
             with contextlib.ExitStack() as stack:
                 file = stack.enter_context(RecordFile(path, wait_s=_GLANCE_SECONDS))
@@ -236,18 +294,34 @@ class WorkerDisk:
 
     def _only_read(self, path: Path) -> list[StoredShard]:
         """Return what can be read of a file that cannot be written."""
-        with contextlib.suppress(DiskError, FileTooNew), opened_to_read(path) as database:
-            return read_content(database, self._note_progress).shards
-        return []
+        try:
+            with opened_to_read(path) as database:
+                shards, trouble = read_content(database, self._note_progress)
+        except FileLocked:
+            return []  # Its worker has started.
+        except (DiskError, FileTooNew) as error:
+            is_absent = isinstance(error.__cause__, FileNotFoundError | NotADirectoryError)
+            shards, trouble = [], None if is_absent and not _is_missing(path) else str(error)
+        if trouble is not None:
+            self._note_unread(path, f"cannot be read ({trouble})")
+        return shards
 
     def _set_aside(self, path: Path, damage: str) -> None:
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        aside = path.with_name(f"{path.name}.damaged-{stamp}")
+        witness, is_missing = _witness_of(path), _is_missing(path)
+        what = "was missing" if is_missing else f"was damaged ({damage})"
+        aside = path.with_name(f"{path.name}.{'missing' if is_missing else 'damaged'}-{stamp}")
         with contextlib.suppress(OSError):  # Opening the file again reports the cause.
-            for part, target in zip(parts_of(path), parts_of(aside), strict=True):
-                if part.exists():
-                    part.rename(target)
-            self._note_incident(f"{path} was damaged ({damage}), and is set aside as {aside.name}")
+            (witness if is_missing else path).rename(aside)
+            witness.unlink(missing_ok=True)
+            if (log := parts_of(path)[1]).exists():
+                log.rename(parts_of(aside)[1])
+            what += f" (see {aside.name})" if is_missing else f", and is set aside as {aside.name}"
+            self._note_incident(f"{path} {what}")
+        self._note_unread(path, what)
+
+    def _note_unread(self, path: Path, why: str) -> None:
+        self.unread = {**self.unread, path: why}
 
     def _note_progress(self) -> None:
         self.progress += 1

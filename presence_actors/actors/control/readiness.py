@@ -38,16 +38,19 @@ def wait_until_ready(
     *,
     timeout_s: float,
     lacking: Callable[[], list[str]] = list,
+    is_closed: Callable[[], bool] = bool,
 ) -> None:
     """Wait until all actors are ready, then wait briefly for links to the joined zones.
 
     `lacking` names the gateways that lack a shard, since these may pass `/readyz`.
+    `is_closed` says that shards lack a file which cannot be read. If that lasts, the wait ends
+    without an error, since the commands that mend it need a running cluster.
 
     Raises:
         Unavailable: An actor is not ready within `timeout_s`.
         UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
     """
-    _wait_for_actors(config, describe, progress, lacking, timeout_s=timeout_s)
+    _wait_for_actors(config, describe, progress, lacking, is_closed, timeout_s=timeout_s)
     deadline = time.monotonic() + _CONTACT_SECONDS
     while time.monotonic() < deadline:
         contact = Contact(config, describe())
@@ -64,19 +67,26 @@ def _wait_for_actors(
     describe: Callable[[], Sequence[Description]],
     progress: Progress,
     lacking: Callable[[], list[str]],
+    is_closed: Callable[[], bool],
     *,
     timeout_s: float,
 ) -> None:
     deadline = time.monotonic() + timeout_s
     failing_since: dict[str, float] = {}
+    open_at = time.monotonic()
     while True:
         described = describe()
         Contact(config, described).require_not_refused()
         waiting = not_ready(config, described) or lacking()
-        if not waiting:
-            return
-        progress(", ".join(waiting))
         now = time.monotonic()
+        all_listen = sum(one.link_address is not None for one in described) >= len(seats_of(config))
+        if not (all_listen and is_closed()):
+            open_at = now
+            if not waiting:
+                return
+        elif now - open_at > _CONTACT_SECONDS:  # Until then, another zone may send the records.
+            return
+        progress(", ".join(waiting) or "records")
         for actor in described:
             if actor.trouble is None:
                 failing_since.pop(actor.name, None)

@@ -37,6 +37,7 @@ __all__ = [
     "notes_of",
     "restart_wait",
     "seconds",
+    "unread_records",
     "unsaved_records",
     "utc_text",
 ]
@@ -428,9 +429,11 @@ class _Rules:
                 cause = f"{start_error}; it keeps trying"
             elif isinstance(view, WorkerView) and any(one.awaits_records for one in view.replicas):
                 count = sum(one.awaits_records for one in view.replicas)
+                files = _unread_files(self._answers.values())
                 cause = (
-                    f"{count} shards lack their records, and hide their users; bring back a "
-                    "machine with their file, or to serve "
+                    f"{count} shards lack their records, and hide their users"
+                    f"{files and f', because {files}'}; bring back a "
+                    f"{'copy of the' if files else 'machine with their'} file, or to serve "
                     f"without intents and blocks, run: {self._command('open-shards')}"
                 )
             elif isinstance(view, WorkerView) and not view.ready:
@@ -615,6 +618,26 @@ def restart_wait(inspections: Iterable[Inspection | None]) -> str | None:
         f"waiting until {_local_time(until)} for the clients from before the restart; "
         "meanwhile absent users are unknown, not offline"
     )
+
+
+def unread_records(inspections: Iterable[Inspection | None], config: ClusterConfig) -> str | None:
+    """Describe the shards that lack an unread file; None if there are none, or one syncs."""
+    workers = [(one, one.view) for one in inspections if one and isinstance(one.view, WorkerView)]
+    unready = [replica for _, view in workers for replica in view.replicas if not replica.ready]
+    files = _unread_files(one for one, _ in workers)
+    if not (files and unready and all(replica.awaits_records for replica in unready)):
+        return None
+    return (
+        f"{files}, and no other file has the records of {len({one.shard for one in unready})} of "
+        f"{config.shards} shards; without them invisible users would show, blocks would be gone "
+        "and revoked tokens would work"
+    )
+
+
+def _unread_files(inspections: Iterable[Inspection]) -> str:
+    """Name the files that were not read in full, each with the reason; empty if there are none."""
+    unread = (file for one in inspections if one.disk for file in one.disk.unread)
+    return "; ".join(dict.fromkeys(unread))
 
 
 def unsaved_records(inspections: Iterable[Inspection | None], config: ClusterConfig) -> str | None:

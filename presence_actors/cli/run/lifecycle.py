@@ -82,8 +82,13 @@ def up(
         announce = partial(
             _print_started, cluster, has_key=requested.token_key is not None, waited=wait
         )
+        unread = _unread(cluster) if wait else None
         if foreground:
+            if unread:
+                warn(unread)
             run_in_foreground(cluster, announce)
+        elif unread:
+            raise PresenceError(unread)
         else:
             announce()
 
@@ -173,6 +178,20 @@ def _start(
             tied=tied,
             progress=lambda stage: report(f"waiting for {stage}"),
         )
+
+
+def _unread(cluster: "Cluster") -> str | None:
+    """Describe the shards that are closed because a file cannot be read, and the ways out."""
+    from presence_actors.actors.local.state_folder import command_for
+
+    if (unread := cluster.unread()) is None:
+        return None
+    command = partial(command_for, cluster.config.zone)
+    return (
+        f"cluster {cluster.config.zone} runs with closed shards: {unread}; run {command('down')} "
+        f"and mend the file or put back a copy, or add a backup with {command('restore FILE')} if "
+        f"you have one, and accept the loss with: {command('open-shards')}"
+    )
 
 
 def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:

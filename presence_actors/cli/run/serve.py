@@ -5,6 +5,7 @@ import dataclasses
 import secrets
 import threading
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -51,6 +52,14 @@ Stdin = Annotated[
         "--stdin", help=f"For tests: obey lines of standard input ({_ORDERS}), and stop at its end."
     ),
 ]
+OpenShards = Annotated[
+    bool,
+    typer.Option(
+        "--open-shards",
+        help="Start even if a file with records is damaged or missing. Its invisible users then "
+        "show, and its blocks and revocations are gone.",
+    ),
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -58,7 +67,13 @@ def register(app: typer.Typer) -> None:
     app.command()(with_cluster_options(serve, helps=_HELP))
 
 
-def serve(given: GivenOptions, *, as_json: Ready = False, stdin: Stdin = False) -> None:
+def serve(
+    given: GivenOptions,
+    *,
+    as_json: Ready = False,
+    stdin: Stdin = False,
+    open_shards: OpenShards = False,
+) -> None:
     """Run the service in this process, without Ray, until Ctrl-C.
 
     For laptops, tests and small apps. For failover, scaling or zones, use `presence up`.
@@ -72,7 +87,7 @@ def serve(given: GivenOptions, *, as_json: Ready = False, stdin: Stdin = False) 
         raise_descriptor_limit()
     with given.located_errors():
         print_warnings(given, settings)
-        with _zone(settings) as zone:
+        with _zone(settings, open_shards=open_shards) as zone:
             uvloop.run(_run(zone, settings, as_json=as_json, stdin=stdin))
     if zone.lost is not None:
         raise PresenceError(f"the server has stopped, and has lost {zone.lost}")
@@ -103,7 +118,7 @@ def _settings(given: GivenOptions, *, faults: bool) -> "Settings":
 
 
 @contextlib.contextmanager
-def _zone(settings: "Settings") -> Iterator["OneProcessZone"]:
+def _zone(settings: "Settings", *, open_shards: bool) -> Iterator["OneProcessZone"]:
     """Yield the zone to run. Unless it is a throwaway, other commands can find it meanwhile."""
     from presence_actors.actors.control.preconditions import require_none_running
     from presence_actors.actors.local.server_process import serving
@@ -114,15 +129,16 @@ def _zone(settings: "Settings") -> Iterator["OneProcessZone"]:
 
     config, key = settings.config, settings.token_key
     start_logging(config, actor="node-0", default_folder=settings.default_log_folder)
+    zone_of = partial(OneProcessZone, on_broken=end_process, open_shards=open_shards)
     if not config.port:
-        yield OneProcessZone(settings, on_broken=end_process)
+        yield zone_of(settings)
         return
     folder = state_folder_of(config.zone)
     with contextlib.ExitStack() as stack:
         with folder.locked():
             require_none_running(folder)
             ended = folder.read_end()
-            zone = OneProcessZone(replace(settings, ended=ended), on_broken=end_process)
+            zone = zone_of(replace(settings, ended=ended))
             server = stack.enter_context(serving(folder.path))
             stack.callback(folder.forget)
             stack.callback(lambda: folder.note_end(zone.ended))

@@ -108,7 +108,7 @@ class ReplicaMachine:
         self.erasure = records.erasure
         gossip = self._gossip = Gossip(node, shard, store, knobs, now)
         if has_disk:
-            gossip.saved, gossip.lacks_records = VersionVector(), not first
+            gossip.saved, gossip.lacks_records = VersionVector(), True
         attached = self._attached = AttachedGateways(knobs)
         liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, awaited)
 

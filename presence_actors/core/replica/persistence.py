@@ -70,6 +70,10 @@ class Persistence:
         self._workers: Sequence[Worker] = ()
         #: Set by the first `DiskRead`.
         self._has_read = False
+        #: Whether that lacked a file, or a part of one.
+        self._is_partial = False
+        #: The shards of an operator's start, until every worker has handed its records over.
+        self._vouched: set[ShardId] = set()
         #: The shards of the worker's own file that are still to be loaded or found to be strays.
         self._unloaded: dict[ShardKey, StoredShard] = {}
         self._strays: deque[StoredShard] = deque()
@@ -107,6 +111,7 @@ class Persistence:
         """Delete a replica that the worker has dropped from the file, without losing a record."""
         key = ShardKey(self._shards, replica.shard)
         self.writer.forget(replica.shard)
+        self._vouched.discard(replica.shard)
         self._receiver.note_moved()
         if replica.departure.is_released(now):
             self.writer.clear(key, now)
@@ -121,6 +126,7 @@ class Persistence:
         """Take what the driver has read. After the first time, the file has to be filled again."""
         if not self._has_read:
             self._unloaded = {stored.key: stored for stored in event.own}
+            self._is_partial = event.is_partial
         elif event.is_own_read:
             self._strays.extend(event.own)
             for stored in event.own:
@@ -131,6 +137,10 @@ class Persistence:
         self._has_read = True
         self._strays.extend(event.strays)
         self._discard.files.extend(event.files)
+
+    def vouch_for(self, replica: ReplicaMachine) -> None:
+        """Take it that a shard in no file has no records, once all workers have read all files."""
+        self._vouched.add(replica.shard)
 
     def load(self, replica: ReplicaMachine, now: Now) -> bool:
         """Fill a new replica from the file. Return whether there were records for it."""
@@ -167,7 +177,7 @@ class Persistence:
         elif isinstance(message, HandoverAck):
             self._sender.note_ack(sender, message, now)
             if self.has_started and not self._strays and self._sender.is_done(name):
-                return [Send(name, [Handover()])]
+                return [Send(name, [Handover(is_partial=self._is_partial)])]
         return []
 
     def deadline(self, now: Now) -> Instant | None:
@@ -211,6 +221,10 @@ class Persistence:
         sends = self._deliver_own(sends, now)
         for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
             replica.awaits_handover = False
+            is_vouched_for = replica.shard in self._vouched and not self._receiver.is_partial
+            if is_vouched_for and replica.lacks_records:
+                replica.note_records_complete()
+                self.writer.flush(now)  # Its vector tells a restarted worker so.
         return sends
 
     def _deliver_own(self, sends: list[Send], now: Now) -> list[Send]:
@@ -247,6 +261,7 @@ class Persistence:
 #
 # An empty `Handover` says that the sender has no more. A replica of a restarted cluster waits for
 # that from every worker, because any of them may have found the intent of an invisible user.
+# For the same reason, a start vouches for no shard if any worker could not read a file.
 
 
 def batches_by_shard(records: Iterable[Row], *, shards: int) -> Iterator[tuple[ShardId, list[Row]]]:
@@ -389,6 +404,8 @@ class HandoverReceiver:
         self._ask_ms = knobs.gossip_idle_ms
         self._adopted: dict[NodeId, _Adopted] = {}
         self._finished: set[NodeName] = set()
+        #: Set for good by a worker that could not read all its files.
+        self.is_partial = False
         self._next_question = Instant(0)
 
     def note_handover(self, sender: NodeId, batch: Handover, now: Now) -> None:
@@ -396,6 +413,7 @@ class HandoverReceiver:
         replica = self._replicas.get(batch.shard)
         if not batch.number:
             self._finished.add(name_of(sender))
+            self.is_partial |= batch.is_partial
         elif replica is not None and replica.may_stamp(now):
             replica.adopt(batch.records, now)
             if batch.completes:

@@ -355,7 +355,7 @@ class WorkerMachine:
                 awaited=self._awaited,
             )
             if self._is_vouched_for and disk is not None and not disk.has_started:
-                replica.note_records_complete()
+                disk.vouch_for(replica)
             self._dispatch(shard, self._cluster_with_zones())
             if disk is not None and disk.load(replica, now):
                 break

@@ -2,9 +2,12 @@
 
 import contextlib
 import json
+import re
 import signal
 import socket
 import time
+import urllib.error
+import urllib.request
 
 import pytest
 
@@ -124,6 +127,43 @@ def test_down_cleans_up_after_a_crash_and_remembers_it(tmp_path):
     assert "no cluster a" in run_here("status", **states).stderr
     with serving(*flags, **states) as served, Backend(served.url) as backend:
         assert not backend.statuses(["bob"])["bob"].certain
+
+
+def test_an_empty_file_stops_the_start_until_a_flag_accepts_the_loss(operator, tmp_path):
+    (tmp_path / "a.w0.sqlite").touch()
+    line = operator.is_refused("serve", "--port=0", f"--data={tmp_path}")
+    assert f"{tmp_path}/a.w0.sqlite was damaged (it is empty)" in line
+    assert "--open-shards" in line
+    with serving("--data", tmp_path, "--open-shards") as served, Backend(served.url) as backend:
+        assert backend.statuses(["bob"])["bob"].certain
+
+
+@pytest.mark.ray
+@pytest.mark.long
+def test_a_cluster_without_its_records_stays_closed_until_open_shards(operator, tmp_path):
+    data, port = tmp_path / "data", first_of_free_ports(2)
+    with Server(data=data) as server:
+        server.backend.set_intent("bob", "invisible")
+    (data / "a.w0.sqlite").write_bytes(b"")
+    try:
+        for _ in range(2):
+            assert operator.run("down").returncode == 0
+            done = operator.run("up", f"--port={port}", f"--data={data}")
+            assert done.returncode == 1, done
+            assert re.search(r"a\.w0\.sqlite was damaged.*presence open-shards", done.stderr)
+        with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
+            urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+                f"http://127.0.0.1:{port}/readyz"
+            )
+        refusal.value.close()
+        done = operator.run("doctor")
+        assert (done.returncode, "a.w0.sqlite" in done.stdout) == (1, True)
+        with Backend(f"ws://127.0.0.1:{port}") as backend:
+            assert backend.statuses(["bob"])["bob"].status == "unknown"
+            assert "opened without their records" in operator.run("open-shards").stdout
+            until(lambda: backend.statuses(["bob"])["bob"].certain, within_s=10, what="it serves")
+    finally:
+        assert operator.run("down").returncode == 0
 
 
 @pytest.mark.ray

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import os
 import socket
 import threading
 import urllib.request
@@ -104,6 +105,35 @@ def test_the_next_server_has_the_records_and_awaits_only_clients_that_were_conne
     for _ in range(2):  # The second follows a server that Bob had no time to return to.
         with Server(data=tmp_path) as server:
             assert not status_of(server, "bob").certain
+
+
+@pytest.mark.parametrize(
+    ("size", "layout"),
+    [(0, {}), (5_000, {"nodes": 2})],
+    ids=["empty", "cut short, beside a worker without a file"],
+)
+def test_no_server_starts_without_its_records_until_the_loss_is_accepted(tmp_path, size, layout):
+    with Server(data=tmp_path) as server:
+        server.backend.set_intent("bob", "invisible")
+    os.truncate(tmp_path / "a.w0.sqlite", size)
+    for _ in range(2):
+        with pytest.raises(UsageError, match=r"a\.w0\.sqlite was damaged.*16 of 16.*open_shards"):
+            Server(data=tmp_path, **layout).start()
+    assert [path.stat().st_size for path in tmp_path.glob("*.damaged-*")] == [size]
+    for accepts in (True, False):
+        with Server(data=tmp_path, open_shards=accepts, **layout) as server, server.connect("bob"):
+            server.wait_for("bob", "online")
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_a_damaged_file_stops_no_server_if_another_has_its_records(tmp_path, nodes):
+    with Server(data=tmp_path, nodes=2) as server:
+        server.backend.set_intent("bob", "dnd")
+        saved = lambda: [b"bob" in one.read_bytes() for one in tmp_path.glob("*-wal")]  # noqa: E731
+        until(lambda: saved() == [True, True], within_s=5, what="both have saved it")
+    os.truncate(tmp_path / "a.w0.sqlite", 0)
+    with Server(data=tmp_path, nodes=nodes) as server, server.connect("bob"):
+        server.wait_for("bob", "dnd")
 
 
 def test_a_taken_port_or_folder_is_refused_and_harms_nobody(tmp_path, leaves_nothing):

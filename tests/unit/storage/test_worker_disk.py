@@ -24,6 +24,8 @@ from presence_actors.storage.worker_disk import WorkerDisk
 from tests.golden.records import CHANGES, KEY, as_changes
 
 SAVE = Save(CHANGES, is_whole=True)
+OWN = ["a.w0.sqlite", "a.w0.sqlite-expected"]
+PARTIAL = DiskRead(is_partial=True)
 
 
 def written(path: Path, script: str = "") -> Path:
@@ -64,7 +66,7 @@ def test_a_worker_takes_the_files_that_no_worker_on_its_machine_has(disk: Worker
     disk.delete_file("a.w2.sqlite")
     disk.delete_shard(KEY)
     assert stored_after_closing(disk) == CHANGES[1:]
-    assert names(folder) == ["a", "a.w0.sqlite", "a.w1.sqlite", "a.w3.sqlite", "b.w0.sqlite"]
+    assert names(folder) == ["a", *OWN, "a.w1.sqlite", "a.w3.sqlite", "b.w0.sqlite"]
 
 
 def test_a_worker_without_records_leaves_no_file(disk: WorkerDisk) -> None:
@@ -113,7 +115,7 @@ def test_a_read_only_disk_is_read_and_is_written_once_it_allows(disk, monkeypatc
 def test_a_file_that_another_process_has_is_left_alone(disk: WorkerDisk, monkeypatch) -> None:
     monkeypatch.setattr("presence_actors.storage.worker_disk._LOCK_SECONDS", 0)
     with RecordFile(written(disk.path)):
-        assert (disk.read([]), disk.trouble) == (DiskRead(), "another process is using it")
+        assert (disk.read([]), disk.trouble) == (PARTIAL, "another process is using it")
     assert as_changes(disk.save(SAVE).own) == CHANGES
 
 
@@ -135,7 +137,7 @@ def test_a_file_that_is_lost_while_it_is_open_is_made_again(disk, harm, incident
     assert [incident in line for line in disk.incidents] == [True]
     assert (disk.save(SAVE), disk.trouble) == (None, None)
     assert stored_after_closing(disk) == CHANGES
-    assert names(disk.path.parent) == ["a.w0.sqlite", *aside]
+    assert names(disk.path.parent) == [*OWN, *aside]
 
 
 @pytest.mark.parametrize("name", ["a.w0.sqlite", "a.w5.sqlite"])
@@ -146,6 +148,64 @@ def test_a_damaged_file_is_set_aside_and_its_intact_shards_are_handed_over(disk,
     assert "wrong checksum" in disk.incidents[0]
     disk.close()
     assert names(disk.path.parent) == [f"{name}.damaged"]
+
+
+def left_by_its_worker(folder: Path, worker: str) -> Path:
+    earlier = WorkerDisk(folder, worker)
+    earlier.read([])
+    earlier.save(SAVE)
+    earlier.close()
+    return earlier.path
+
+
+def zero_the_rows_of_shards(path: Path) -> None:
+    """Overwrite the end of the second page, which SQLite then reads without an error."""
+    with path.open("r+b") as file:
+        file.seek(4_096 + 96)
+        file.write(bytes(4_000))
+
+
+HARMS = {
+    "empty": lambda path: os.truncate(path, 0),
+    "header only": lambda path: os.truncate(path, 100),
+    "half": lambda path: os.truncate(path, path.stat().st_size // 2),
+    "zeros": zero_the_rows_of_shards,
+    "nonsense": lambda path: path.write_bytes(b"nonsense" * 999),
+    "deleted": Path.unlink,
+    "unreadable": lambda path: (path.unlink(), path.mkdir()),
+}
+
+
+@pytest.mark.parametrize("owner", ["a/w0", "a/w5"])
+@pytest.mark.parametrize("harm", HARMS)
+def test_a_file_that_is_not_read_in_full_is_named_at_every_start(tmp_path, harm, owner) -> None:
+    path = left_by_its_worker(tmp_path, owner)
+    HARMS[harm](path)
+    content = path.read_bytes() if path.is_file() else None
+    for _ in range(2):
+        disk = WorkerDisk(tmp_path, "a/w0")
+        disk.lock()
+        disk.read_ahead()
+        found = disk.read([])
+        disk.close()
+        assert (found.is_partial, [*disk.unread]) == (True, [path])
+        assert not any(one.vector for one in (*found.own, *found.strays))
+    assert content is None or [one.read_bytes() for one in tmp_path.glob("*.damaged-*Z")] == [
+        content
+    ]
+
+
+def test_the_log_of_an_empty_file_is_kept(disk: WorkerDisk) -> None:
+    os.truncate(written(disk.path), 0)
+    disk.path.with_name("a.w0.sqlite-wal").write_bytes(b"log")
+    disk.lock()
+    assert disk.read([]).is_partial
+    assert [one.read_bytes() for one in disk.path.parent.glob("*.damaged-*-wal")] == [b"log"]
+
+
+def test_a_folder_that_cannot_be_made_has_lost_nothing(disk: WorkerDisk) -> None:
+    disk.path.parent.touch()
+    assert (disk.read([]), disk.trouble) == (DiskRead(), "File exists")
 
 
 def test_a_disk_that_hangs_is_given_up_and_used_when_it_answers(disk, monkeypatch, caplog) -> None:
@@ -159,7 +219,8 @@ def test_a_disk_that_hangs_is_given_up_and_used_when_it_answers(disk, monkeypatc
         try:
             await driver.lock()
             driver.read([])
-            assert await events.get() == DiskRead()
+            assert await events.get() == PARTIAL
+            assert driver.inspect().unread == [f"{disk.path} was not read in time"]
             assert "has not answered" in driver.inspect().trouble
             driver.carry_out(Save([], is_whole=True))
         finally:
@@ -195,6 +256,19 @@ def test_the_files_of_machines_without_a_worker_move_to_one_with_a_worker(tmp_pa
     found = disk.read([])
     disk.close()
     assert (as_changes(found.strays), found.files) == ([*CHANGES, *CHANGES], moved)
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.parametrize("harm", ["empty", "deleted"])
+def test_a_loss_moves_along_from_a_machine_without_a_worker(tmp_path, harm, is_noticed) -> None:
+    HARMS[harm](left_by_its_worker(tmp_path / "y", "a/w1"))
+    if is_noticed:
+        left_by_its_worker(tmp_path / "y", "a/w1")
+    collect(tmp_path, "x y")
+    disk = WorkerDisk(tmp_path / "x", "a/w0")
+    found = disk.read([])
+    disk.close()
+    assert (found.is_partial, names(tmp_path / "y")) == (True, [])
 
 
 def test_a_file_that_cannot_be_moved_stays_and_stops_the_start(tmp_path: Path) -> None:

@@ -130,7 +130,7 @@ class Disks:
             own = self._open(process)
             if own is None:
                 self.locked_out.add(process.node)
-            self._post(process, DiskRead(own or [], strays, [*names]))
+            self._post(process, DiskRead(own or [], strays, [*names], is_partial=own is None))
 
         self._after(self._random.randint(1, _READ_MS_MAX), read)
 

@@ -115,6 +115,17 @@ def test_without_a_file_only_an_operator_lets_a_worker_serve() -> None:
     assert restarted.machine.inspect().ready
 
 
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_start_vouches_for_no_shard_if_a_file_was_not_read(joins: bool) -> None:
+    lone = Lone(DiskRead(is_partial=True), joins=joins)
+    saves = of_kind(lone.run(5_000), Save)
+    assert lone.machine.inspect().replicas[0].awaits_records
+    assert {one.vector for save in saves for one in save.changes} == {None}
+    lone.post(DiskRead([stored(OWN, last_seen("ann"))]))
+    lone.run(1_000)
+    assert (lone.machine.inspect().ready, lone.users()) == (True, ["ann"])
+
+
 def test_a_worker_neither_serves_nor_saves_before_its_disk_is_read() -> None:
     lone = Lone(None)
     lone.post(MessagesReceived("a/g0/01", [Beat(0, [])]))
