@@ -718,7 +718,7 @@ MUTANTS: Final = (
         "if delivery.sent_id != delivery.notify.id:",
         "if False:",
         _PROMISE,
-        "judge_finds_no_breach and 10",
+        "judge_finds_no_breach and 109",
     ),
     Mutant(
         "confirm an offline under the number of its marked copy",
