@@ -8,7 +8,7 @@
 // each import has one line and no `as`, and no two files declare the same name.
 
 import { Activities } from "./lib/activities.js"
-import { OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
+import { LATE, OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
 import { Device } from "./lib/device.js"
 import { LoggedOut, PresenceError, isTemporary } from "./lib/errors.js"
 import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
@@ -34,6 +34,7 @@ const ACTIVITY_MS = 60_000
 const TYPING_MS = 3_000
 const TYPIST_MS = 5_000
 const INVALID = ["bad_frame", "too_long", "too_big"]
+const OF_A_TOKEN = ["unauthorized", "token_expired", "unavailable", "rate_limited"]
 const TOO_BIG = 1009
 const DRAINED = 1012
 const BAD = 4400
@@ -615,6 +616,8 @@ class Client extends Emitter {
   /** When the first of them began, and when the current round through all gateways began. */
   #firstAt
   #roundAt
+  /** How long the current attempt waits for its socket, and then for its welcome. */
+  #greetingMs
   /** The session to resume. Before the first welcome, that of the previous page. */
   #session
   #resume = 0
@@ -1020,7 +1023,7 @@ class Client extends Emitter {
   /** Disconnect, and leave no timer behind, since the system is about to suspend the app. */
   #enterBackground(status) {
     // Otherwise the user would get no push during the grace period. The next hello undoes it.
-    if (status === "away") this.#requests.send({ type: "set", status })
+    if (status === "away" && this.#session) this.#sayLast({ type: "set", status })
     if (this.connected) this.#lingersUntil = Date.now() + this.#graceMs
     this.#hangUp({ linger_ms: this.#session && (this.welcome?.grace_ms ?? GRACE_MS) }, "the app is in the background")
     this.#tokens.stop()
@@ -1069,18 +1072,22 @@ class Client extends Emitter {
 
   #dial() {
     if (this.#device.hasLeft) return
-    clearTimeout(this.#timer)
-    this.#open(this.#url)
     if (!this.#attempts) this.#firstAt = now()
     if (this.#attempts % this.#urls.length === 0) this.#roundAt = now()
     // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
-    const greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
+    this.#greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
+    this.#open(this.#url)
+    this.#awaitGateway()
+  }
+
+  #awaitGateway() {
+    clearTimeout(this.#timer)
     this.#timer = setTimeout(() => {
       // A slow gateway may yet open a session for a first hello, which nobody could resume.
       if (!this.#session) this.#sayBye()
       this.#lost(this.#attempt, "no welcome")
-    }, greetingMs)
+    }, this.#greetingMs)
   }
 
   /** Open a gateway's socket. Its possible addresses take turns until one has worked. */
@@ -1107,10 +1114,13 @@ class Client extends Emitter {
   }
 
   async #greet(ifActive, socket) {
-    const { device, status } = this.#options
+    // The time that the application's backend takes does not count against the gateway.
+    clearTimeout(this.#timer)
     try {
       const token = await this.#tokens.forHello()
+      if (token === LATE) return await this.#redialWithToken(ifActive, socket)
       ifActive(() => {
+        const { device, status } = this.#options
         this.#dropEndedSession()
         const session = this.#session
         const hello = {
@@ -1126,10 +1136,25 @@ class Client extends Emitter {
           activities: this.activities._forHello(),
         }
         socket.send(textOf(hello))
+        socket._hasGreeted = true
+        this.#tokens.noteHello(token)
+        this.#awaitGateway()
       })()
     } catch (error) {
       ifActive(() => this.#lost(socket, `${NO_TOKEN}: ${error?.message}`))()
     }
+  }
+
+  /** A gateway does not wait long for a hello. So hang up, and dial it again when the token has come. */
+  async #redialWithToken(ifActive, socket) {
+    if (socket !== this.#attempt) return
+    socket.onmessage = socket.onclose = null
+    socket.close()
+    await this.#tokens.awaitLate()
+    ifActive(() => {
+      this.#open(socket._gateway)
+      this.#awaitGateway()
+    })()
   }
 
   /** Return the latest intent if it hides, else the last accepted one. Either may have been lost. */
@@ -1279,9 +1304,13 @@ class Client extends Emitter {
   }
 
   #sayBye(fields) {
-    // Also send it before the welcome, since the session may already be visible.
+    this.#sayLast({ type: "bye", ...fields })
+  }
+
+  /** Send a frame before hanging up. Also before the welcome, since the session may already be visible. */
+  #sayLast(frame) {
     for (const socket of [this.#attempt, this.#socket]) {
-      if (socket?.readyState === OPEN) socket.send(textOf({ type: "bye", ...fields }))
+      if (socket?._hasGreeted && socket.readyState === OPEN) socket.send(textOf(frame))
     }
   }
 
@@ -1405,7 +1434,7 @@ class Client extends Emitter {
   #hinted(frame, socket) {
     // Of the frames without an id, only the renewal of a token can be forbidden.
     if (frame.code === "forbidden" && socket === this.#socket) return this.#leave(KICKED, OTHER_USER)
-    if (isTemporary(frame) && socket === this.#socket) this.#tokens.noteBusy(frame)
+    if (OF_A_TOKEN.includes(frame.code) && socket === this.#socket) this.#tokens.noteRefusedRenewal(frame)
     this.#closeHint = frame
     if (socket !== this.#attempt || !INVALID.includes(frame.code)) return
     // Every later hello would be invalid too, unless its pending intent was the cause.

@@ -3,13 +3,14 @@
 // A function that throws, hangs or answers with a server's error has *failed*, and is asked again
 // with backoff. A *refusal* is an answer, and asking again would not change it.
 
-import { LoggedOut, PresenceError, deferred } from "./errors.js"
+import { LoggedOut, PresenceError, deferred, isTemporary } from "./errors.js"
 import { RETRY_MS_MAX, now, resendMs } from "./time.js"
 
 /** @typedef {import("../presence.js").Credential} Credential */
 /** @typedef {import("../presence.js").PermitOption} PermitOption */
 /** @typedef {string | (() => Credential | Promise<Credential>)} Source */
 /** @typedef {ReturnType<typeof setTimeout> | undefined} Timer */
+/** @typedef {Promise<string | null | undefined>} Fetching */
 
 /** The minimum wait before asking again. A revocation also covers the rest of its second. */
 const AGAIN_MS = 1_000
@@ -20,10 +21,15 @@ const REFUSALS_MAX = 12
 /** A credential that expires sooner is not renewed. */
 const LIFETIME_MS_MIN = 500
 const FETCH_MS = 10_000
+/** How long a new connection waits for the token function. A gateway waits 5 s for its hello. */
+const PATIENCE_MS = 2_000
 const TOKEN_LENGTH_MAX = 8_192
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 export const OTHER_USER = "the token is of another user than the session"
+
+/** Stands for a token that has not come in time for its connection. */
+export const LATE = Symbol("late")
 
 /** The application's backend has answered that there is no such credential for this user. */
 class Denied extends Error {}
@@ -31,7 +37,7 @@ class Denied extends Error {}
 /**
  * Call a token or permit function, which may return a `Response` of `fetch`.
  * @param {Exclude<Source, string>} source
- * @returns {Promise<string | null | undefined>}
+ * @returns {Fetching}
  */
 const fetchText = async (source) => {
   const answer = await source()
@@ -45,23 +51,26 @@ const fetchText = async (source) => {
 }
 
 /**
+ * Settle like a fetch, or resolve with `LATE` after so many milliseconds.
+ * @param {number} ms
+ * @param {Fetching} fetching
+ * @returns {Promise<Awaited<Fetching> | typeof LATE>}
+ */
+const within = (ms, fetching) =>
+  new Promise((resolve, reject) => {
+    const timer = setTimeout(() => resolve(LATE), ms)
+    fetching.then(resolve, reject).then(() => clearTimeout(timer))
+  })
+
+/**
  * Fail a fetch that takes too long, or brings no text.
- * @param {ReturnType<typeof fetchText>} fetching
+ * @param {Fetching} fetching
  */
 const inTime = async (fetching) => {
-  /** @type {Timer} */
-  let timer
-  /** @type {Promise<never>} */
-  const timeout = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error("timed out")), FETCH_MS)
-  })
-  try {
-    const text = await Promise.race([fetching, timeout])
-    if (!text) throw new Error("the function returned no string")
-    return text
-  } finally {
-    clearTimeout(timer)
-  }
+  const text = await within(FETCH_MS, fetching)
+  if (text === LATE) throw new Error("timed out")
+  if (!text) throw new Error("the function returned no string")
+  return text
 }
 
 /**
@@ -106,8 +115,12 @@ export class Tokens {
   /** The renewals that have begun, and the number of the latest that was shown. */
   #begun = 0
   #shown = 0
-  /** @type {import("./errors.js").Deferred[]} The calls of `refresh` that wait for a welcome. */
+  /** @type {(import("./errors.js").Deferred | undefined)[]} For each unanswered renewal, its `refresh`. */
   #waiting = []
+  /** @type {{ token: Fetching, until: number, hasCome?: boolean } | undefined} A fetch that no hello has used. */
+  #next
+  /** @type {Awaited<Fetching>} The token that was shown last, unless a gateway has refused it. */
+  #last
   /** @type {Timer} */
   #timer
 
@@ -129,16 +142,53 @@ export class Tokens {
     return hasOther && this.#refusals + 1 < REFUSALS_MAX
   }
 
-  /** Return the token for a new connection. */
-  forHello() {
+  /**
+   * Return the token for a new connection. If the function is slow or fails, return the last one,
+   * so that the session is back within its grace period. Without one, a slow function gives `LATE`.
+   */
+  async forHello() {
     this.#greeted = this.#source
-    return this.#fetch()
+    if (typeof this.#source !== "function") return this.#source
+    const token = await within(PATIENCE_MS, this.#fetchNext()).catch((error) => {
+      if (!this.#last || error instanceof Denied) throw error
+      return this.#last
+    })
+    return token === LATE ? this.#last || LATE : token
+  }
+
+  /**
+   * Note that a hello has carried the result of `forHello`.
+   * @param {Awaited<Fetching>} token
+   */
+  noteHello(token) {
+    if (this.#next?.hasCome) this.#next = undefined
+    this.#last = token
+  }
+
+  /** Wait until a late token has come. `forHello` then returns it. */
+  async awaitLate() {
+    await inTime(this.#fetchNext())
+  }
+
+  /** Return the fetch that is under way or unused, or begin one. */
+  #fetchNext() {
+    const before = this.#next
+    if (before && now() < before.until) return before.token
+    // A call that has timed out may still answer first.
+    const token = before && !before.hasCome ? Promise.race([before.token, this.#fetch()]) : this.#fetch()
+    const next = (this.#next = { token, until: now() + FETCH_MS })
+    token.then(
+      () => Object.assign(next, { hasCome: true, until: now() + FETCH_MS }),
+      () => Object.assign(next, { hasCome: true, until: 0 }),
+    )
+    return token
   }
 
   /** @param {Source} source */
   replace(source) {
     this.#source = source
     this.#isReplaced = true
+    this.#next = this.#last = undefined
   }
 
   /**
@@ -146,7 +196,7 @@ export class Tokens {
    * @param {boolean} isRenewal
    */
   noteWelcome(isRenewal) {
-    for (const call of this.#waiting.splice(0, isRenewal ? 1 : Infinity)) call.resolve()
+    for (const call of this.#waiting.splice(0, isRenewal ? 1 : Infinity)) call?.resolve()
     const isAccepted = this.#isReplaced && (isRenewal || this.#source === this.#greeted)
     if (isAccepted) this.#isReplaced = false
     return isAccepted
@@ -169,25 +219,26 @@ export class Tokens {
 
   /**
    * Show a token unless a later fetch has overtaken it. It would bring an older profile back.
-   * @param {Promise<unknown>} fetching
+   * @param {Fetching} fetching
    * @param {import("./errors.js").Deferred} [call]
    */
   async #showLatest(fetching, call) {
     const number = ++this.#begun
     const token = await fetching
-    if (number < this.#shown) return call?.resolve()
+    if (!token || number < this.#shown) return call?.resolve()
     this.#shown = number
-    if (call) {
-      this.#isReplaced = true
-      this.#waiting.push(call)
-    }
+    this.#last = token
+    if (call) this.#isReplaced = true
+    this.#waiting.push(call)
     this.#client.show(token)
   }
 
-  /** Note an established connection. Its token may have been replaced during the greeting. */
+  /** Note an established connection. Its token may have been replaced since, or was the last one. */
   noteConnected() {
     this.#refusals = 0
     if (this.#source !== this.#greeted) this.renew()
+    else if (this.#next) this.#showLatest(this.#next.token).catch(() => {})
+    this.#next = undefined
   }
 
   /**
@@ -195,6 +246,7 @@ export class Tokens {
    * @param {boolean} hasExpired
    */
   noteRefusal(hasExpired) {
+    this.#last = undefined
     const wait = againMs(++this.#refusals, this.#client.random)
     return hasExpired && this.#refusals === 1 ? wait - AGAIN_MS : wait
   }
@@ -211,12 +263,13 @@ export class Tokens {
   }
 
   /**
-   * Repeat a renewal that the gateway could not take yet. For a function, `renewWithin` does that.
+   * Fail a refused renewal, and repeat it if the gateway could not take it yet. For a function,
+   * `renewWithin` does that.
    * @param {import("./errors.js").Refusal} refusal
    */
-  noteBusy(refusal) {
+  noteRefusedRenewal(refusal) {
     this.#waiting.shift()?.reject(new PresenceError(refusal))
-    if (typeof this.#source === "function" || !this.#isReplaced) return
+    if (typeof this.#source === "function" || !this.#isReplaced || !isTemporary(refusal)) return
     this.stop()
     this.#timer = setTimeout(() => this.renew(), resendMs(refusal.retry_after_ms))
   }

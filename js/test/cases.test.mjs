@@ -34,6 +34,7 @@ const socketsOf = (gateway) =>
       if (retry_after_ms) this.tell({ type: "err", code: "rate_limited", message: "no", retry_after_ms })
       const fails = gateway.isDown || retry_after_ms !== undefined
       queueMicrotask(() => (fails ? this.onclose({ code: retry_after_ms ? 4529 : 1006 }) : this.onopen()))
+      setTimeout(() => this.hasGreeted || this.onclose?.({ code: 4408 }), 5_000)
     }
 
     close() {}
@@ -45,11 +46,22 @@ const socketsOf = (gateway) =>
     send(text) {
       const frame = JSON.parse(text)
       gateway.sent.push(frame)
-      if (frame.type === "hello") {
-        gateway.hellos.push(frame)
-        this.tell({ ...WELCOME, heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: Date.now(), caps: gateway.caps })
-      } else if (frame.type === "ping") this.tell({ type: "pong" })
+      if (frame.type === "hello") this.greet(frame)
+      else if (frame.type === "ping") this.tell({ type: "pong" })
       else if (frame.id) this.answer(frame)
+    }
+
+    greet(hello) {
+      const isNew = !this.hasGreeted
+      this.hasGreeted = true
+      if (isNew) gateway.hellos.push(hello)
+      const code = hello.token === gateway.revoked ? "unauthorized" : gateway.greets
+      if (code === "ok") {
+        this.tell({ ...WELCOME, heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: Date.now(), caps: gateway.caps })
+      } else if (code !== "silent") {
+        this.tell({ type: "err", code, message: "no" })
+        if (isNew) queueMicrotask(() => this.onclose({ code: 4401 }))
+      }
     }
 
     answer({ type, id, permit, topic, topics = [], users = [] }) {
@@ -77,10 +89,16 @@ const mapValues = (object, valueOf) =>
 const play = async (steps, mock) => {
   mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_764_000_000_000 })
   mock.method(performance, "now", () => Date.now())
-  const gateway = { caps: ["messages", "own"], activities: "ok", sent: [], hellos: [] }
+  const gateway = { caps: ["messages", "own"], activities: "ok", greets: "ok", sent: [], hellos: [] }
   const appState = new AppState()
   const options = { WebSocket: socketsOf(gateway), random: () => 0.5, appState, background: "leave" }
-  const client = connect("ws://one", { token: "dev:alice", ...options })
+  let [tokens, tokenMs] = [0, 0]
+  const token = () => {
+    const text = `t${(tokens += 1)}`
+    if (tokenMs === "fails") throw new Error("down")
+    return tokenMs === 0 ? text : new Promise((resolve) => tokenMs && setTimeout(resolve, tokenMs, text))
+  }
+  const client = connect("ws://one", { token, ...options })
   const [rooms, watch, outcomes, intents, fetches] = [{}, client.watch([]), [], [], []]
   let backend = BACKENDS.works
   const permit = () => fetches.push(Date.now()) && backend()
@@ -130,6 +148,9 @@ const play = async (steps, mock) => {
       )
     },
     backend: (name) => (backend = BACKENDS[name]),
+    token: (ms) => (tokenMs = ms),
+    hellos: (answer) => (gateway.greets = answer),
+    revoke: (text) => (gateway.revoked = text),
     activities: (answer) => (gateway.activities = answer),
     attempts: async (failures) => {
       Object.assign(gateway, { failures: [...failures] }).socket.onclose({ code: 1006 })

@@ -251,6 +251,9 @@ class PresenceClient:
             await self.abandon()
             if isinstance(error, Unavailable) and (refusal := self.machine.token_refusal):
                 raise _token_refused(", ".join(self.urls), refusal) from error
+            if isinstance(error, Unavailable) and self._connector.awaits_token:
+                what = failure if failure.startswith("no token") else "no token in time"
+                raise Unavailable(what=what, where="the token function") from error
             if isinstance(error, Unavailable) and failure:
                 raise Unavailable(what=failure, where=", ".join(self.urls)) from error
             raise

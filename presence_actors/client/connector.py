@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -17,9 +16,10 @@ import aiohttp
 import msgspec
 import yarl
 
-from presence_actors.client.arguments import token_of
+from presence_actors.client.tokens import WAIT_MS_MAX, Tokens
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.session.interface import (
+    ConnectDelayed,
     ConnectFailed,
     ConnectionLost,
     ConnectionOpened,
@@ -28,7 +28,16 @@ from presence_actors.core.session.interface import (
     ServerSent,
     SessionEvent,
 )
-from presence_actors.core.vocabulary import ClientMessage, Hello, ServerMessage, ShowPermit, Speak
+from presence_actors.core.vocabulary import (
+    ClientMessage,
+    Err,
+    ErrorCode,
+    Hello,
+    ServerMessage,
+    ShowPermit,
+    Speak,
+    Welcome,
+)
 from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
@@ -43,10 +52,10 @@ _LOST: Final = 1006
 _PROTOCOL: Final = 1002
 #: How long a closing handshake may take.
 _CLOSE_S: Final = 1.0
-#: How long the token of a failed attempt serves the next attempts.
-_SPARE_TOKEN_S: Final = 1.0
 #: At least as long as any id that a session gives to a frame.
 _LONG_ID: Final = "-" * 20
+
+_REFUSED_TOKEN: Final = (ErrorCode.UNAUTHORIZED, ErrorCode.TOKEN_EXPIRED)
 
 _NO_UPGRADE: Final = "check the path, and that any proxy passes WebSockets"
 #: What a failed handshake most likely means.
@@ -118,13 +127,17 @@ class _Connection:
         if self.post is not None:
             self.post(event)
 
-    async def run(self, get_token: Callable[[], Awaitable[str]] | None) -> None:
-        if get_token is not None:
+    async def run(self, tokens: Tokens | None) -> None:
+        if tokens is not None:
             # Fetch the token before connecting, so that the gateway does not have to wait for it.
+            self.report(ConnectDelayed(WAIT_MS_MAX))
             try:
-                self.token = await get_token()
+                self.token = await tokens.for_attempt()
             except Exception as error:  # noqa: BLE001  # application code may raise anything
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
+            if self.post is None:
+                return None
+            self.report(ConnectDelayed(0))
         # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
         async with aiohttp.ClientSession(middlewares=[via_proxy]) as self.http:
             socket = await self._dial(self.http)
@@ -264,9 +277,7 @@ class Connector:
                 f"encoding is {encoding!r}", remedy=f"give one of {', '.join(ENCODINGS)}"
             )
         self._post = post
-        self._get_token = get_token
-        #: A token that no gateway has been shown, and the loop time until which it is reused.
-        self._spare_token = ("", -math.inf)
+        self._tokens = None if get_token is None else Tokens(get_token, self._log_out)
         self._subprotocol = ENCODINGS[encoding]
         self._encode = _ENCODERS[encoding]
         #: Opening or open connections. The newest is last, and a fallback may precede it.
@@ -275,6 +286,8 @@ class Connector:
         self._addresses: dict[str, list[yarl.URL]] = {}
         #: Why the latest attempt failed, for error messages.
         self.failure = ""
+        #: Whether the latest attempt has got no token from the function.
+        self.awaits_token = False
         #: What the token function raised to end the session.
         self.logout: LoggedOut | None = None
 
@@ -286,26 +299,13 @@ class Connector:
         )
         connection.post = partial(self._report, connection)
         self._connections.append(connection)
-        source = self._get_token
-        get_token = None if source is None else partial(self._token_for_attempt, source)
-        task = asyncio.create_task(connection.run(get_token))
+        task = asyncio.create_task(connection.run(self._tokens))
         self._tasks[connection] = task
         task.add_done_callback(lambda _task: self._tasks.pop(connection, None))
 
-    async def _token_for_attempt(self, get_token: Callable[[], str | Awaitable[str]]) -> str:
-        # Otherwise a round through dead gateways would ask the app server once for each of them.
-        clock = asyncio.get_running_loop().time
-        if clock() >= self._spare_token[1]:
-            self._spare_token = (await self._token_of(get_token), clock() + _SPARE_TOKEN_S)
-        return self._spare_token[0]
-
-    async def _token_of(self, get_token: Callable[[], str | Awaitable[str]]) -> str:
-        try:
-            return await token_of(get_token)
-        except LoggedOut as logout:
-            self.logout = logout
-            self._post(LogoutReported(str(logout)))
-            raise
+    def _log_out(self, logout: LoggedOut) -> None:
+        self.logout = logout
+        self._post(LogoutReported(str(logout)))
 
     def check_size(self, message: Speak | ShowPermit) -> None:
         """Raise `UsageError` if a gateway would close the connection for the size of this frame."""
@@ -320,29 +320,43 @@ class Connector:
         """Send a frame on the newest open connection; never blocks."""
         for connection in reversed(self._connections):
             if connection.is_open:
-                if isinstance(message, Hello) and self._get_token is not None:
+                if isinstance(message, Hello) and (tokens := self._tokens) is not None:
                     token, connection.token = connection.token, None
-                    self._spare_token = ("", -math.inf)
                     if token is None:
-                        renewal = self._renew(connection, message, self._get_token)
+                        renewal = self._renew(connection, message, tokens, tokens.fetch)
                         connection.renewal = asyncio.create_task(renewal)
                         return
+                    tokens.note_hello(token)
                     message = msgspec.structs.replace(message, token=token)
                 connection.outbox.put_nowait(self._encode(message))
                 return
 
     async def _renew(
-        self, connection: _Connection, hello: Hello, get_token: Callable[[], str | Awaitable[str]]
+        self,
+        connection: _Connection,
+        hello: Hello,
+        tokens: Tokens,
+        fetch: Callable[[], Awaitable[str]],
     ) -> None:
+        # Only the latest fetch counts. A slow one would otherwise bring back an older profile.
         try:
-            hello = msgspec.structs.replace(hello, token=await self._token_of(get_token))
+            token = await fetch()
         except Exception as error:  # noqa: BLE001  # application code may raise anything
             # The session retries the hello while the old token is valid.
-            connection.report(RefreshFailed(f"no token: {error}"))
+            if connection.renewal is asyncio.current_task():
+                connection.report(RefreshFailed(f"no token: {error}"))
             return
-        # Only the latest fetch counts. A slow one would otherwise bring back an older profile.
         if connection.renewal is asyncio.current_task():
-            connection.outbox.put_nowait(self._encode(hello))
+            tokens.last = token
+            connection.outbox.put_nowait(self._encode(msgspec.structs.replace(hello, token=token)))
+
+    def _note_verdict(self, connection: _Connection, frame: ServerMessage, tokens: Tokens) -> None:
+        """Forget a refused token. If the last one was accepted, let the late one follow it."""
+        if isinstance(frame, Err) and frame.code in _REFUSED_TOKEN:
+            tokens.last = None
+        elif isinstance(frame, Welcome) and (late := tokens.take_late()) is not None:
+            renewal = self._renew(connection, Hello(), tokens, lambda: late)
+            connection.renewal = asyncio.create_task(renewal)
 
     def close(self, code: int, reason: str, *, fallback: bool = False) -> None:
         """Close a connection after sending its queued frames, and stop reporting its events."""
@@ -372,6 +386,8 @@ class Connector:
     async def abandon(self) -> None:
         """Abort all connections and stop reporting events, like a killed process."""
         connections, self._connections = self._connections, []
+        if self._tokens is not None:
+            self._tokens.cancel()
         for connection in connections:
             connection.post = None
             if connection.http is not None:
@@ -390,6 +406,10 @@ class Connector:
         if isinstance(event, ConnectFailed | ConnectionLost):
             self.failure = event.reason
             self._connections.remove(connection)
+        elif isinstance(event, ConnectDelayed):
+            self.awaits_token = event.within_ms > 0
+        elif isinstance(event, ServerSent) and self._tokens is not None:
+            self._note_verdict(connection, event.message, self._tokens)
         if is_fallback and isinstance(event, ServerSent | ConnectionLost):
             event = msgspec.structs.replace(event, fallback=True)
         self._post(event)

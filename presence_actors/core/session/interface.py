@@ -30,6 +30,7 @@ __all__ = [
     "AppAsked",
     "AppMoved",
     "CloseConnection",
+    "ConnectDelayed",
     "ConnectFailed",
     "ConnectionLost",
     "ConnectionOpened",
@@ -75,6 +76,12 @@ class ConnectionOpened(msgspec.Struct, frozen=True, tag=True):
     """The requested connection is open."""
 
     url: str
+
+
+class ConnectDelayed(msgspec.Struct, frozen=True, tag=True):
+    """The driver needs up to this long for a token, and only then dials. 0 means that it dials."""
+
+    within_ms: int
 
 
 class ConnectFailed(msgspec.Struct, frozen=True, tag=True):
@@ -175,6 +182,7 @@ class PermitFetched(msgspec.Struct, frozen=True, tag=True):
 
 SessionEvent = (
     ConnectionOpened
+    | ConnectDelayed
     | ConnectFailed
     | ConnectionLost
     | LogoutReported

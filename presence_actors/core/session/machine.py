@@ -41,6 +41,7 @@ from presence_actors.core.session.interface import (
     AppAsked,
     AppMoved,
     CloseConnection,
+    ConnectDelayed,
     ConnectFailed,
     ConnectionLost,
     ConnectionOpened,
@@ -127,7 +128,12 @@ _CLOSES: Final = {
     ErrorCode.TOKEN_EXPIRED: 4401,
 }
 #: The errors with which a gateway can refuse a newer token.
-_OF_A_TOKEN: Final = (ErrorCode.UNAUTHORIZED, ErrorCode.TOKEN_EXPIRED, ErrorCode.UNAVAILABLE)
+_OF_A_TOKEN: Final = (
+    ErrorCode.UNAUTHORIZED,
+    ErrorCode.TOKEN_EXPIRED,
+    ErrorCode.UNAVAILABLE,
+    ErrorCode.RATE_LIMITED,
+)
 
 
 class SessionMachine:
@@ -190,6 +196,8 @@ class SessionMachine:
         match event:
             case ConnectionOpened(url=url):
                 return self._on_opened(url, now)
+            case ConnectDelayed(within_ms=within_ms):
+                return self._on_delayed(within_ms, now)
             case ConnectFailed(url=url, reason=reason):
                 if self._phase is not Phase.CONNECTING or url != self._gateways.url:
                     return []
@@ -346,6 +354,12 @@ class SessionMachine:
 
     # --- connections ----------------------------------------------------------------------------
 
+    def _on_delayed(self, within_ms: int, now: Now) -> list[SessionEffect]:
+        """Keep the time that the application's backend takes from counting against a gateway."""
+        if self._phase is Phase.CONNECTING:
+            self._next_at = Instant(now.instant + within_ms + self._gateways.greeting_ms)
+        return []
+
     def _on_opened(self, url: str, now: Now) -> list[SessionEffect]:
         if self._phase is not Phase.CONNECTING or url != self._gateways.url:
             return []
@@ -479,10 +493,10 @@ class SessionMachine:
             return []
         reason, grace_ms = "the client is suspended", self._gateways.grace_ms
         effects: list[SessionEffect] = []
+        if self._has_greeted and self._handshake.session and self._requests.status == "online":
+            # The device stays visible meanwhile, and must not keep a push from its user.
+            effects.append(Say(Set(status="away")))
         if self._phase is Phase.STANDING:
-            if self._requests.status == "online":
-                # The device stays visible meanwhile, and must not keep a push from its user.
-                effects.append(Say(Set(status="away")))
             effects.append(Tell(InterruptionHappened(reason, retry_ms=0)))
             self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         effects += self._bye(linger_ms=grace_ms if self._handshake.session else 0)
@@ -500,9 +514,12 @@ class SessionMachine:
         return []
 
     def _bye(self, *, linger_ms: int = 0) -> list[SessionEffect]:
-        # Also send it before the welcome, since the session may already be visible.
-        is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
-        return [Say(Bye(linger_ms=linger_ms))] if is_open else []
+        return [Say(Bye(linger_ms=linger_ms))] if self._has_greeted else []
+
+    @property
+    def _has_greeted(self) -> bool:
+        """Whether a hello is out, after which the session may be visible without a welcome."""
+        return self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
 
     def _hang_up(self, phase: Phase, code: int, reason: str) -> list[SessionEffect]:
         """Close all connections, and enter a phase that has none."""

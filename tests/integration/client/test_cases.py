@@ -11,18 +11,13 @@ import json
 from pathlib import Path
 from random import Random
 
+import aiohttp
 import msgspec
 import pytest
 
 from presence_actors import LoggedOut, Quality, Refused, RemoteProtocolError, UsageError, connect
 from presence_actors.client.connector import Connector
-from presence_actors.core.session.interface import (
-    ConnectFailed,
-    ConnectionLost,
-    ConnectionOpened,
-    ServerSent,
-)
-from presence_actors.wire.native import decode_server, encode_client
+from presence_actors.errors import Unavailable
 
 CASES = json.loads((Path(__file__).parents[2] / "client_cases.json").read_text())["cases"]
 CLOSED = ["room:closed", "user:ben"]
@@ -57,6 +52,29 @@ def server_ms() -> int:
     return 1_764_000_000_000 + asyncio.get_running_loop().ms
 
 
+class Socket:
+    """A connection to the fake gateway, with the calls of aiohttp's."""
+
+    close_code = None
+
+    def __init__(self, gateway: Gateway) -> None:
+        self.gateway, self.inbox, self.has_greeted = gateway, asyncio.Queue(), False
+        self.receive = self.inbox.get
+        asyncio.get_running_loop().call_later(5, lambda: self.has_greeted or self.hang_up(4408))
+
+    def hang_up(self, code: int) -> None:
+        self.inbox.put_nowait(aiohttp.WSMessage(aiohttp.WSMsgType.CLOSE, code, "closed"))
+
+    async def send_str(self, text: str) -> None:
+        self.gateway.take(json.loads(text))
+
+    async def send_bytes(self, data: bytes) -> None:
+        self.gateway.take(msgspec.msgpack.decode(data))
+
+    async def close(self, **_details) -> None:
+        self.hang_up(1000)
+
+
 class Gateway(Connector):
     """The fake gateway that the table describes."""
 
@@ -64,48 +82,63 @@ class Gateway(Connector):
         super().__init__(*arguments, **options)
         self.caps, self.down_until, self.activities = ["messages", "own"], 0, "ok"
         self.sent, self.hellos, self.accepted, self.permitted = [], [], set(), {}
-        self.failures = []
-
-    def post(self, event) -> None:
-        asyncio.get_running_loop().call_soon(self._post, event)
+        self.failures, self.greets, self.revoked = [], "ok", None
 
     def tell(self, **frame) -> None:
-        self.post(ServerSent(decode_server(json.dumps(frame))))
+        text = json.dumps(frame)
+        self.socket.inbox.put_nowait(aiohttp.WSMessage(aiohttp.WSMsgType.TEXT, text, None))
 
     def open(self, url: str) -> None:
-        self.accepted, self.permitted = set(), {}
-        retry_ms = self.failures.pop(0) if self.failures else 0
-        is_down = retry_ms is None or server_ms() < self.down_until
-        self.retry_ms = retry_ms
-        self.post(ConnectFailed(url, "down") if is_down else ConnectionOpened(url))
+        super().open(url)
+        self._connections[-1]._dial = self._dial
 
-    def send(self, message) -> None:
-        self.sent.append(frame := json.loads(encode_client(message)))
+    async def _dial(self, _http) -> Socket | str:
+        self.accepted, self.permitted = set(), {}
+        self.retry_ms = self.failures.pop(0) if self.failures else 0
+        if self.retry_ms is None or server_ms() < self.down_until:
+            return "down"
+        self.socket = Socket(self)
+        return self.socket
+
+    def _greet(self, hello: dict) -> None:
+        is_new, self.socket.has_greeted = not self.socket.has_greeted, True
+        self.hellos += [hello] * is_new
+        code = "unauthorized" if hello["token"] == self.revoked else self.greets
+        if code == "ok":
+            spans = {"heartbeat_ms": 25_000, "lease_ms": 60_000, "grace_ms": 15_000}
+            session = {"session": "s1", "user": "alice", "resume": hello.get("resume", 0)}
+            gateway = {"gateway": "g", "caps": self.caps, "grace_gateway_ms": 30_000}
+            self.tell(type="welcome", server_ms=server_ms(), since=1, **spans, **session, **gateway)
+        elif code != "silent":
+            self.tell(type="err", code=code, message="no")
+            if is_new:
+                self.socket.hang_up(4401)
+
+    def take(self, frame: dict) -> None:
+        self.sent.append(frame)
         if self.retry_ms:
             self.tell(type="err", code="rate_limited", message="no", retry_after_ms=self.retry_ms)
-            self.post(ConnectionLost(4529, "no"))
+            self.socket.hang_up(4529)
         elif frame["type"] == "hello":
-            self.hellos.append(frame)
-            spans = {"heartbeat_ms": 25_000, "lease_ms": 60_000, "grace_ms": 15_000}
-            session = {"session": "s1", "user": "alice", "resume": message.resume, "since": 1}
-            gateway = {"gateway": "g", "caps": self.caps, "grace_gateway_ms": 30_000}
-            self.tell(type="welcome", server_ms=server_ms(), **spans, **session, **gateway)
+            self._greet(frame)
         elif frame["type"] == "ping":
-            self.tell(type="pong", t=message.t, server_ms=server_ms())
+            self.tell(type="pong", t=frame.get("t"), server_ms=server_ms())
         elif frame["type"] == "permit":
-            claims = json.loads(base64.urlsafe_b64decode(message.permit.split(".")[1]))
+            claims = json.loads(base64.urlsafe_b64decode(frame["permit"].split(".")[1]))
             if claims["exp"] * 1_000 <= server_ms():
-                self.tell(type="err", id=message.id, code="forbidden", message="expired")
+                self.tell(type="err", id=frame["id"], code="forbidden", message="expired")
                 return
             self.permitted |= dict.fromkeys(claims["opens"], claims["exp"] * 1_000)
-            self.tell(type="ok", id=message.id)
+            self.tell(type="ok", id=frame["id"])
         elif frame["type"] in ("set", "sub", "listen") and "id" in frame:
             self._open_topics(frame)
         elif frame["type"] == "activity" and (code := self.activities) != "ok":
             if code != "silent":
-                self.tell(type="err", id=message.id, code=code, message="no", retry_after_ms=20_000)
+                self.tell(
+                    type="err", id=frame["id"], code=code, message="no", retry_after_ms=20_000
+                )
         elif "id" in frame:
-            self.tell(type="ok", id=message.id)
+            self.tell(type="ok", id=frame["id"])
 
     def _open_topics(self, frame: dict) -> None:
         rooms, users = frame.get("topics", []), frame.get("users", [])
@@ -144,8 +177,9 @@ class Backend:
 class Case:
     """A connected client, and the steps of the table."""
 
-    def __init__(self, **options) -> None:
-        self.client = connect("ws://gateway", "dev:alice", rng=Random(1), **options)
+    def __init__(self, token_ms: int | None = 0, **options) -> None:
+        self.tokens, self.token_ms = 0, token_ms
+        self.client = connect("ws://gateway", self._token, rng=Random(1), **options)
         self.gateway, self.backend = self.client._connector, Backend()
         self.rooms, self.watches, self.calls, self.intents = {}, [], [], []
 
@@ -158,11 +192,19 @@ class Case:
         await self.client.abandon()
         await asyncio.gather(self._reader, *self.calls, return_exceptions=True)
 
+    async def _token(self) -> str:
+        self.tokens += 1
+        token = f"t{self.tokens}"
+        if self.token_ms == "fails":
+            raise OSError("503")
+        await (asyncio.Future() if self.token_ms is None else asyncio.sleep(self.token_ms / 1_000))
+        return token
+
     async def _read_intents(self) -> None:
         async for intent in self.client.intents():
             self.intents.append(intent)
 
-    async def take(self, *steps: dict) -> None:
+    async def take(self, *steps: dict) -> None:  # noqa: C901  # one case for each step
         for step in steps:
             match step:
                 case {"call": call}:
@@ -174,6 +216,12 @@ class Case:
                     await self._outage(span_ms, step.get("caps", self.gateway.caps))
                 case {"attempts": failures}:
                     await self._fail_attempts(failures)
+                case {"token": span_ms}:
+                    self.token_ms = span_ms
+                case {"hellos": answer}:
+                    self.gateway.greets = answer
+                case {"revoke": token}:
+                    self.gateway.revoked = token
                 case {"activities": answer}:
                     self.gateway.activities = answer
                 case {"background": is_hidden}:
@@ -185,17 +233,17 @@ class Case:
                 case _:
                     for name, expected in step["expect"].items():
                         self._check(name, expected)
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0.003)
 
     async def _fail_attempts(self, failures: list[int | None]) -> None:
         self.gateway.failures = [*failures]
-        self.gateway.post(ConnectionLost(1006, "lost"))
+        self.gateway.socket.hang_up(1006)
         while self.gateway.failures:  # noqa: ASYNC110  # as the table says
             await asyncio.sleep(0.1)
 
     async def _outage(self, span_ms: int, caps: list[str]) -> None:
         self.gateway.down_until, self.gateway.caps = server_ms() + span_ms, caps
-        self.gateway.post(ConnectionLost(1006, "lost"))
+        self.gateway.socket.hang_up(1006)
         await asyncio.sleep(0.001 + span_ms / 1_000)
         async with asyncio.timeout(120):
             while not self.client.connected:  # noqa: ASYNC110  # as the table says
@@ -260,6 +308,17 @@ def outcome(call: asyncio.Task) -> str:
 async def test_the_client_follows_the_shared_cases(play, name: str) -> None:
     async with Case() as case:
         await case.take(*CASES[name])
+
+
+async def test_the_first_connection_waits_for_a_slow_token(play) -> None:
+    async with Case(token_ms=6_000) as case:
+        assert (case.client.connected, case.tokens) == (True, 1)
+
+
+async def test_a_first_connection_without_a_token_blames_the_function(play) -> None:
+    with pytest.raises(Unavailable, match="the token function") as caught:
+        await Case(token_ms=None).client.open()
+    assert "gateway" not in caught.value.where
 
 
 async def test_a_room_that_waits_for_a_permit_says_so_and_its_stream_goes_on(play) -> None:
