@@ -11,10 +11,9 @@ from itertools import islice
 
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserView, blocks_in
+from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.lease import Timer
 from presence_actors.core.vocabulary import Identity
 
@@ -94,11 +93,11 @@ class Watchers:
 
     def note_records(self, view: UserView) -> None:
         """Apply a user's blocks after the durable records have loaded or changed."""
-        blocks = blocks_in(view.rows[DURABLE].values())
-        if blocks != view.blocks:
-            view.blocks = blocks
-            for connection in self.of_user(view.topic):
-                self._set_blocks(connection, blocks)
+        if not (view.loaded or view.has_blocks):
+            return  # The connections are held, and each part would go through all earlier ones.
+        for connection in self.of_user(view.topic):
+            if self._gateway.subscriptions.blocks.get(connection.id, NO_BLOCKS) != view.blocks:
+                self._set_blocks(connection, view.blocks)
 
     def _set_blocks(self, connection: Connection, blocks: Blocks) -> None:
         users = connection.friends.views

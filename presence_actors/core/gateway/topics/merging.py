@@ -76,7 +76,7 @@ class Merger:
             return is_end_request(row)
         if row.key[2] == LAST_SEEN_KEY:
             return False
-        self._topics.intent_expiry.note(view)
+        self._topics.intent_expiry.note(view.topic, [row])
         return True
 
     def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[View]:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
@@ -65,16 +65,16 @@ class IntentExpiry(LeaseTable[Topic]):
         self.timer = Timer()
         super().__init__(self.timer)
 
-    def note(self, view: TopicView, instead: Goodbye | None = None) -> None:
-        """Schedule the topic for the next expiry of its intent or of an activity, if any.
+    def note(self, topic: Topic, records: Collection[Row], instead: Goodbye | None = None) -> None:
+        """Schedule the topic for the next expiry of an intent or an activity among `records`.
 
         Call this as soon as the intent arrives. Otherwise it may expire before the next tick, and
         the user would stay invisible. Call it again when due, because the wall clock may have been
         set back. The goodbye that a block shows `instead` may have parts that expire, too.
         """
-        records, wall = view.rows[DURABLE], self._context.now.wall
-        if (records or instead) and (until := next_expiry(records.values(), wall, instead)):
-            self._schedule(view.topic, until)
+        wall = self._context.now.wall
+        if (records or instead) and (until := next_expiry(records, wall, instead)):
+            self._schedule(topic, until)
 
     def aged(self, topic: Topic, status: StatusFrame) -> StatusFrame:
         """Return a status without an expired last seen, or schedule the topic for that expiry.
@@ -115,19 +115,20 @@ class TopicReporter:
         self, view: UserView, hidden: Hidden = NO_BLOCKS.hidden, *, on_rule: OnRule | None = None
     ) -> StatusFrame:
         """Return the user's status without the mark of doubt, and schedule the intent's expiry."""
-        user = view.user
-        self._intent_expiry.note(view, hidden.get(user))
-        entries, durable = view.rows
+        instead = hidden.get(view.user)
+        # No record changes what a block shows, and the user may have one for each watcher.
+        records = view.rows[DURABLE].values() if instead is None else ()
+        self._intent_expiry.note(view.topic, records, instead)
         upstream = self._upstream(view)
         now = self._context.now
         status = fold_user(
-            user,
-            entries.values(),
-            durable.values(),
+            view.user,
+            view.rows[PRESENCE].values(),
+            records,
             doubt=lambda row: doubt_of(row, upstream.health, self._context.node),
             is_synced=view.loaded and upstream.health.knows_absence,
             wall=now.wall,
-            instead=hidden.get(user),
+            instead=instead,
             on_rule=on_rule,
         )
         return self._intent_expiry.aged(view.topic, status)

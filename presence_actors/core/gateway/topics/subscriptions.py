@@ -27,7 +27,7 @@ from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicVi
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, started_wall, zone_of
 from presence_actors.core.instants import WallClock, WallMs
-from presence_actors.core.messages import PRESENCE
+from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.vocabulary import Diff, KeyRange
@@ -281,7 +281,7 @@ class Subscriptions(TopicTable):
         self.touch(view)
         if not view.pins:
             return TOPIC_WORK
-        self.intent_expiry.note(view)
+        self.intent_expiry.note(view.topic, view.rows[DURABLE].values())
         self._reviewed.append(view)
         return 2 * TOPIC_WORK
 

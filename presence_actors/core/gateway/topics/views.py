@@ -14,7 +14,7 @@ from crdt.hlc import stamp_wall
 from crdt.rows import order_of
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
-from presence_actors.core.messages import PRESENCE
+from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import complete_until
 from presence_actors.core.shared.rules import HIDES, goodbye_in, is_on
 from presence_actors.core.values import Goodbye
@@ -28,7 +28,6 @@ __all__ = [
     "Status",
     "TopicView",
     "UserView",
-    "blocks_in",
     "is_of_user",
 ]
 
@@ -61,7 +60,7 @@ class Blocks(NamedTuple):
 NO_BLOCKS: Final = Blocks({}, 0, 0)
 
 
-def blocks_in(records: Iterable[Row]) -> Blocks:
+def _blocks_in(records: Iterable[Row]) -> Blocks:
     """Return the blocks among the durable records of a watcher."""
     rows = [row for row in records if row.key[2].startswith(HIDES)]
     if not rows:
@@ -160,8 +159,8 @@ class UserView(TopicView):
     """One user: a status and an array of watchers. A gateway has ten or more for each client."""
 
     __slots__ = (
+        "_blocks",
         "apart",
-        "blocks",
         "has_blocks",
         "is_outdated",
         "lists",
@@ -182,10 +181,17 @@ class UserView(TopicView):
         self.apart: dict[ConnectionId, Status] | None = None
         #: Set when the status may have changed; cleared by the next tick.
         self.is_outdated = False
-        #: The users that are hidden from this one. `has_blocks` is set once they have come from a
-        #: synced replica, and never cleared.
-        self.blocks = NO_BLOCKS
+        #: None from a change of a block until `blocks` is read.
+        self._blocks: Blocks | None = NO_BLOCKS
+        #: Set once the blocks have come from a synced replica, and never cleared.
         self.has_blocks = False
+
+    @property
+    def blocks(self) -> Blocks:
+        """The users that are hidden from this one."""
+        if self._blocks is None:
+            self._blocks = _blocks_in(self.rows[DURABLE].values())
+        return self._blocks
 
     @property
     def is_wanted(self) -> bool:
@@ -193,9 +199,18 @@ class UserView(TopicView):
         return bool(self.pins or self.lists)
 
     def _note_merged(self, which: int, row: Row) -> None:
+        self._note_changed(which, row.key)
         rows = self.rows[which]
         if which == PRESENCE and not row.status and len(rows) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
             for key, one in rows.items():
                 if not one.status and one is not row:
                     del rows[key]
                     return
+
+    def _forget(self, key: Key, which: int = PRESENCE) -> None:
+        super()._forget(key, which)
+        self._note_changed(which, key)
+
+    def _note_changed(self, which: int, key: Key) -> None:
+        if which == DURABLE and key[2].startswith(HIDES):
+            self._blocks = None

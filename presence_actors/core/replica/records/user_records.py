@@ -60,7 +60,7 @@ def intent_records(
         intent, value = decode_intent(row.value), row.value
         if intent.status == IntentStatus.INVISIBLE:
             entries = presence.topic_rows(topic, beyond=VersionVector())
-            instead = goodbye_of(entries, durable.topic_rows(topic), wall)
+            instead = goodbye_of(entries, _status_records(durable, topic, user), wall)
             value = encode_value(msgspec.structs.replace(intent, instead=instead))
             if instead.last_seen == wall:
                 last = durable.get((topic, user, LAST_SEEN_KEY))
@@ -112,9 +112,18 @@ def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> 
     return [
         row
         for row in records
-        if row.key[2] == INTENT_KEY
-        and intent_of(durable.topic_rows(row.key[0]), wall).status != IntentStatus.INVISIBLE
+        if row.key[2] == INTENT_KEY and not _is_invisible(durable, row.key[0], row.key[1], wall)
     ]
+
+
+def _status_records(durable: LWWMap, topic: str, user: str) -> list[Row]:
+    """Return a user's intent and last-seen time, without a look at her thousands of blocks."""
+    stored = (durable.get((topic, user, kind)) for kind in (INTENT_KEY, LAST_SEEN_KEY))
+    return [row for row in stored if row is not None]
+
+
+def _is_invisible(durable: LWWMap, topic: str, user: str, wall: WallMs) -> bool:
+    return intent_of(_status_records(durable, topic, user), wall).status == IntentStatus.INVISIBLE
 
 
 def records_of_last_seen(
@@ -141,7 +150,7 @@ def records_of_last_seen(
             times[topic, user] = max(last, times.get((topic, user), last))
     records: list[Row] = []
     for (topic, user), (at, reason) in times.items():
-        if intent_of(durable.topic_rows(topic), wall).status == IntentStatus.INVISIBLE:
+        if _is_invisible(durable, topic, user, wall):
             continue
         stored = durable.get((topic, user, LAST_SEEN_KEY))
         if stored is None or decode_last_seen(stored.value).at < at:
