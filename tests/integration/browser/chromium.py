@@ -78,20 +78,9 @@ class Chromium:
         )
         self._stack.push_async_callback(self._end, process)
         try:
-            port = await self._port()
-            http = await self._stack.enter_async_context(aiohttp.ClientSession())
-            async with http.get(f"http://127.0.0.1:{port}/json/list") as response:
-                (page,) = [one for one in await response.json() if one["type"] == "page"]
-            self._socket = await http.ws_connect(
-                page["webSocketDebuggerUrl"], max_msg_size=_MESSAGE_BYTES
-            )
-            self._stack.push_async_callback(self._socket.close)
-            reading = asyncio.create_task(self._read())
-            self._stack.callback(reading.cancel)
+            await self._attach()
             # Runs first on exit, while the reply can still be read.
             self._stack.push_async_callback(self._close, process)
-            for domain in ("Page", "Runtime", "Log"):
-                await self.say(f"{domain}.enable")
         except BaseException:
             await self._stack.aclose()
             raise
@@ -99,6 +88,30 @@ class Chromium:
 
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
+
+    async def window(self) -> Chromium:
+        """Open another page in a window of its own. It ends with this browser at the latest."""
+        made = await self.say("Target.createTarget", url="about:blank", newWindow=True)
+        other = Chromium(self._program, self._folder)
+        self._stack.push_async_exit(other)
+        await other._attach(made["targetId"])
+        return other
+
+    async def _attach(self, target: str | None = None) -> None:
+        """Connect to a page, by default to the only one."""
+        port = await self._port()
+        http = await self._stack.enter_async_context(aiohttp.ClientSession())
+        async with http.get(f"http://127.0.0.1:{port}/json/list") as response:
+            pages = [one for one in await response.json() if one["type"] == "page"]
+        (page,) = [one for one in pages if target in (None, one["id"])]
+        self._socket = await http.ws_connect(
+            page["webSocketDebuggerUrl"], max_msg_size=_MESSAGE_BYTES
+        )
+        self._stack.push_async_callback(self._socket.close)
+        reading = asyncio.create_task(self._read())
+        self._stack.callback(reading.cancel)
+        for domain in ("Page", "Runtime", "Log"):
+            await self.say(f"{domain}.enable")
 
     async def say(self, method: str, **params: Any) -> dict[str, Any]:
         """Send a command and return its result."""
