@@ -199,13 +199,13 @@ export class Backend {
   }
 
   /** @type {Api["block"]} */
-  block(user, watchers) {
-    return this.#changeBlocks(user, "add", watchers)
+  block(user, ...lists) {
+    return this.#changeBlocks(user, "add", lists)
   }
 
   /** @type {Api["unblock"]} */
-  unblock(user, watchers) {
-    return this.#changeBlocks(user, "remove", watchers)
+  unblock(user, ...lists) {
+    return this.#changeBlocks(user, "remove", lists)
   }
 
   /** @type {Api["blocked"]} */
@@ -319,9 +319,11 @@ export class Backend {
   /**
    * @param {string} user
    * @param {"add" | "remove"} change
-   * @param {string | Names} watchers
+   * @param {(string | Names)[]} lists
    */
-  async #changeBlocks(user, change, watchers) {
+  async #changeBlocks(user, change, [watchers, ...more]) {
+    // Python takes each watcher as an argument. Ignoring the others would leave the user visible to them.
+    if (more.length) throw new UsageError("give the watchers as one list")
     const path = `${pathOf(user)}/hidden-from`
     for (const part of parts(unique(typeof watchers === "string" ? [watchers] : watchers, "watchers", userOf), USERS_IN_BODY)) {
       await this.#command("PATCH", path, "privacy", { [change]: part })

@@ -31,7 +31,7 @@ export async function* follow(gateways, path, state, signal) {
   let gateway = ""
   while (!signal?.aborted) {
     const resuming = state.cursor ? `${path}&cursor=${quoted(state.cursor)}` : path
-    const call = { method: "GET", path: resuming, scopes: ["read"], silenceMs: SILENCE_MS, tokenMs: TOKEN_MS }
+    const call = { method: "GET", path: resuming, scopes: ["read"], isStream: true, silenceMs: SILENCE_MS, tokenMs: TOKEN_MS }
     let stream
     try {
       stream = await gateways.stream(call, gateway ? DOUBT_MS : gateways.timeoutMs, signal)

@@ -20,6 +20,7 @@ import { Exchange, sleep } from "./transport.js"
  * @property {number} [silenceMs] How long a gateway may be silent.
  * @property {number} [tokenMs]
  * @property {number} [issuedBefore] For a command that also revokes: the last second of the tokens.
+ * @property {boolean} [isStream] Whether its silence is allowed in full, also past the deadline of the call.
  * @property {boolean} [isOnce] Whether it must not be repeated if it may have run.
  */
 
@@ -88,10 +89,7 @@ export class Gateways {
    */
   stream(call, timeoutMs, signal) {
     const attempts = new Attempts(this, call, undefined, performance.now() + timeoutMs, signal)
-    return attempts.run(async (exchange, url) => {
-      exchange.silenceMs = call.silenceMs ?? SILENCE_MS
-      return { url, exchange }
-    })
+    return attempts.run(async (exchange, url) => ({ url, exchange }))
   }
 
   /** Return the gateways in the order in which to try them. */
@@ -165,12 +163,13 @@ class Attempts {
    */
   async run(take) {
     const { signer, fetch } = this.#gateways
-    const { method, path, scopes, silenceMs = SILENCE_MS, tokenMs = TOKEN_MS } = this.#call
+    const { method, path, scopes, isStream, silenceMs = SILENCE_MS, tokenMs = TOKEN_MS } = this.#call
     for (;;) {
       const token = await signer.ownToken(scopes, tokenMs)
       const url = await this.#next()
-      const exchange = new Exchange(Math.min(silenceMs, this.#leftMs), this.#signal)
-      const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json", ...this.#dates(url, exchange.silenceMs) }
+      const waitMs = isStream ? silenceMs : Math.min(silenceMs, this.#leftMs)
+      const exchange = new Exchange(waitMs, this.#signal)
+      const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json", ...this.#dates(url, waitMs) }
       try {
         const response = await exchange.open(fetch, url + path, { method, headers, body: this.#body })
         const wall = this.#timeIn(url, response.headers)
@@ -275,7 +274,7 @@ class Attempts {
 
   #unavailable() {
     const reasons = Array.from(this.#failures, ([url, reason]) => `${url}: ${reason}`).join("; ")
-    return new Unavailable(`no gateway has answered in time (${reasons || "earlier calls were still waiting for one"})`, this.#askedWaitMs || undefined)
+    return new Unavailable(`no gateway has answered in time (${reasons || "the call waited behind others"})`, this.#askedWaitMs || undefined)
   }
 }
 

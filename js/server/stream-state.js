@@ -40,7 +40,7 @@ export class StreamState {
     const frame = JSON.parse(data)
     const room = this.#rooms.get(frame.topic ?? frame.scope)
     if (kind === "close") throw new ConnectionLost(frame.reason)
-    if (kind === "err") yield { type: "refused", topic: frame.topic ?? "", code: frame.code, message: frame.message, action: frame.action ?? "" }
+    if (kind === "err") yield { type: "refused", topic: frame.target ?? "", code: frame.code, message: frame.message, action: frame.action ?? "" }
     else if (kind === "lag") yield { type: "lagging", step: frame.step, behindMs: frame.behind_ms }
     else if (kind === "status") yield* this.#publish(statusOf(frame))
     else if (!room) return

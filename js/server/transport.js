@@ -8,6 +8,7 @@ import { ConnectionLost, messageOf } from "./errors.js"
 export class Exchange {
   #closing = new AbortController()
   #decoder = new TextDecoder()
+  #silenceMs
   #signal
   /** @type {ReadableStreamDefaultReader<Uint8Array> | undefined} */
   #reader
@@ -17,7 +18,7 @@ export class Exchange {
    * @param {AbortSignal} [signal] Closes the exchange.
    */
   constructor(silenceMs, signal) {
-    this.silenceMs = silenceMs
+    this.#silenceMs = silenceMs
     this.#signal = signal
     signal?.addEventListener("abort", this.close)
   }
@@ -61,7 +62,7 @@ export class Exchange {
    * @param {Promise<T>} waiting
    */
   async #inTime(waiting) {
-    const timer = setTimeout(this.close, this.silenceMs)
+    const timer = setTimeout(this.close, this.#silenceMs)
     try {
       return await waiting
     } catch (error) {

@@ -1,0 +1,140 @@
+// What only the TypeScript kit does, without a server.
+
+import assert from "node:assert/strict"
+import { AsyncLocalStorage } from "node:async_hooks"
+import { generateKeyPairSync } from "node:crypto"
+import { getEventListeners, once } from "node:events"
+import { createServer } from "node:http"
+import { test } from "node:test"
+import { setImmediate as idle } from "node:timers/promises"
+import { inspect } from "node:util"
+
+import { jwtVerify } from "jose"
+import { Backend } from "presence-actors/server"
+
+const [A, KEY] = ["http://a.invalid", "a secret of thirty-two characters"]
+const CALLS = Array.from({ length: 200 }, (_, index) => `u${index}`)
+
+const blocks = () => Response.json({ hidden_from: [] })
+
+/** Return the URL of a server on loopback. */
+const serving = async (t, handle) => {
+  const server = createServer(handle)
+  await once(server.listen(0, "127.0.0.1"), "listening")
+  t.after(() => server.close().closeAllConnections())
+  return [`http://127.0.0.1:${server.address().port}`, server]
+}
+
+test("64 calls are under way, and the wait of the others does not use up their timeout", async (t) => {
+  let [ms, open, most] = [0, 0, 0]
+  t.mock.method(performance, "now", () => ms)
+  const fetch = async () => {
+    most = Math.max(most, ++open)
+    await idle()
+    ms += 100
+    open -= 1
+    return blocks()
+  }
+  const presence = new Backend(A, { fetch })
+  await Promise.all(CALLS.map((user) => presence.blocked(user)))
+  assert.deepEqual([most, ms], [64, 20_000])
+})
+
+test("in an outage all waiting calls fail after one timeout", async (t) => {
+  let [ms, requests] = [0, 0]
+  t.mock.method(performance, "now", () => ms)
+  const fetch = async () => {
+    requests += 1
+    await idle()
+    ms = 10_000
+    throw new TypeError("fetch failed")
+  }
+  const presence = new Backend(A, { fetch })
+  const errors = await Promise.all(CALLS.map((user) => presence.blocked(user).catch((error) => error)))
+  assert.equal(requests, 64)
+  assert.match(`${errors.at(-1)}`, /^Unavailable: .* waited behind others/)
+})
+
+test("a framework's fetch is told to keep nothing, and is called in its own request's context", async (t) => {
+  const [presence, requests] = [new Backend(A), new AsyncLocalStorage()]
+  t.mock.method(globalThis, "fetch", async (url, { cache, signal }) => {
+    assert.deepEqual([url, cache, signal.aborted], [`${A}/v1/users/${requests.getStore()}/hidden-from`, "no-store", false])
+    return blocks()
+  })
+  await Promise.all(CALLS.map((user) => requests.run(user, () => presence.blocked(user))))
+})
+
+test("the error with which Next.js makes a route dynamic is passed on", async () => {
+  const dynamic = Object.assign(new Error("Dynamic server usage"), { digest: "DYNAMIC_SERVER_USAGE" })
+  const presence = new Backend(A, { fetch: () => Promise.reject(dynamic) })
+  await assert.rejects(presence.blocked("x"), (error) => error === dynamic)
+})
+
+test("with the real fetch, a message moves on from a closed port, but not after a reset or to a redirect", async (t) => {
+  const asked = []
+  const [closed, server] = await serving(t)
+  const [resetting] = await serving(t, (request) => request.socket.destroy())
+  const [moving] = await serving(t, (request, response) => asked.push(request.url) && response.writeHead(307, { Location: "/moved" }).end())
+  await once(server.close(), "close")
+  const presence = new Backend([closed, resetting, moving])
+  await assert.rejects(presence.send("a", "e"), { name: "Unavailable", message: new RegExp(`may have been sent.*${resetting}`) })
+  await assert.rejects(presence.send("a", "e"), { name: "RequestRefused", status: 307 })
+  assert.deepEqual(asked, ["/realtime/v1/api/broadcast"])
+})
+
+test("leaving the loop of changes, or its signal, closes the connection", async (t) => {
+  const closings = []
+  const [url] = await serving(t, (_, response) => closings.push(once(response.writeHead(200), "close")) && response.write("\n"))
+  const [presence, stopping] = [new Backend(url), new AbortController()]
+  const options = { users: ["x"], signal: stopping.signal }
+  for await (const { type } of presence.changes(options)) if (type === "connected") break
+  assert.deepEqual(getEventListeners(stopping.signal, "abort"), [])
+  const seen = []
+  for await (const { type } of presence.changes(options)) if (seen.push(type)) setImmediate(() => stopping.abort())
+  assert.deepEqual([seen, (await Promise.all(closings)).length], [["connected"], 2])
+})
+
+test("the mistakes that only JavaScript allows are named before anything is sent", async () => {
+  const presence = new Backend(A, { key: KEY, fetch: assert.fail })
+  for (const [mistake, message] of [
+    [() => presence.token("x", { rooms: ["a"] }), /no option "rooms"; give { join, watch/],
+    [() => presence.token("x", Promise.resolve({ join: ["a"] })), /options are no object/],
+    [() => presence.token("x", { join: null }), /join is no list/],
+    [() => presence.token("x", { profile: { name: "😀".slice(0, 1) } }), /half a character/],
+    [() => presence.token("x", { profile: { id: 2 ** 60 } }), /inexact/],
+    [() => presence.setIntent("x", "invisible"), /options are no object/],
+    [() => presence.setIntent("x", { until: new Date("soon") }), /give a Date/],
+    [() => presence.revoke("x", { rooms: ["a"] }), /no option "rooms"/],
+    [() => presence.block("x", "y", "z"), /one list/],
+    [() => presence.clearActivity("x", ".."), /cannot put into a path/],
+    [() => presence.kick("x", { ref: "." }), /cannot put into a path/],
+    [() => presence.kick("x", { reason: "😀".slice(0, 1) }), /half a character/],
+    [() => presence.send("a", "e", { n: NaN }), /NaN/],
+    [() => presence.send("a", "e", new Map()), /Map/],
+    [() => presence.send("a", "e", 1n), /JSON/],
+    [async () => new Backend(undefined), /urls is no list, but undefined/],
+    [async () => new Backend(A, { key: 7 }), /neither text nor bytes/],
+  ]) {
+    await assert.rejects(mistake, { name: "UsageError", message })
+  }
+})
+
+test("a key may be any bytes, or a file in UTF-16", async () => {
+  const bytes = Uint8Array.from({ length: 32 }, (_, index) => 0xa0 - index)
+  for (const [key, secret] of [[bytes, bytes], [Buffer.from(`\ufeff${KEY}\r\n`, "utf16le"), Buffer.from(KEY)]]) {
+    assert.equal((await jwtVerify(await new Backend(A, { key }).token("x"), secret)).payload.sub, "x")
+  }
+})
+
+test("an unusable private key is named", async () => {
+  const pem = (type, ...kind) => generateKeyPairSync(...kind).privateKey.export({ type, format: "pem" })
+  assert.throws(() => new Backend(A, { key: pem("sec1", "ec", { namedCurve: "P-256" }) }), /ConfigError: .* openssl pkey/)
+  for (const key of [pem("pkcs8", "ec", { namedCurve: "P-384" }), pem("pkcs8", "rsa", { modulusLength: 1_024 })]) {
+    await assert.rejects(new Backend(A, { key }).absent(["x"]), /ConfigError: .* 2048 bits/)
+  }
+})
+
+test("a backend shows no key in a log", () => {
+  const presence = new Backend(A, { key: KEY, webhookKey: KEY })
+  assert.doesNotMatch(inspect(presence, { depth: null, showHidden: true, getters: true }) + JSON.stringify(presence), /secret|97/)
+})

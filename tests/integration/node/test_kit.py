@@ -1,0 +1,71 @@
+"""The kit for TypeScript backends: the shared cases, a page's bundle, and the last release."""
+
+import json
+import re
+import subprocess
+
+import pytest
+
+from tests.integration.node.conftest import JS_FOLDER
+from tests.integration.node.stock_client import FOLDER
+from tests.integration.node.test_js_package import _run
+from tests.kit_cases import CASES, case_of, judge
+from tests.packages import source_of
+from tests.project_files import ROOT, text_of
+
+pytestmark = [pytest.mark.node, pytest.mark.sockets]
+
+
+def test_the_kit_does_what_the_table_says(js_package):
+    cases = list(map(case_of, CASES))
+    command = ["node", JS_FOLDER / "test/kit-cases.mjs"]
+    output = subprocess.check_output(command, input=json.dumps(cases), text=True)
+    done, broken = json.loads(output), []
+    for case in cases:
+        try:
+            judge(case, done[case["name"]])
+        except AssertionError as error:
+            broken.append(f"{case['name']}: {error!s:.1500}")
+    assert not broken, "\n".join(broken)
+
+
+@pytest.fixture
+def app(js_package, node, tmp_path):
+    """Return the folder of a project that has the package."""
+    (modules := tmp_path / "node_modules").mkdir()
+    (modules / "presence-actors").symlink_to(JS_FOLDER)
+    (modules / "@types").symlink_to(JS_FOLDER / "node_modules/@types")
+    (tmp_path / "package.json").write_text('{"type": "module"}')
+    return tmp_path
+
+
+def test_a_page_that_imports_the_kit_gets_an_error_and_none_of_its_code(app):
+    (app / "index.html").write_text('<script type="module" src="page.js"></script>')
+    (app / "page.js").write_text('import { Backend } from "presence-actors/server"; new Backend()')
+    (app / "vite.config.js").write_text("export default { build: { modulePreload: false } }")
+    _run("node", FOLDER / "node_modules/vite/bin/vite.js", "build", folder=app)
+    (bundle,) = app.glob("dist/assets/*.js")
+    assert bundle.stat().st_size < 500
+    done = subprocess.run(["node", bundle], capture_output=True, text=True, check=False)  # noqa: S607
+    assert "Error: presence-actors/server was imported by code that runs in a" in done.stderr
+
+
+def test_the_examples_of_the_manual_compile_in_strict_typescript(app):
+    blocks = re.findall(r"(?s)```ts\n(.*?)```", text_of(ROOT / "docs/backend.md"))
+    (app / "manual.ts").write_text("\n".join(blocks))
+    project = {"extends": f"{JS_FOLDER}/server/tsconfig.json", "include": ["manual.ts"]}
+    (app / "tsconfig.json").write_text(json.dumps(project))
+    assert blocks
+    _run("node", JS_FOLDER / "node_modules/typescript/bin/tsc", folder=app)
+
+
+@pytest.mark.long
+def test_thousands_of_calls_at_once_all_succeed(js_package):
+    output = _run("node", "--test-name-pattern=5,000", "test/server.test.mjs", LONG="1")
+    assert "# pass 1\n" in output
+
+
+@pytest.mark.long
+def test_the_kit_works_with_the_gateway_of_0_2_0(js_package, tmp_path):
+    older = str(source_of("91bcf197", tmp_path))
+    _run("node", "test/server.test.mjs", PYTHONPATH=older, PRESENCE_IS_OLDER="1")
