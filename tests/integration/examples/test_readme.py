@@ -55,7 +55,7 @@ async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_pro
     blocks = Blocks(*code_blocks("README.md"))
     with Reader(tmp_path) as reader:
         reader.clones()
-        reader.environment["npm_config_offline"] = "true"
+        reader.environment["npm_config_prefer_offline"] = "true"
         reader.folder /= "app"
         (reader.folder / "src").mkdir(parents=True)
         reader.saves("package.json", "{}")
