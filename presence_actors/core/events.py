@@ -25,7 +25,7 @@ from presence_actors.core.ids import (
     UserId,
     ZoneId,
 )
-from presence_actors.core.instants import Instant
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
 from presence_actors.core.session.interface import (
@@ -318,6 +318,8 @@ class ActRequested(msgspec.Struct, frozen=True, tag=True):
     permits: tuple[Permit, ...] = ()
     #: When the caller stops waiting. After that the command is refused.
     deadline: Instant | None = None
+    #: For a repeat, when the command was first made, by this machine's clock.
+    made: WallMs | None = None
 
 
 class DrainRequested(msgspec.Struct, frozen=True, tag=True):

@@ -67,6 +67,7 @@ __all__ = [
     "QUERY_TOPICS_MAX",
     "RECONNECTS_PER_SECOND",
     "RELAYED_BYTES_PER_SECOND_MAX",
+    "REPEAT_MS_MAX",
     "REQUESTS_COOLDOWN_MS",
     "REQUESTS_PER_SECOND_MAX",
     "RESUME_MAX",
@@ -178,6 +179,8 @@ QUERY_ENTRIES_MAX: Final = 1_000
 SCANNED_ROWS_MAX: Final = 250
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
+#: The age of a repeated command, for which later acts are remembered. Beyond: `bad_frame`.
+REPEAT_MS_MAX: Final = 3_600_000
 #: Watchers in one command that sets or lifts blocks, or users in a revocation. Beyond: `too_many`.
 BLOCKS_PER_COMMAND_MAX: Final = 500
 #: How far the clock of a token's issuer may be ahead. Beyond: its tokens and revocations are

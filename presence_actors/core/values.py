@@ -114,6 +114,8 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lost_at: Annotated[WallMs, msgspec.Meta(ge=0, le=WALL_MS_MAX)] = WallMs(0)
     #: Only in rooms. Earlier releases skip it.
     profile: Meta | None = None
+    #: Only in the user's topic: the last post of an HTTP session so far. Earlier releases skip it.
+    posted: WallMs | None = None
 
 
 #: An earlier name, which is released.
@@ -170,6 +172,8 @@ class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     instead: Goodbye | None = None
     #: Whether a client repeated the intent in its hello, for a cluster that had lost it.
     restated: bool = False
+    #: When the text or the emoji was last amended. Encoded only if set; earlier releases skip it.
+    amended: WallMs | None = None
 
 
 class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -212,13 +216,15 @@ def encode_value(
     """Encode a value. Equal values give equal bytes."""
     fields = msgspec.structs.astuple(value)
     if isinstance(value, EntryValue):
-        fields = fields[: 6 if value.profile else 5 if value.lost_at else 3 + value.ephemeral]
+        if not value.posted:
+            fields = fields[: 6 if value.profile else 5 if value.lost_at else 3 + value.ephemeral]
     elif isinstance(value, EndValue) and not value.heard_at:
         fields = fields[: -1 if value.ephemeral else -2]
     elif isinstance(value, NotifiedValue) and not value.ephemeral:
         fields = fields[: -1 if value.zones else -2]
     elif isinstance(value, IntentValue):
-        fields = (*fields[:-2], goodbye_fields(value.instead), value.restated)
+        fields = (*fields[:-3], goodbye_fields(value.instead), value.restated, value.amended)
+        fields = fields if value.amended else fields[:-1]
     return _ENCODER.encode(fields)
 
 

@@ -53,12 +53,13 @@ CHANGES = [
     ),
 ]
 _BLOCK = rules.switched_on(rules.rule_key("default", "bob", "hides/alice"), AT, Goodbye(AT, "left"))
+_LIFTED = rules.switched_off(rules.rule_key("default", "eve", "hides/007"), AT + 5, _BLOCK)
 RULES = [
     row._replace(stamp=(AT << 16) + 4 + number, origin=W0)
     for number, row in enumerate(
         [
             _BLOCK,
-            rules.switched_off(_BLOCK._replace(key=rules.rule_key("default", "eve", "hides/007"))),
+            _LIFTED._replace(value=bytes.fromhex("92c0c0")),  # Without its time.
             rules.revocation(rules.rule_key("default", "alice", "revoked"), AT, ends=None),
             rules.revocation(rules.rule_key("acme", rules.ALL, "revoked_id/7"), AT, ends=AT + 9),
         ]
@@ -104,6 +105,19 @@ CHANGES_WITH_ACTIVITIES = [
     ShardChanges(
         KEY,
         [row._replace(stamp=(AT << 16) + n, origin=W0) for n, row in enumerate(_ACTIVITIES)],
+        VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+#: The same version with the times of a lifted block and of an amendment.
+AMENDED = IntentValue("dnd", "lunch", "", None, amended=AT + 5)
+CHANGES_WITH_TIMES = [
+    ShardChanges(
+        KEY,
+        [
+            record("007", "intent", AT + 1, AMENDED),
+            _LIFTED._replace(stamp=(AT << 16) + 2, origin=W0),
+        ],
         VersionVector({W0: (AT << 16) + 2}),
         Sessions([], {}),
     )

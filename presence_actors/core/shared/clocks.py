@@ -106,12 +106,17 @@ class PeerClocks:
             return now
         return Now(now.instant, WallMs(now.instant + max(least, min(offset, most))))
 
+    @property
+    def correction_ms(self) -> int:
+        """How far the wall time of the zone is ahead of this machine's."""
+        return self.correct(self._own).wall - self._own.wall
+
     def timing_for(self, peer: NodeName, *, age_ms: int = 0) -> Timing:
         """Return the timing of a message that leaves now, with news that is `age_ms` old."""
         now, reading = self._own, self._readings.get(peer)
         echo = None if reading is None else Instant(max(0, reading.at(now.instant) - age_ms))
         life = 0 if reading is None else reading.life
-        correction_ms = self.correct(now).wall - now.wall if self._has_votes else None
+        correction_ms = self.correction_ms if self._has_votes else None
         return Timing(now.instant, now.wall, echo, life, correction_ms)
 
     def late_ms(self, peer: NodeId) -> int:

@@ -13,7 +13,8 @@ and ends the matching sessions.
 
 A request matches only sessions that began by `until`, so a late request cannot end a later session.
 `until` is the wall time of the gateway that received the command, or the newest session start that
-it has seen, if that is later. Other sessions are compared across two clocks, so one that began
+it has seen, if that is later. For a repeated command, it is when the caller first made it.
+Other sessions are compared across two clocks, so one that began
 within `drift_ms_max` of the command may or may not match.
 
 Like any tombstone, the request is dropped after the horizon.
@@ -133,9 +134,12 @@ def matching_end_request(
     *,
     since: WallMs,
 ) -> EndRequest | None:
-    """Return the first request that matches a session in `topics` that began at `since`."""
+    """Return a request that matches a session in `topics` that began at `since`.
+
+    A kick goes first, because a session may outlive a withdrawal.
+    """
     refs: set[str] | None = None
-    for request in requests:
+    for request in sorted(requests, key=lambda one: one.reason != LeaveReason.KICKED):
         if since > request.until:
             continue
         if refs is None:

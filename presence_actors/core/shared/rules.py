@@ -20,6 +20,7 @@ kind                   in the topic of    meaning
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
 one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew of.
+The time of switching off is in the value, where only a repeated command looks for it.
 
 The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
 
@@ -56,7 +57,7 @@ from presence_actors.core.entries import Meta
 from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.ids import UserId, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import ACTIVITY_MS_MAX
+from presence_actors.core.limits import ACTIVITY_MS_MAX, REPEAT_MS_MAX
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
@@ -87,6 +88,7 @@ __all__ = [
     "Markers",
     "activities_in",
     "activity_row",
+    "changed_at",
     "ends_at",
     "generation_of",
     "goodbye_in",
@@ -131,8 +133,16 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
     instead: Goodbye | None = None
 
 
+class _OffValue(_Value, frozen=True, array_like=True, gc=False):
+    #: When the switch was switched off. Earlier releases skip this field, and write none.
+    at: WallMs = WallMs(0)
+
+
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER: Final = msgspec.msgpack.Decoder(_Value)
+_OFF_DECODER: Final = msgspec.msgpack.Decoder(_OffValue)
+#: The epoch of a switch that is off without having been on. It supersedes no other.
+_NEVER_ON: Final = 1
 
 
 def rule_key(namespace: str, user: str, kind: str) -> Key:
@@ -173,11 +183,13 @@ def switched_on(key: Key, wall: WallMs, instead: Goodbye | None = None) -> Row:
     return Row(key, Stamp(0), Origin(""), 2 * wall, 1, "", value)
 
 
-def switched_off(current: Row) -> Row:
-    """Return the unstamped switch that undoes `current`, and nothing newer."""
-    return Row(
-        current.key, Stamp(0), Origin(""), current.epoch | 1, 1, "", _ENCODER.encode(_Value())
-    )
+def switched_off(key: Key, wall: WallMs, current: Row | None) -> Row:
+    """Return the unstamped switch that undoes `current`, and nothing newer.
+
+    Without `current`, it only stops the repeat of an earlier command that has yet to switch on.
+    """
+    epoch = _NEVER_ON if current is None else current.epoch | 1
+    return Row(key, Stamp(0), Origin(""), epoch, 1, "", _ENCODER.encode(_OffValue(at=wall)))
 
 
 def is_on(switch: Row | None) -> bool:
@@ -188,6 +200,17 @@ def is_on(switch: Row | None) -> bool:
 def _switched_at(switch: Row) -> WallMs:
     """Return when a switch was last switched on, or an activity was written."""
     return WallMs(switch.epoch >> 1)
+
+
+def changed_at(rule: Row) -> WallMs:
+    """Return the time of the last command for a switch or an activity."""
+    if is_on(rule) or is_activity(rule):
+        return _switched_at(rule)
+    return _OFF_DECODER.decode(rule.value).at or _switched_at(rule)
+
+
+def _is_switch(record: Row) -> bool:
+    return record.key[2].startswith((HIDES, HIDDEN_FROM, LAST_SEEN_PRIVATE))
 
 
 def goodbye_in(block: Row) -> Goodbye:
@@ -201,9 +224,11 @@ def ends_at(rule: Row) -> WallMs | None:
 
 
 def has_ended(record: Row, wall: WallMs) -> bool:
-    """Return whether a durable record has ended. Only activities and rules for all gateways do."""
+    """Return whether a durable record has ended, as activities and some other rules do."""
     if is_activity(record):
         return _switched_at(record) + ACTIVITY_MS_MAX <= wall
+    if record.epoch == _NEVER_ON and _is_switch(record):
+        return changed_at(record) + REPEAT_MS_MAX <= wall
     end = ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
     return end is not None and end <= wall
 
@@ -216,6 +241,8 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
     """
     if current is None:
         return new
+    if new.epoch == current.epoch and _is_switch(new) and not is_on(new):
+        return new if changed_at(new) > changed_at(current) else None
     if new.holder == FOR_ALL or not is_on(new):
         return new if new.epoch > current.epoch else None
     value = current.value if is_on(current) else new.value

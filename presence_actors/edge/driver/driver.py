@@ -260,10 +260,11 @@ class GatewayDriver:
         identity: Identity | None = None,
         permits: tuple[Permit, ...] = (),
         deadline: WallMs | None = None,
+        made: WallMs | None = None,
     ) -> CommandResult:
         """Run a command. The result confirms that a replica has it, or contains the refusal.
 
-        It is refused if it cannot begin by `deadline`.
+        It is refused if it cannot begin by `deadline`. A repeat says when it was first `made`.
 
         Raises:
             Unavailable: Too many requests are pending, or the command timed out. After a timeout it
@@ -274,7 +275,7 @@ class GatewayDriver:
         due = None if deadline is None else Instant(now.instant + deadline - now.wall)
         return await self.requests.ask(
             CommandResult,
-            lambda request: ActRequested(request, namespace, command, identity, permits, due),
+            lambda request: ActRequested(request, namespace, command, identity, permits, due, made),
         )
 
     def drain(

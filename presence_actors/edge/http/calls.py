@@ -32,7 +32,7 @@ from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.responses import refusal
 from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
 from presence_actors.wire.http_bodies import decode_body
-from presence_actors.wire.http_headers import DEADLINE_HEADER, time_in
+from presence_actors.wire.http_headers import DEADLINE_HEADER, MADE_HEADER, time_in
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = [
@@ -187,6 +187,8 @@ class Call:
         self.request = request
         self.identity = identity
         self._deadline = time_in(request.headers, DEADLINE_HEADER)
+        #: For a repeated command, when it was first made.
+        self.made = None if request.method == "GET" else time_in(request.headers, MADE_HEADER)
 
     def user(self) -> UserId:
         """Return the user that the path names."""
@@ -263,6 +265,7 @@ class Call:
             identity=self.identity,
             permits=permits,
             deadline=deadline,
+            made=self.made,
         )
         raise_refusal(result.refusal)
         return result

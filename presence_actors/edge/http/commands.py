@@ -1,7 +1,7 @@
 """Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions.
 
-Status 200 means that a replica has the command, and 503 that the outcome is uncertain. Every
-command can be repeated with the same effect as sending it once.
+Status 200 means that a replica has the command, and 503 that the outcome is uncertain. A
+repeat that says when the command was first made has the same effect as sending it once.
 """
 
 from __future__ import annotations
@@ -111,6 +111,12 @@ async def kick(call: Call) -> web.Response:
     return answer(Kicked(user, result.at or WallMs(0)))
 
 
+def _made(call: Call) -> WallMs:
+    """Return the time from which a duration in a command counts."""
+    now = SystemClock().now().wall
+    return min(now, call.made or now)
+
+
 def _flag_of(query: MultiMapping[str], name: str) -> bool:
     """Return the value of a parameter that is false by default.
 
@@ -144,7 +150,7 @@ async def _intent_after(call: Call, command: ReadIntent | AmendIntent) -> web.Re
 async def set_intent(call: Call) -> web.Response:
     """Set the intent of a user."""
     body = await call.body(IntentBody)
-    return await _choose(call, call.user(), intent_of(body, SystemClock().now().wall))
+    return await _choose(call, call.user(), intent_of(body, _made(call)))
 
 
 async def clear_intent(call: Call) -> web.Response:
@@ -173,7 +179,7 @@ class UserActivity(msgspec.Struct, frozen=True):
 async def set_activity(call: Call) -> web.Response:
     """Set one activity of a user."""
     name, body = call.request.match_info["activity"], await call.body(ActivityBody)
-    command = activity_of(body, call.user(), name, SystemClock().now().wall)
+    command = activity_of(body, call.user(), name, _made(call))
     await call.run(command)
     return answer(UserActivity(**msgspec.structs.asdict(command)))
 

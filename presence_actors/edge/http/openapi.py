@@ -20,7 +20,12 @@ from presence_actors.edge.http.schemas import (
     STRING,
     Schema,
 )
-from presence_actors.wire.http_headers import DEADLINE_HEADER, ISSUED_BEFORE_HEADER, TIME_HEADER
+from presence_actors.wire.http_headers import (
+    DEADLINE_HEADER,
+    ISSUED_BEFORE_HEADER,
+    MADE_HEADER,
+    TIME_HEADER,
+)
 
 __all__ = ["ANY_USER", "JSON", "Answers", "Operation", "Parameter", "describe"]
 
@@ -57,6 +62,11 @@ _DEADLINE: Final = Parameter(
     DEADLINE_HEADER,
     MOMENT,
     f"Refuse the command after this time, by the clock in the responses' {TIME_HEADER}.",
+)
+_MADE: Final = Parameter(
+    MADE_HEADER,
+    MOMENT,
+    "In a repeat: when the command was first made, by the same clock. Later acts are not undone.",
 )
 _ISSUED_BEFORE: Final = Parameter(
     ISSUED_BEFORE_HEADER, SECONDS, "The present second by the clock of the tokens' issuer."
@@ -183,6 +193,8 @@ def _headers_of(operation: Operation) -> Iterable[Parameter]:
         yield _PERMITS
     if operation.scope and operation.method != "get":
         yield _DEADLINE
+        if operation.path.startswith("/v1/"):  # A message cannot be dated.
+            yield _MADE
     if operation.revokes:
         yield _ISSUED_BEFORE
 

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
-from presence_actors.core.shared.rules import activities_in, goodbye_in
+from presence_actors.core.shared.rules import activities_in, changed_at, goodbye_in
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
@@ -30,6 +30,7 @@ from tests.golden.records import (
     CHANGES_IN_ZONES,
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
+    CHANGES_WITH_TIMES,
     G0,
     KEY,
     OTHER_KEY,
@@ -97,6 +98,15 @@ def test_a_file_with_activities_opens_for_ever(tmp_path: Path) -> None:
     (shard,) = as_changes(read_only(path).shards)
     assert [shard] == CHANGES_WITH_ACTIVITIES
     assert activities_in(shard.records, AT) == [PUSH] == [*goodbye_in(shard.records[2]).activities]
+
+
+def test_a_file_with_the_times_for_repeats_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "times.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    intent, lifted = shard.records
+    assert [shard] == CHANGES_WITH_TIMES
+    assert (decode_intent(intent.value).amended, changed_at(lifted)) == (AT + 5, AT + 5)
+    assert changed_at(RULES[1]) == AT
 
 
 def test_s_pii_a_purge_leaves_no_byte_of_dropped_records(tmp_path: Path) -> None:

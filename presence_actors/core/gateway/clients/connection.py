@@ -16,6 +16,7 @@ from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECON
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
+    Amend,
     ErrorCode,
     Identity,
     Intent,
@@ -159,6 +160,19 @@ class Connection:
             made = max(made, self._intent_made + 1)
         self._intent_made = Instant(made)
         return self._intent_made
+
+    def age_of_amendment(self, amend: Amend, now: Now) -> int:
+        """Return the age of an amendment from before this connection, and 0 for a new one.
+
+        Like an intent, it is later than the connection's previous one.
+        """
+        made = now.instant - amend.age_ms
+        if self.hello_at is None or made >= self.hello_at.instant:
+            return 0
+        if self._intent_made is not None:
+            made = max(made, self._intent_made + 1)
+        self._intent_made = Instant(made)
+        return max(0, now.instant - made)
 
     def topic_of(self, name: str) -> Topic:
         """Return a topic in the client's namespace."""

@@ -133,7 +133,7 @@ class ClientRequests:
             case Intent():
                 self._on_intent(connection, session, message)
             case Amend():
-                self._on_amend(connection.id, session, message)
+                self._on_amend(connection, session, message)
             case Activity():
                 self._on_activity(connection.id, session, message)
             case Listen():
@@ -268,14 +268,16 @@ class ClientRequests:
         request = gateway.pending_acks.add_request(connection.id, message.id)
         gateway.registry.set_intent(session.topic, session.user, message, made, request)
 
-    def _on_amend(self, connection_id: ConnectionId, session: Session, message: Amend) -> None:
-        gateway = self._gateway
+    def _on_amend(self, connection: Connection, session: Session, message: Amend) -> None:
+        gateway, connection_id = self._gateway, connection.id
         if session.ephemeral:
             gateway.refuse(connection_id, message.id, ErrorCode.FORBIDDEN, _EPHEMERAL)
         elif not gateway.registry.knows_intent(session.topic):
             error = "the gateway has not loaded the user's intent; try again"
             gateway.refuse(connection_id, message.id, ErrorCode.UNAVAILABLE, error)
         else:
+            age_ms = connection.age_of_amendment(message, gateway.now)
+            message = msgspec.structs.replace(message, age_ms=age_ms)
             request = gateway.pending_acks.add_request(connection_id, message.id)
             gateway.registry.amend_intent(session.topic, session.user, message, request)
 

@@ -2,10 +2,14 @@
 
 Like a query, a command first waits up to `snapshot_wait_ms` for the topics that it depends on. It
 is then written, and answered when every affected replica has acknowledged it. A command may still
-take effect after its caller has timed out. All commands are idempotent, so the caller can retry.
+take effect after its caller has timed out.
 
 A command that its caller may have abandoned does not begin. The caller has repeated it at another
 gateway and gone on, so it would end a later session, or undo a later command.
+
+A *repeat* says when its caller first made it, and takes effect as of that time: it leaves whatever
+has changed since, and dates what it writes by that time. To see what has changed, it needs its
+topics, and is refused without them.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
@@ -20,6 +24,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from crdt import Row, epoch_resume
 from presence_actors.core.commands import (
@@ -53,7 +59,11 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.grants import Action, Scope
 from presence_actors.core.ids import RequestId, ShardId, Topic, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
+from presence_actors.core.limits import (
+    COMMANDS_PENDING_MAX,
+    HTTP_SESSIONS_PER_USER_MAX,
+    REPEAT_MS_MAX,
+)
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.online import Sources
 from presence_actors.core.shared.end_requests import (
@@ -68,6 +78,10 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, Own
 __all__ = ["Commands"]
 
 _ABANDONED: Final = "the command has waited so long that its caller may have given up"
+_TOO_OLD: Final = (
+    f"the command was made more than {REPEAT_MS_MAX // 60_000} minutes ago, and cannot be "
+    "repeated; give its time in milliseconds, by the gateway's clock"
+)
 
 
 class _Waiting(NamedTuple):
@@ -116,6 +130,11 @@ class Commands:
         if self._is_abandoned(event):
             self._refuse(event, ErrorCode.UNAVAILABLE, _ABANDONED)
             return
+        if event.made is not None:
+            event = replace(event, made=self._in_zone_time(event.made))
+        if self._age_ms(event) > REPEAT_MS_MAX:
+            self._refuse(event, ErrorCode.BAD_FRAME, _TOO_OLD)
+            return
         topics = self._required_topics(event)
         for topic in topics:
             self._gateway.subscriptions.pin(topic)
@@ -155,12 +174,24 @@ class Commands:
                 self._refuse(waiting.event, ErrorCode.UNAVAILABLE, _ABANDONED)
             elif (refusal := self._refusal(waiting.event)) is not None:
                 self._results.append(CommandResult(request, refusal=refusal))
+            elif waiting.event.made is not None and not is_loaded:
+                error = "this gateway has not loaded what has happened since the command; try again"
+                self._refuse(waiting.event, ErrorCode.UNAVAILABLE, error)
             else:
                 self._execute(waiting.event, is_loaded=is_loaded)
             for topic in waiting.topics:
                 gateway.subscriptions.unpin(topic)
         gateway.effects.extend(self._results)
         self._results.clear()
+
+    def _in_zone_time(self, made: WallMs) -> WallMs | None:
+        """Correct the time of a repeat as our own is. Return None if it is not in the past."""
+        made = WallMs(made + self._gateway.upstreams.clocks.correction_ms)
+        return made if made < self._gateway.now.wall else None
+
+    def _age_ms(self, event: ActRequested) -> int:
+        """Return how long ago a repeat was first made, and 0 for any other command."""
+        return 0 if event.made is None else max(0, self._gateway.now.wall - event.made)
 
     def _is_abandoned(self, event: ActRequested) -> bool:
         """Return whether a command is past its deadline, or may have waited out a long stall."""
@@ -188,15 +219,15 @@ class Commands:
 
     def _required_topics(self, event: ActRequested) -> list[Topic]:
         """Return the topics that must be loaded before the command runs."""
-        command = event.act
+        command, is_repeat = event.act, event.made is not None
         if isinstance(command, AccessCommand):
-            return self._rules.required_topics(event.namespace, command)
-        if isinstance(command, Choose | FindSources):
-            return []  # An intent is dated when it runs, so it must not wait.
+            return self._rules.required_topics(event.namespace, command, is_repeat=is_repeat)
+        if isinstance(command, FindSources) or (isinstance(command, Choose) and not is_repeat):
+            return []  # A new intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
         if isinstance(command, Explain):
             return [own, user_topic(event.namespace, command.watcher or command.user)]
-        if isinstance(command, Kick | Forget | AmendIntent | ReadIntent):
+        if isinstance(command, Kick | Forget | IntentCommand):
             return [own]
         if self._held(event.namespace, command) is not None:
             return []
@@ -219,7 +250,7 @@ class Commands:
     def _change_rules(
         self, event: ActRequested, command: AccessCommand, *, is_loaded: bool
     ) -> None:
-        outcome = self._rules.execute(event.namespace, command, is_loaded=is_loaded)
+        outcome = self._rules.execute(event.namespace, command, event.made, is_loaded=is_loaded)
         now = self._gateway.now
         if isinstance(outcome, Err):
             self._results.append(CommandResult(event.request, refusal=outcome))
@@ -244,11 +275,13 @@ class Commands:
                 self._on_intent(event, command, topic, is_loaded=is_loaded)
             case Forget() as command:
                 self._results += self.forgetting.execute(
-                    event.request, event.namespace, command, is_loaded=is_loaded
+                    event.request, event.namespace, command, event.made, is_loaded=is_loaded
                 )
             case Explain() as command:
                 standing = self.explanations.standing(event.namespace, command)
                 self._results.append(CommandResult(event.request, standing=standing))
+            case Publish() | Withdraw() as command if self._is_outdated(event, command, topic):
+                self._confirm_outdated(event, command, topic)
             case Publish() as command:
                 self._publish(event, command, topic)
             case Withdraw() as command:
@@ -270,11 +303,16 @@ class Commands:
         else:
             request = gateway.pending_acks.add_command(event.request)
             written = self._written[event.request] = _Written(gateway.now.wall, 1, None)
-            if isinstance(command, Choose):
-                registry.set_intent(topic, user, command.intent, gateway.now.instant, request)
-            else:
-                registry.amend_intent(topic, user, command.change, request)
+            age_ms = self._age_ms(event)
+            if isinstance(command, AmendIntent):
+                registry.amend_intent(topic, user, replace(command.change, age_ms=age_ms), request)
                 written.intent = registry.intents.own(topic, user)
+            elif not age_ms:
+                registry.set_intent(topic, user, command.intent, gateway.now.instant, request)
+            elif (made := registry.intents.date_repeat(topic, user, age_ms)) is not None:
+                registry.set_intent(topic, user, command.intent, made, request)
+            else:
+                gateway.upstreams.of(topic).queue.confirm(request)
 
     def _sources(self, namespace: str, command: FindSources) -> Sources:
         """Return the replicas of each shard, the attached one first."""
@@ -292,11 +330,11 @@ class Commands:
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:
             revoke = Revoke(command.user, command.issued_before)
-            outcome = self._rules.execute(event.namespace, revoke, is_loaded=True)
+            outcome = self._rules.execute(event.namespace, revoke, event.made, is_loaded=True)
             if isinstance(outcome, Err):
                 self._results.append(CommandResult(event.request, refusal=outcome))
                 return
-        until = self._latest_start(topic)
+        until = event.made or self._latest_start(topic)
         row = end_request_row(
             topic,
             command.user,
@@ -306,28 +344,66 @@ class Commands:
             text=command.text,
             is_logout=command.revoke,
         )
-        self._request_end(event, topic, row, until)
+        self._request_end(event, topic, row)
+        self._await(event, [topic], until, None)
 
-    def _request_end(self, event: ActRequested, topic: Topic, row: Row, until: WallMs) -> None:
-        request = self._gateway.pending_acks.add_command(event.request)
-        self._written[event.request] = _Written(until, 1, None)
-        self._gateway.upstreams.of(topic).queue.request_end(row, request)
+    def _request_end(self, event: ActRequested, topic: Topic, row: Row) -> None:
+        """Queue an end request, unless it is a repeat's and would replace a later one."""
+        queue = self._gateway.upstreams.of(topic).queue
+        if event.made is not None:
+            known = [one for one in self._presence_rows(topic) if one.key == row.key]
+            if any(one.until > event.made for one in end_requests_in(known)):
+                return
+        queue.request_end(row)
+
+    def _presence_rows(self, topic: Topic) -> list[Row]:
+        """Return the rows of a user's topic, and the end requests on their way to a replica."""
+        view = self._gateway.subscriptions.get(topic)
+        stored = () if view is None else view.rows[PRESENCE].values()
+        return [*stored, *self._gateway.upstreams.of(topic).queue.unacknowledged_ends(topic)]
 
     def _latest_start(self, topic: Topic) -> WallMs:
         """Return the present, or the later start of a live session in the user's local view."""
-        view = self._gateway.subscriptions.get(topic)
-        rows = () if view is None else view.rows[PRESENCE].values()
-        starts = [decode_entry(row.value).since for row in rows if row.live]
+        starts = [decode_entry(row.value).since for row in self._presence_rows(topic) if row.live]
         return max([self._gateway.now.wall, *starts])
 
+    def _is_outdated(self, event: ActRequested, command: Publish | Withdraw, topic: Topic) -> bool:
+        """Return whether a repeat's session has been posted, ended or erased since it was made."""
+        if event.made is None:
+            return False
+        subscriptions, user = self._gateway.subscriptions, command.user
+        session = self._held(event.namespace, command)
+        row = row_in(subscriptions.get(topic), user, command.session)
+        times = [
+            subscriptions.markers.forgotten_at(topic, user),
+            session.posted if session else None,
+            decode_entry(row.value).posted if row is not None and row.live else None,
+        ]
+        rooms = command.topics(event.namespace) if isinstance(command, Publish) else ()
+        ends, after = end_requests_in(self._presence_rows(topic)), WallMs(event.made + 1)
+        ended = matching_end_request(ends, [topic, *rooms], user, command.session, since=after)
+        return ended is not None or any(at >= after for at in filter(None, times))
+
+    def _confirm_outdated(
+        self, event: ActRequested, command: Publish | Withdraw, topic: Topic
+    ) -> None:
+        """Answer once a replica has what was written since, which may be the first copy's work."""
+        session = self._held(event.namespace, command)
+        row = row_in(self._gateway.subscriptions.get(topic), command.user, command.session)
+        since = decode_entry(row.value).since if row is not None and row.live else event.made
+        if session is None:
+            self._await(event, [topic], since or self._gateway.now.wall, None)
+        else:
+            self._confirm(event, session, list(session.entries))
+
     def _withdraw(self, event: ActRequested, command: Withdraw, topic: Topic) -> None:
-        if (session := self._held(event.namespace, command)) is not None:
-            topics = list(session.entries)
+        session, topics = self._held(event.namespace, command), [topic]
+        until = event.made or (self._gateway.now.wall if session else self._latest_start(topic))
+        if session is not None:
+            topics += session.entries
             self._gateway.registry.end(session, LeaveReason.LEFT)
-            self._confirm(event, session, topics)
-            return
-        # Another gateway may hold the session, even if no row shows that yet.
-        until = self._latest_start(topic)
+        # Another gateway may hold the session, even if no row shows that yet. And the repeat of an
+        # earlier post must find that it is outdated.
         row = end_request_row(
             topic,
             command.user,
@@ -335,7 +411,8 @@ class Commands:
             until=until,
             ref=entry_ref((topic, command.user, command.session)),
         )
-        self._request_end(event, topic, row, until)
+        self._request_end(event, topic, row)
+        self._await(event, topics, until, None)
 
     def _publish(self, event: ActRequested, command: Publish, topic: Topic) -> None:
         registry = self._gateway.registry
@@ -357,6 +434,11 @@ class Commands:
         touched = list(session.entries) if registry.changes != before else []
         touched += self._set_rooms(session, command.topics(event.namespace))
         registry.renew_http(session, command.lease_ms)
+        session.posted = event.made or session.posted
+        if touched:
+            # This entry tells other gateways the time of the change, for the repeats that they get.
+            registry.set_entry(session, topic, session.since, session.activities)
+            touched.append(topic)
         if refusal is not None:
             # The rest applies. Otherwise too many activities would change the user's status.
             self._results.append(CommandResult(event.request, refusal=refusal))
@@ -438,6 +520,8 @@ class Commands:
             return session
         if matched is not None:
             since = WallMs(max(now.wall, matched.until + 1))
+        elif event.made is not None:
+            since = min(since, WallMs(event.made + 1))  # After any end request that it follows.
         session = Session(
             Identity(event.namespace, command.user),
             command.session,

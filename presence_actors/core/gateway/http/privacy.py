@@ -49,6 +49,7 @@ from presence_actors.core.shared.rules import (
     Marker,
     activities_in,
     activity_row,
+    changed_at,
     is_activity,
     is_on,
     is_revocation,
@@ -95,39 +96,46 @@ class RuleCommands:
 
     A command that restricts is written even if its topics have not loaded. One that lifts a
     restriction needs the current rule, and is refused without it. So is one for an activity.
+
+    A repeat has the time at which it was `made`, and leaves each rule that has changed since.
     """
 
     def __init__(self, gateway: GatewayState) -> None:
         self._gateway = gateway
 
-    def required_topics(self, namespace: str, command: AccessCommand) -> list[Topic]:
+    def required_topics(
+        self, namespace: str, command: AccessCommand, *, is_repeat: bool
+    ) -> list[Topic]:
         """Return the topics that a command waits for."""
         if not isinstance(
             command, Hide | ShareLastSeen | ReadPrivacy | SetActivity | ClearActivity
         ):
             return []
-        watchers = command.watchers if isinstance(command, Hide) and not command.hidden else []
+        watchers: list[UserId] = []
+        if isinstance(command, Hide) and (is_repeat or not command.hidden):
+            watchers = command.watchers
         users = [command.user, *watchers[:BLOCKS_PER_COMMAND_MAX]]
         return [user_topic(namespace, user) for user in users]
 
     def execute(  # noqa: PLR0911  # one per command
-        self, namespace: str, command: AccessCommand, *, is_loaded: bool
+        self, namespace: str, command: AccessCommand, made: WallMs | None, *, is_loaded: bool
     ) -> Outcome | Err:
         """Queue the rules of a command. `is_loaded` says whether its topics have loaded."""
         match command:
             case Hide():
-                return self._hide(namespace, command, is_loaded=is_loaded)
+                return self._hide(namespace, command, made, is_loaded=is_loaded)
             case ShareLastSeen(user=user, shared=shared):
                 if shared and not is_loaded:
                     return _RULES_NOT_LOADED
                 key = rule_key(namespace, user, LAST_SEEN_PRIVATE)
-                wall = self._gateway.now.wall
-                return self._write(self._off(key) if shared else [switched_on(key, wall)])
+                wall = made or self._gateway.now.wall
+                rule = self._off(key, wall) if shared else switched_on(key, wall)
+                return self._write([rule], made)
             case ReadPrivacy(user=user):
                 privacy = self._privacy(namespace, user)
                 return Outcome([], privacy=privacy) if is_loaded else _RULES_NOT_LOADED
             case Revoke():
-                return self._revoke(namespace, command)
+                return self._revoke(namespace, command, made)
             case RevokeToken(token_id=token_id, expires=expires):
                 if not token_id:
                     return Err(code=ErrorCode.BAD_FRAME, message="the token's id is empty")
@@ -136,17 +144,21 @@ class RuleCommands:
             case CheckAccess():
                 return Outcome([])
             case SetActivity() | ClearActivity():
-                return self._activity(namespace, command) if is_loaded else _RECORDS_NOT_LOADED
+                return (
+                    self._activity(namespace, command, made) if is_loaded else _RECORDS_NOT_LOADED
+                )
 
-    def _activity(self, namespace: str, command: SetActivity | ClearActivity) -> Outcome | Err:
+    def _activity(
+        self, namespace: str, command: SetActivity | ClearActivity, made: WallMs | None
+    ) -> Outcome | Err:
         subscriptions, wall = self._gateway.subscriptions, self._gateway.now.wall
         key = rule_key(namespace, command.user, ACTIVITY + command.name)
         # Other gateways have dated the record and the marker, by clocks that may be ahead.
         current, forgotten_at = self._current(key), subscriptions.markers.latest_of(key) or 0
-        made = WallMs(max(wall, forgotten_at + 1, made_by(current) + 1 if current else 0))
+        at = WallMs(max(made or wall, forgotten_at + 1, made_by(current) + 1 if current else 0))
         if isinstance(command, ClearActivity):
             # Even without a record here, since the other side of a partition may have one.
-            return self._write([activity_row(key, made)])
+            return self._write([activity_row(key, at)], made)
         if command.until > wall + ACTIVITY_MS_MAX + ISSUER_AHEAD_MS_MAX:
             error = f"an activity may last {ACTIVITY_MS_MAX // _DAY_MS} days; give an earlier end"
             return Err(code=ErrorCode.TOO_LONG, message=error)
@@ -154,8 +166,8 @@ class RuleCommands:
         if command.name not in names and len(names) >= ACTIVITIES_PER_USER_MAX:
             error = f"a backend may set {ACTIVITIES_PER_USER_MAX} activities per user; clear one"
             return Err(code=ErrorCode.TOO_MANY, message=error)
-        row = activity_row(key, made, command.data, command.until, offline=command.offline)
-        return self._write([row])
+        row = activity_row(key, at, command.data, command.until, offline=command.offline)
+        return self._write([row], made)
 
     def _running(self, namespace: str, user: UserId) -> list[TimedActivity]:
         """Return a user's activities, without erased ones that the sweep has yet to reach."""
@@ -166,15 +178,18 @@ class RuleCommands:
         )
         return activities_in(kept, self._gateway.now.wall)
 
-    def _hide(self, namespace: str, hide: Hide, *, is_loaded: bool) -> Outcome | Err:
+    def _hide(
+        self, namespace: str, hide: Hide, made: WallMs | None, *, is_loaded: bool
+    ) -> Outcome | Err:
         if len(hide.watchers) > BLOCKS_PER_COMMAND_MAX:
             error = f"one request may name {BLOCKS_PER_COMMAND_MAX} watchers"
             return Err(code=ErrorCode.TOO_MANY, message=error)
         listed = [rule_key(namespace, hide.user, HIDDEN_FROM + one) for one in hide.watchers]
         applied = [rule_key(namespace, one, HIDES + hide.user) for one in hide.watchers]
+        at = made or self._gateway.now.wall
         if not hide.hidden:
-            lifted = [row for key in (*applied, *listed) for row in self._off(key)]
-            return self._write(lifted) if is_loaded else _RULES_NOT_LOADED
+            lifted = [self._off(key, at) for key in (*applied, *listed)]
+            return self._write(lifted, made) if is_loaded else _RULES_NOT_LOADED
         watchers = {*self._privacy(namespace, hide.user).hidden_from, *hide.watchers}
         if len(watchers) > BLOCKS_PER_USER_MAX:
             error = f"a user may be hidden from {BLOCKS_PER_USER_MAX} watchers"
@@ -185,12 +200,12 @@ class RuleCommands:
         goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
         frozen = tuple(one for one in self._running(namespace, hide.user) if one.offline)
         goodbye = msgspec.structs.replace(goodbye, activities=frozen)
-        blocks = [switched_on(key, wall, goodbye) for key in applied]
-        return self._write([*blocks, *(switched_on(key, wall) for key in listed)])
+        blocks = [switched_on(key, at, goodbye) for key in applied]
+        return self._write([*blocks, *(switched_on(key, at) for key in listed)], made)
 
-    def _revoke(self, namespace: str, command: Revoke) -> Outcome | Err:
+    def _revoke(self, namespace: str, command: Revoke, made: WallMs | None) -> Outcome | Err:
         wall = self._gateway.now.wall
-        before = wall if command.before is None else command.before
+        before = (made or wall) if command.before is None else command.before
         if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
             return _IN_THE_FUTURE
         markers = self._gateway.subscriptions.markers
@@ -218,16 +233,21 @@ class RuleCommands:
             shares_last_seen=LAST_SEEN_PRIVATE not in kinds,
         )
 
-    def _off(self, key: Key) -> list[Row]:
+    def _off(self, key: Key, at: WallMs) -> Row:
+        return switched_off(key, at, self._current(key))
+
+    def _has_changed(self, key: Key, since: WallMs) -> bool:
+        """Return whether a rule was written, or one of its users forgotten, after a time."""
         current = self._current(key)
-        return [] if current is None else [switched_off(current)]
+        forgotten_at = self._gateway.subscriptions.markers.latest_of(key) or 0
+        return max(forgotten_at, changed_at(current) if current else 0) > since
 
     def _current(self, key: Key) -> Row | None:
         """Return the greater of the stored rule and the one in flight to a replica."""
         view = self._gateway.subscriptions.get(Topic(key[0]))
         stored = None if view is None else view.rows[DURABLE].get(key)
         pending = self._gateway.upstreams.of(Topic(key[0])).queue.unacknowledged(key)
-        return max(filter(None, (stored, pending)), key=lambda row: row.epoch, default=None)
+        return max(filter(None, (pending, stored)), key=lambda row: row.epoch, default=None)
 
     def _after_markers(self, rule: Row) -> Row:
         """Return a rule, as a later one if it switches on and a marker's clock was ahead."""
@@ -236,8 +256,12 @@ class RuleCommands:
             return rule
         return rule._replace(epoch=max(rule.epoch, 2 * (forgotten_at + 1)))
 
-    def _write(self, rules: list[Row], *, at: WallMs | None = None) -> Outcome:
+    def _write(
+        self, rules: list[Row], made: WallMs | None = None, *, at: WallMs | None = None
+    ) -> Outcome:
         for rule in map(self._after_markers, rules):
+            if made is not None and self._has_changed(rule.key, made):
+                continue
             row = rule_over(rule, self._current(rule.key))
             if row is not None:
                 self._gateway.upstreams.of(Topic(row.key[0])).queue.write_durable(row)
@@ -277,7 +301,13 @@ class ForgetCommands:
         self._deadlines: LeaseTable[_Version] = LeaseTable(self.timer)
 
     def execute(
-        self, request: RequestId, namespace: str, command: Forget, *, is_loaded: bool
+        self,
+        request: RequestId,
+        namespace: str,
+        command: Forget,
+        made: WallMs | None,
+        *,
+        is_loaded: bool,
     ) -> list[CommandResult]:
         """Send the user's marker, which is written where it is missing. Return an early answer."""
         gateway = self._gateway
@@ -286,9 +316,11 @@ class ForgetCommands:
         if (command.issued_before or 0) > gateway.now.wall + ISSUER_AHEAD_MS_MAX:
             return [CommandResult(request, refusal=_IN_THE_FUTURE)]
         marker = self._markers.find(namespace, command.user)
-        if not command.only_reports:
+        # Once the first copy has run, the user's records are those of a new sign-up.
+        has_run = made is not None and marker is not None and marker.at >= made
+        if not (command.only_reports or has_run):
             view = gateway.subscriptions.want_user(user_topic(namespace, command.user))
-            marker = self._next_marker(namespace, view, marker, command.issued_before)
+            marker = self._next_marker(namespace, view, marker, command.issued_before or made)
         if marker is None:
             return [CommandResult(request)]
         row = marker_row(namespace, command.user, marker, kept_ms=gateway.knobs.forgotten_ms)

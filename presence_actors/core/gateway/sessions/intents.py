@@ -74,8 +74,13 @@ class Intents:
         return OwnIntent(status=value.status, text=value.text, emoji=value.emoji, until=value.until)
 
     def amend(self, topic: Topic, user: UserId, amend: Amend) -> None:
-        """Send a replica the current intent with another text or emoji."""
+        """Send a replica the current intent with another text or emoji, unless that is later."""
         current, before = self._current(topic, user), self.own(topic, user)
+        made = WallMs(self._upstreams.clock.wall() - amend.age_ms)
+        forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
+        changed = (decode_intent(current.value).amended or made_at(current)) if current else 0
+        if amend.age_ms and max(changed, forgotten_at or 0) > made:
+            return
         if current is not None and self._subscriptions.markers.erases(current):
             current, before = None, _NO_INTENT
         own = replace(before, **amend.changes)
@@ -83,9 +88,8 @@ class Intents:
             return
         # An emptied intent ends now. By its epoch, it might be old enough to be dropped at once.
         until = own.until if own.status or own.text or own.emoji else self._context.now.wall
-        value, holder = IntentValue(own.status, own.text, own.emoji, until), AMENDMENT
+        value, holder = IntentValue(own.status, own.text, own.emoji, until, amended=made), AMENDMENT
         if current is None:
-            forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
             epoch = intent_epoch(generation_of(forgotten_at), forgotten_at or 0)
         else:
             epoch = current.epoch
@@ -96,6 +100,15 @@ class Intents:
         key = (topic, user, INTENT_KEY)
         row = Row(key, Stamp(0), Origin(""), epoch + 1, 1, holder, encode_value(value))
         self._upstreams.of(topic).queue.write_durable(row)
+
+    def date_repeat(self, topic: Topic, user: UserId, age_ms: int) -> Instant | None:
+        """Return when a repeated command's intent was made, or None if the current one is later.
+
+        It follows one of the same millisecond, which may be from its caller's previous command.
+        """
+        current, made = self._current(topic, user), self._upstreams.clock.wall() - age_ms
+        lead_ms = made - (made_at(current) if current else 0)
+        return None if lead_ms < 0 else self._context.after((lead_ms == 0) - age_ms)
 
     def write(
         self, topic: Topic, user: UserId, intent: Intent, made: Instant, *, restated: bool = False

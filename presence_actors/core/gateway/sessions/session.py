@@ -377,7 +377,10 @@ class Session:
         since = WallMs(max(entry.since, self.forgotten_at + 1))
         is_vacant = self.family is not None and self.state is State.GRACE and topic == self.topic
         meta = VACANT if is_vacant else entry.meta
-        value = EntryValue(since, self.device, meta, self.ephemeral, profile=entry.profile)
+        posted = self.posted if topic == self.topic else None
+        value = EntryValue(
+            since, self.device, meta, self.ephemeral, profile=entry.profile, posted=posted
+        )
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
         return Row(

@@ -225,10 +225,10 @@ class ShardQueue:
         self._durable[row.key] = row
         self._queued[self._shard] = None
 
-    def request_end(self, row: Row, request: RequestId) -> None:
-        """Queue an end request, and answer `request` once it is acknowledged."""
+    def request_end(self, row: Row) -> None:
+        """Queue an end request, in place of an unsent one with the same key."""
         self._end_requests[row.key] = row
-        self.confirm(request)
+        self._queued[self._shard] = None
 
     def confirm(self, request: RequestId) -> None:
         """Answer `request` once a replica has acknowledged all writes so far."""
@@ -353,6 +353,12 @@ class ShardQueue:
                 if row.key == key:
                     return row
         return None
+
+    def unacknowledged_ends(self, topic: Topic) -> list[Row]:
+        """Return the end requests in a topic that are queued, or sent and not yet acknowledged."""
+        bodies = (body for body, _ in self._sent if isinstance(body, Operations))
+        rows = [*self._end_requests.values(), *(row for one in bodies for row in one.end_requests)]
+        return [row for row in rows if row.key[0] == topic]
 
     @property
     def unacknowledged_rows(self) -> int:

@@ -52,7 +52,7 @@ def told(generation: int, at: int) -> Row:
         (told(GENERATION, AT + 1), False),
         (switch("alice", "hides/bob", AT), True),
         (switch("bob", "hides/alice", AT), True),
-        (rules.switched_off(switch("bob", "hidden_from/alice", AT)), True),
+        (rules.switched_off((on := switch("bob", "hidden_from/alice", AT)).key, AT + 5, on), True),
         (switch("bob", "hides/alice", AT + 1), False),
         (switch("bob", "hides/alice/2", AT), False),
         (switch("bob", "hides/alice", AT, "acme"), False),

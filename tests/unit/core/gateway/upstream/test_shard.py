@@ -89,7 +89,8 @@ def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
     """It does not replace a row with the same key."""
     trial = standing()
     trial.upstream.queue.write(ALICE)
-    trial.upstream.queue.request_end(GONE, RequestId(7))
+    trial.upstream.queue.request_end(GONE)
+    trial.upstream.queue.confirm(RequestId(7))
     assert trial.sent() == [Operations(SHARD, rows=[ALICE], end_requests=[GONE])]
     assert trial.receives(ack=1)[1] == []
     assert trial.receives(ack=2)[1] == [7]
@@ -98,7 +99,8 @@ def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
 def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
     """Its answer waits for that replica."""
     trial = standing()
-    trial.upstream.queue.request_end(GONE, RequestId(7))
+    trial.upstream.queue.request_end(GONE)
+    trial.upstream.queue.confirm(RequestId(7))
     assert len(trial.sent()) == 1
     assert trial.moves()[1] == Operations(SHARD, end_requests=[GONE])
     assert trial.confirms(W0) == []
