@@ -21,6 +21,7 @@ __all__ = [
     "ClearActivity",
     "Command",
     "Explain",
+    "FindHidden",
     "FindSources",
     "Forget",
     "Hide",
@@ -34,6 +35,7 @@ __all__ = [
     "RevokeToken",
     "SetActivity",
     "ShareLastSeen",
+    "WalkCommand",
     "Withdraw",
     "http_session_id",
     "http_session_name",
@@ -211,9 +213,17 @@ class Explain(msgspec.Struct, frozen=True, tag=True):
 
 
 class FindSources(msgspec.Struct, frozen=True, tag=True):
-    """Ask for the `Sources` of a walk over the online users, which may begin after a user."""
+    """Ask for the `Sources` of a walk over the shards, which may begin after a user or a room."""
 
     after: UserId | None = None
+    #: A topic without the namespace.
+    after_room: str | None = None
+
+
+class FindHidden(msgspec.Struct, frozen=True, tag=True):
+    """Ask which entries a room would not show. Each is an `Occupant` of `core.online`."""
+
+    occupants: list[tuple[UserId, WallMs | None]]
 
 
 AccessCommand = (
@@ -227,4 +237,5 @@ AccessCommand = (
     | ClearActivity
 )
 IntentCommand = Choose | AmendIntent | ReadIntent
-Command = Kick | IntentCommand | Publish | Withdraw | Forget | Explain | FindSources | AccessCommand
+WalkCommand = FindSources | FindHidden
+Command = Kick | IntentCommand | Publish | Withdraw | Forget | Explain | WalkCommand | AccessCommand

@@ -13,7 +13,7 @@ from presence_actors.core.explanation import Standing
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
-from presence_actors.core.online import Sources
+from presence_actors.core.online import Occupant, Sources
 from presence_actors.core.session.interface import (
     CloseConnection,
     CountHappened,
@@ -255,6 +255,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     sources: Sources | None = None
     #: The answer to `ReadIntent` and `AmendIntent`.
     intent: OwnIntent | None = None
+    #: The answer to `FindHidden`.
+    hidden: list[Occupant] = []
 
 
 ReplicaEffect = Send | Report | Notify

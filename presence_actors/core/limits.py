@@ -23,6 +23,7 @@ __all__ = [
     "BROADCAST_EVENT_BYTES_MAX",
     "BURST_DELAY_MS",
     "BURST_ENTRIES",
+    "CHECKED_ENTRIES_MAX",
     "CLIENT_FRAME_BYTES_MAX",
     "COMMANDS_PENDING_MAX",
     "DEAD_NOTIFICATIONS_MAX",
@@ -64,6 +65,8 @@ __all__ = [
     "PERMITTED_TOPICS_MAX",
     "PROFILE_BYTES_MAX",
     "QUERY_ENTRIES_MAX",
+    "QUERY_ROOMS_MAX",
+    "QUERY_SHARED_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
     "RECONNECTS_PER_SECOND",
     "RELAYED_BYTES_PER_SECOND_MAX",
@@ -175,8 +178,14 @@ GUEST_LEASE_MS_MIN: Final = 90_000
 QUERY_TOPICS_MAX: Final = 1_000
 #: Entries in the answer to one query. Beyond: further pages.
 QUERY_ENTRIES_MAX: Final = 1_000
-#: Rows whose topics a replica reads in one slice of the online users. Beyond: further slices.
+#: Rooms of one query. Beyond: HTTP 400.
+QUERY_ROOMS_MAX: Final = 500
+#: Entries in the answer to a query of several rooms, in equal shares. Beyond: further pages.
+QUERY_SHARED_ENTRIES_MAX: Final = 5_000
+#: Rows that a replica reads in one slice of the online users or rooms. Beyond: further slices.
 SCANNED_ROWS_MAX: Final = 250
+#: Entries that a list of rooms gathers before its gateway checks their users in one step.
+CHECKED_ENTRIES_MAX: Final = 2_000
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
 #: The age of a repeated command, for which later acts are remembered. Beyond: `bad_frame`.

@@ -1,28 +1,48 @@
-"""The list of a namespace's users that have a session, put together from slices of the replicas.
+"""The lists of a namespace's online users and occupied rooms, put together from slices of replicas.
 
-No process has all users, and the list is stored nowhere. A gateway walks the shards in order, and
-asks one replica of each for one slice after the other (`core.replica.scanning`). A shard's users
-are in the order of their topics' hashes, which all replicas share. A walk can so continue at any
-replica and any gateway, and meets each user that stays exactly once.
+No process has all topics, and the lists are stored nowhere. A gateway walks the shards in order,
+and asks one replica of each for one slice after the other (`core.replica.scanning`). A shard's
+topics are in the order of their hashes, which all replicas share. A walk can so continue at any
+replica and any gateway, and meets each user or room that stays exactly once.
 
-The questions are inquiries, which change no machine. A worker of an earlier release answers none,
-so the walk asks the shard's next replica, and finally reports the shard as missing.
+The questions are inquiries, which change no machine. A worker of an earlier release may answer
+none, so the walk asks the shard's next replica, and finally reports the shard as missing.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import Counter
-from typing import Annotated
+from collections.abc import Iterable
+from itertools import chain, islice
+from typing import Annotated, Generic, TypeVar
 
 import msgspec
+from msgspec.structs import asdict, replace
 
+from presence_actors.core import limits
 from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["OnlineCount", "OnlinePage", "Slice", "SliceQuestion", "Sources", "Walk"]
+__all__ = [
+    "Occupant",
+    "OnlineCount",
+    "OnlinePage",
+    "RoomQuestion",
+    "RoomSlice",
+    "RoomWalk",
+    "RoomsPage",
+    "ShardWalk",
+    "Slice",
+    "SliceQuestion",
+    "Sources",
+    "Walk",
+]
 
 _Hash = Annotated[int, msgspec.Meta(ge=0)]
+#: The user of an entry in a room and, if the entry is in doubt, the last contact with it.
+Occupant = tuple[UserId, WallMs | None]
 
 
 class SliceQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -46,12 +66,34 @@ class Slice(msgspec.Struct, frozen=True, omit_defaults=True):
     silences: list[tuple[str, WallMs]] = []
 
 
+class RoomQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Asks a worker for the next entries of a shard's rooms: after a room, or else from a hash."""
+
+    namespace: Namespace
+    shard: ShardId
+    #: How the rooms' topics begin, without the namespace.
+    prefix: str
+    after: str | None = None
+    #: Both halves of a key's hash, because a large room takes several slices.
+    start: tuple[_Hash, _Hash] = (0, 0)
+
+
+class RoomSlice(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A worker's answer, with the fields of a `Slice`. It may name users that are invisible."""
+
+    is_synced: bool
+    #: {topic without the namespace: the occupant of each entry}, by ascending hash.
+    rooms: dict[str, list[Occupant]] = {}
+    next: tuple[_Hash, _Hash] | None = None
+    silences: list[tuple[str, WallMs]] = []
+
+
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
     """Where a gateway would ask for slices, and its own doubts."""
 
     #: For each shard, the workers with a replica, in order of preference.
     workers: list[list[NodeName]] = []
-    #: The shard of the user after which the walk begins.
+    #: The shard of the user or room after which the walk begins.
     first: ShardId = ShardId(0)
     silences: list[tuple[str, WallMs]] = []
     #: Whether the cluster has restarted so recently that clients may still return.
@@ -59,7 +101,7 @@ class Sources(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Completeness(msgspec.Struct, frozen=True, kw_only=True):
-    #: False if users may be missing: for one of the causes below, or shortly after a restart.
+    #: False if some may be missing: for one of the causes below, or shortly after a restart.
     complete: bool
     #: The servers and zones that are out of contact, and the oldest last contact.
     silent: list[str]
@@ -83,20 +125,37 @@ class OnlineCount(_Completeness, frozen=True, kw_only=True):
     by_status: dict[UserStatus, int]
 
 
-class Walk:
-    """Gathers one page of up to `limit` users, or without a limit counts all of them.
+class RoomCount(msgspec.Struct, frozen=True):
+    """An occupied room, with the numbers of its visible users and of their devices."""
+
+    #: The name without `room:`, unless it could then be taken for another topic.
+    room: str
+    users: int
+    devices: int
+
+
+class RoomsPage(_Completeness, frozen=True, kw_only=True):
+    """A page of the rooms that have a visible user."""
+
+    rooms: list[RoomCount]
+    #: The value that requests the next page; None on the last page.
+    next: str | None
+
+
+_Question = TypeVar("_Question", SliceQuestion, RoomQuestion)
+_Slice = TypeVar("_Slice", Slice, RoomSlice)
+
+
+class ShardWalk(ABC, Generic[_Question, _Slice]):
+    """Chooses the replica to ask for each slice, and notes why the result may be incomplete.
 
     Until `question` returns None, send it and pass the answer to `take`.
     """
 
-    def __init__(
-        self, sources: Sources, namespace: Namespace, *, after: UserId | None, limit: int | None
-    ) -> None:
+    def __init__(self, sources: Sources, first: _Question) -> None:
         self._sources = sources
-        self._limit = limit
-        self._question = SliceQuestion(namespace, sources.first, after)
-        self._users: list[StatusFrame] = []
-        self._counts = Counter[UserStatus]()
+        self._question: _Question = first
+        self._start: object = first.start
         self._silences = dict.fromkeys(sources.silences)
         self._missing: list[ShardId] = []
         #: The workers that gave no answer. Otherwise a silent one would delay each of its shards.
@@ -104,9 +163,9 @@ class Walk:
         #: The workers without a synced replica of the present shard.
         self._unsynced: list[NodeName] = []
 
-    def question(self) -> tuple[NodeName, SliceQuestion] | None:
-        """Return the next question and the worker for it, or None once the result is ready."""
-        while not self._is_full and self._question.shard < len(self._sources.workers):
+    def question(self) -> tuple[NodeName, _Question] | None:
+        """Return the next question and the worker for it, or None if none is needed."""
+        while not (self._is_full or self._is_at_end):
             for worker in self._sources.workers[self._question.shard]:
                 if worker not in self._mute and worker not in self._unsynced:
                     return worker, self._question
@@ -114,38 +173,34 @@ class Walk:
             self._next_shard()
         return None
 
-    def take(self, worker: NodeName, answer: Slice | None) -> None:
+    def take(self, worker: NodeName, answer: _Slice | None) -> None:
         """Take the answer to the last question, or None if there was none."""
         if answer is None or not answer.is_synced:
             (self._mute if answer is None else self._unsynced).append(worker)
             return
         self._silences.update(dict.fromkeys(answer.silences))
-        if self._limit is None:
-            self._counts.update(one.status for one in answer.users)
-        else:
-            self._users += answer.users[: self._limit - len(self._users)]
+        self._gather(answer)
         if answer.next is None:
             self._next_shard()
         else:
-            self._question = msgspec.structs.replace(self._question, after=None, start=answer.next)
+            self._question = replace(self._question, after=None, start=answer.next)
 
-    def page(self) -> OnlinePage:
-        """Return the result of a walk with a limit."""
-        # A hash or a place in a slice would tell of invisible users and of other namespaces.
-        last = self._users[-1].user if self._is_full else None
-        return OnlinePage(users=self._users, next=last, **msgspec.structs.asdict(self._doubts()))
-
-    def count(self) -> OnlineCount:
-        """Return the result of a walk without a limit."""
-        counts, doubts = dict(sorted(self._counts.items())), msgspec.structs.asdict(self._doubts())
-        return OnlineCount(count=sum(counts.values()), by_status=counts, **doubts)
+    @abstractmethod
+    def _gather(self, answer: _Slice) -> None:
+        """Keep what a slice adds to the result."""
 
     @property
+    @abstractmethod
     def _is_full(self) -> bool:
-        return len(self._users) == self._limit
+        """Whether enough has been gathered."""
+
+    @property
+    def _is_at_end(self) -> bool:
+        return self._question.shard >= len(self._sources.workers)
 
     def _next_shard(self) -> None:
-        self._question = SliceQuestion(self._question.namespace, ShardId(self._question.shard + 1))
+        shard = self._question.shard + 1
+        self._question = replace(self._question, shard=shard, after=None, start=self._start)
         self._unsynced = []
 
     def _doubts(self) -> _Completeness:
@@ -155,3 +210,103 @@ class Walk:
             as_of=min((at for _, at in self._silences), default=None),
             missing=self._missing,
         )
+
+
+class Walk(ShardWalk[SliceQuestion, Slice]):
+    """Gathers one page of up to `limit` users, or without a limit counts all of them."""
+
+    def __init__(
+        self, sources: Sources, namespace: Namespace, *, after: UserId | None, limit: int | None
+    ) -> None:
+        super().__init__(sources, SliceQuestion(namespace, sources.first, after))
+        self._limit = limit
+        self._users: list[StatusFrame] = []
+        self._counts = Counter[UserStatus]()
+
+    def page(self) -> OnlinePage:
+        """Return the result of a walk with a limit."""
+        # A hash or a place in a slice would tell of invisible users and of other namespaces.
+        last = self._users[-1].user if self._is_full else None
+        return OnlinePage(users=self._users, next=last, **asdict(self._doubts()))
+
+    def count(self) -> OnlineCount:
+        """Return the result of a walk without a limit."""
+        counts, doubts = dict(sorted(self._counts.items())), asdict(self._doubts())
+        return OnlineCount(count=sum(counts.values()), by_status=counts, **doubts)
+
+    def _gather(self, answer: Slice) -> None:
+        if self._limit is None:
+            self._counts.update(one.status for one in answer.users)
+        else:
+            self._users += answer.users[: self._limit - len(self._users)]
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._users) == self._limit
+
+
+class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
+    """Gathers one page of up to `limit` rooms. `prefix` and `after` begin with `room:`.
+
+    A user's intent is in another shard than the room, so only the gateway knows who is hidden.
+    Until `is_done`: ask all questions, have it check the `occupants`, and pass the hidden ones to
+    `count`.
+    """
+
+    def __init__(
+        self, sources: Sources, namespace: Namespace, *, prefix: str, after: str | None, limit: int
+    ) -> None:
+        super().__init__(sources, RoomQuestion(namespace, sources.first, prefix, after))
+        self._limit = limit
+        #: {room: the occupant of each entry}, until the gateway has checked them.
+        self._unchecked: dict[str, list[Occupant]] = {}
+        self._unchecked_count = 0
+        #: {room: {visible user: number of devices}}, in the order of the walk.
+        self._rooms: dict[str, Counter[UserId]] = {}
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the page is ready. A room's entries have ended only when the next room begins."""
+        return self._is_at_end or len(self._rooms) > self._limit
+
+    def occupants(self) -> list[Occupant]:
+        """Return the occupants that have been found since the last `count`."""
+        return list(dict.fromkeys(chain.from_iterable(self._unchecked.values())))
+
+    def count(self, hidden: Iterable[Occupant]) -> None:
+        """Count the `occupants` other than these."""
+        left_out = frozenset(hidden)
+        for room, occupants in self._unchecked.items():
+            if users := [one[0] for one in occupants if one not in left_out]:
+                self._rooms.setdefault(room, Counter()).update(users)
+        self._unchecked, self._unchecked_count = {}, 0
+
+    def page(self) -> RoomsPage:
+        """Return the result."""
+        rooms = [
+            RoomCount(_name_of(room), len(devices), devices.total())
+            for room, devices in islice(self._rooms.items(), self._limit)
+        ]
+        last = rooms[-1].room if len(self._rooms) > self._limit else None
+        return RoomsPage(rooms=rooms, next=last, **asdict(self._doubts()))
+
+    def _gather(self, answer: RoomSlice) -> None:
+        for room, occupants in answer.rooms.items():
+            self._unchecked.setdefault(room, []).extend(occupants)
+            self._unchecked_count += len(occupants)
+
+    @property
+    def _is_full(self) -> bool:
+        # A check waits for the gateway's tick, so each covers several slices.
+        rooms = len(self._rooms) + sum(room not in self._rooms for room in self._unchecked)
+        return rooms > self._limit or self._unchecked_count >= limits.CHECKED_ENTRIES_MAX
+
+
+def _name_of(topic: str) -> str:
+    """Return the shortest name by which a request can mean this room.
+
+    >>> _name_of("room:lobby"), _name_of("room:user:42"), _name_of("room:room:1")
+    ('lobby', 'room:user:42', 'room:room:1')
+    """
+    name = topic.removeprefix("room:")
+    return topic if name.startswith(("room:", "user:")) else name

@@ -19,8 +19,13 @@ from aiohttp.typedefs import Handler
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Scope
-from presence_actors.core.limits import QUERY_TOPICS_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
-from presence_actors.core.online import OnlineCount, OnlinePage
+from presence_actors.core.limits import (
+    ID_CHARACTERS_MAX,
+    QUERY_ROOMS_MAX,
+    QUERY_TOPICS_MAX,
+    SUBSCRIPTIONS_PER_CONNECTION_MAX,
+)
+from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage
 from presence_actors.edge.http import commands, monitoring, online, queries, schemas
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
@@ -132,16 +137,17 @@ _POLLED: Final[Answers] = {
 }
 
 _NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
+_MAX_STALENESS: Final = Parameter(
+    "max_staleness",
+    schemas.DURATION,
+    "Return 503 if any part of the data is older than this; 4s or more.",
+)
 _POLL: Final = (
     Parameter(
         "cursor", schemas.CURSOR, "The cursor of an earlier response, to get only later changes."
     ),
     Parameter("wait", schemas.DURATION, "With `cursor`: how long to wait for a change; up to 55s."),
-    Parameter(
-        "max_staleness",
-        schemas.DURATION,
-        "Return 503 if any part of the data is older than this; 4s or more.",
-    ),
+    _MAX_STALENESS,
 )
 _REASON: Final = Parameter("reason", schemas.TEXT, "The reason to show to the user.")
 _VSN: Final = Parameter(
@@ -164,6 +170,25 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         strict=False,
         preflight=True,
         handler=queries.room,
+    ),
+    ApiRoute(
+        "GET /v1/topics",
+        "Get the first page of several rooms.",
+        {200: ("The rooms.", queries.Rooms)} | _QUERIED,
+        scope=Scope.READ,
+        query=(
+            Parameter(
+                "names",
+                schemas.array(schemas.ROOM, QUERY_ROOMS_MAX),
+                _NAMES.format("Rooms"),
+                required=True,
+            ),
+            _MAX_STALENESS,
+        ),
+        permits=True,
+        strict=False,
+        preflight=True,
+        handler=queries.rooms,
     ),
     ApiRoute(
         "GET /v1/users",
@@ -232,6 +257,18 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The number.", OnlineCount)} | _USUAL,
         scope=Scope.LIST,
         handler=online.count,
+    ),
+    ApiRoute(
+        "GET /v1/rooms",
+        "Get a page of the rooms that have a visible user, with their counts.",
+        {200: ("The page.", RoomsPage)} | _USUAL,
+        scope=Scope.LIST,
+        query=(
+            Parameter("prefix", schemas.text(ID_CHARACTERS_MAX), "How the rooms' names begin."),
+            Parameter("limit", schemas.LIMIT, "Rooms per page."),
+            Parameter("page", schemas.ROOM, "The value of `next` in the previous page."),
+        ),
+        handler=online.rooms,
     ),
     ApiRoute(
         "GET /v1/stats",

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterable
-from typing import Annotated, Final, Protocol, cast, get_args
+from typing import Annotated, Final, Protocol, TypeVar, cast, get_args
 
 import msgspec
 
@@ -26,19 +26,21 @@ from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import Loan, PeerMessage, Segment
-from presence_actors.core.online import Slice, SliceQuestion
+from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = [
     "INQUIRIES_SINCE",
     "INTRODUCED",
     "LAYOUTS_SINCE",
+    "ROOMS_SUBJECT",
     "SLICE_SUBJECT",
     "SUBJECT",
     "VERSION",
     "VERSIONS",
     "Reporter",
     "answer_question",
+    "answer_room_question",
     "answer_slice_question",
     "decode_frame",
     "decode_report",
@@ -206,13 +208,17 @@ def decode_report(answer: bytes | None) -> SeatReport | None:
         return None
 
 
-# --- the question that a gateway asks a worker for a slice of the online users --------------------
+# --- the questions that a gateway asks a worker for a slice of the online users or rooms ----------
 
 #: A release that does not know a subject says so at once, so a new one needs no new version.
 SLICE_SUBJECT: Final = "online"
+#: A subject of its own, since an earlier worker would skip a new field and answer with users.
+ROOMS_SUBJECT: Final = "rooms"
+
+_Slice = TypeVar("_Slice", Slice, RoomSlice)
 
 
-def encode_slice_question(question: SliceQuestion) -> bytes:
+def encode_slice_question(question: SliceQuestion | RoomQuestion) -> bytes:
     """Encode the question."""
     return msgspec.msgpack.encode(question)
 
@@ -224,9 +230,14 @@ def answer_slice_question(
     return msgspec.msgpack.encode(online(msgspec.msgpack.decode(question, type=SliceQuestion), now))
 
 
-def decode_slice(answer: bytes | None) -> Slice | None:
+def answer_room_question(occupants: Callable[[RoomQuestion], RoomSlice], question: bytes) -> bytes:
+    """Return a worker's encoded slice of rooms."""
+    return msgspec.msgpack.encode(occupants(msgspec.msgpack.decode(question, type=RoomQuestion)))
+
+
+def decode_slice(answer: bytes | None, kind: type[_Slice]) -> _Slice | None:
     """Decode a worker's answer. Return None if it is missing or unreadable."""
     try:
-        return None if answer is None else msgspec.msgpack.decode(answer, type=Slice)
+        return None if answer is None else msgspec.msgpack.decode(answer, type=kind)
     except (msgspec.DecodeError, ValueError):
         return None

@@ -29,7 +29,7 @@ from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.runtime.timers import Ticker
-from presence_actors.wire.peer import SLICE_SUBJECT, SUBJECT
+from presence_actors.wire.peer import SUBJECT
 
 
 class HostedGateway(HostedSeat):
@@ -182,9 +182,8 @@ class HostedGateway(HostedSeat):
             names, SUBJECT, question, timeout_s=SEATS_SECONDS
         )
 
-    async def _ask_for_slice(self, worker: NodeName, question: bytes) -> bytes | None:
-        inquiries = self.process.inquiries
-        return await inquiries.ask(worker, SLICE_SUBJECT, question, timeout_s=SEATS_SECONDS)
+    async def _ask_for_slice(self, worker: NodeName, subject: str, question: bytes) -> bytes | None:
+        return await self.process.inquiries.ask(worker, subject, question, timeout_s=SEATS_SECONDS)
 
     def _refusals(self) -> dict[str, int]:
         counts, tokens = self._driver.counts, self._driver.verifier.counts

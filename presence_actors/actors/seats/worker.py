@@ -45,7 +45,12 @@ from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 from presence_actors.storage.driver import DiskDriver
 from presence_actors.storage.worker_disk import WorkerDisk
-from presence_actors.wire.peer import SLICE_SUBJECT, answer_slice_question
+from presence_actors.wire.peer import (
+    ROOMS_SUBJECT,
+    SLICE_SUBJECT,
+    answer_room_question,
+    answer_slice_question,
+)
 
 #: How often `stop` checks whether all changes are saved, and how often at most.
 _FLUSH_POLL_SECONDS: Final = 0.01
@@ -91,6 +96,7 @@ class HostedWorker(HostedSeat):
         self.serve_inquiries(machine, self.seat_state)
         process.inquiries.serve(ZONE_SUBJECT, self._tell_zone_state, other_zones=True)
         process.inquiries.serve(SLICE_SUBJECT, self._tell_slice)
+        process.inquiries.serve(ROOMS_SUBJECT, self._tell_rooms)
         self._settings = settings
         self._machine = machine
         self._host = host
@@ -244,6 +250,9 @@ class HostedWorker(HostedSeat):
 
     def _tell_slice(self, question: bytes) -> bytes:
         return answer_slice_question(self._machine.online, question, SystemClock().now())
+
+    def _tell_rooms(self, question: bytes) -> bytes:
+        return answer_room_question(self._machine.occupants, question)
 
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:

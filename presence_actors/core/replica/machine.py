@@ -53,7 +53,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Reach,
 )
-from presence_actors.core.online import Slice, SliceQuestion
+from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.departure import Departure, membership_of
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
@@ -65,7 +65,7 @@ from presence_actors.core.replica.records.durable import DurableRecords
 from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.replica.records.user_records import rule_records
 from presence_actors.core.replica.row_history import RowHistory
-from presence_actors.core.replica.scanning import scan
+from presence_actors.core.replica.scanning import scan, scan_rooms
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.lease import AwaitedClients, StallGuard
@@ -545,6 +545,10 @@ class ReplicaMachine:
     def online(self, question: SliceQuestion, now: Now) -> Slice:
         """Return a slice of the users that have a session."""
         return scan(self._store, self._context.reach, question, now.wall)
+
+    def occupants(self, question: RoomQuestion) -> RoomSlice:
+        """Return a slice of the entries in rooms."""
+        return scan_rooms(self._store, self._context.reach, question)
 
     def peers(self, now: Now) -> list[PeerLag]:
         """Return the state and lag of the shard's other replicas."""

@@ -1,22 +1,25 @@
-"""Reads one slice of a shard's online users for a gateway's walk (`core.online`)."""
+"""Reads one slice of a shard's online users or rooms for a gateway's walk (`core.online`)."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 import msgspec
 import numpy as np
 
 from crdt import LWWMap, Row
 from presence_actors.core import limits
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import NodeId, UserId, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.online import Slice, SliceQuestion
+from presence_actors.core.online import Occupant, RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.user_status import fold_user
-from presence_actors.core.values import INTENT_KEY, overdue_since
+from presence_actors.core.values import INTENT_KEY, entry_intent, overdue_since
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["scan"]
+__all__ = ["scan", "scan_rooms"]
 
 
 def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs) -> Slice:
@@ -25,8 +28,7 @@ def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs)
         return Slice(is_synced=False)
 
     def doubt(row: Row) -> WallMs | None:
-        silent = reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
-        return overdue_since(row.value) or silent
+        return next(_doubts(reach, row), None)
 
     start, prefix = question.start, user_topic(question.namespace, "")
     if question.after is not None:
@@ -43,6 +45,51 @@ def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs)
             # Without the backend's activities, those of devices could be the wrong ones.
             users.append(msgspec.structs.replace(status, activities={}))
     return Slice(is_synced=True, users=users, next=following, silences=reach.silences())
+
+
+def scan_rooms(store: ShardStore, reach: Reach, question: RoomQuestion) -> RoomSlice:
+    """Return the users of the next live entries, as far as these are in the rooms asked for."""
+    if not reach.ready:
+        return RoomSlice(is_synced=False)
+    start, namespace = question.start, f"{question.namespace}/"
+    if question.after is not None:
+        start = store.presence.columns.hasher.topic_word(namespace + question.after) + 1, 0
+    entries, following = _entries_from(store.presence, start)
+    rooms: dict[str, list[Occupant]] = {}
+    for row in entries:
+        topic, user, _ = row.key
+        is_wanted = topic.startswith(namespace + question.prefix)
+        if is_wanted and entry_intent(row.status) != IntentStatus.INVISIBLE:
+            # The earliest doubt decides whether the gateway can know the user's intent.
+            since = min(_doubts(reach, row), default=None)
+            rooms.setdefault(topic.removeprefix(namespace), []).append((UserId(user), since))
+    return RoomSlice(is_synced=True, rooms=rooms, next=following, silences=reach.silences())
+
+
+def _doubts(reach: Reach, row: Row) -> Iterator[WallMs]:
+    """Return the last contacts with an entry's client, origin and holder, where those are lost."""
+    origin, holder = reach.origins.get(NodeId(row.origin)), reach.holders.get(NodeId(row.holder))
+    return filter(None, (overdue_since(row.value), origin, holder))
+
+
+def _entries_from(
+    presence: LWWMap, start: tuple[int, int]
+) -> tuple[list[Row], tuple[int, int] | None]:
+    """Return the next live rows by ascending hash of their keys, and the hash of the one after."""
+    entries, count = presence.columns.entries, limits.SCANNED_ROWS_MAX
+    heads, rows = entries.table.heads, entries.table.live_rows()
+    topics = heads[rows, 0]
+    rows = rows[(topics > start[0]) | ((topics == start[0]) & (heads[rows, 1] >= start[1]))]
+    # Sort only the first topics. Of the last one, which may be a huge room, only the first keys.
+    if len(rows) > count:
+        topics = heads[rows, 0]
+        last = np.partition(topics, count)[count]
+        earlier, tied = rows[topics < last], rows[topics == last]
+        wanted = count - len(earlier)
+        rows = np.append(earlier, tied[np.argpartition(heads[tied, 1], wanted)[: wanted + 1]])
+    taken = rows[np.lexsort((heads[rows, 1], heads[rows, 0]))].tolist()
+    following = tuple(heads[taken.pop(), :2].tolist()) if len(taken) > count else None
+    return [*map(entries.row, taken)], following
 
 
 def _topics_from(presence: LWWMap, start: int) -> tuple[list[str], int | None]:

@@ -70,7 +70,7 @@ from presence_actors.core.messages import (
     Segment,
     ZoneReport,
 )
-from presence_actors.core.online import Slice, SliceQuestion
+from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
@@ -229,6 +229,11 @@ class WorkerMachine:
         """Return a slice of a shard's users that have a session."""
         replica = self._replicas.get(question.shard)
         return Slice(is_synced=False) if replica is None else replica.online(question, now)
+
+    def occupants(self, question: RoomQuestion) -> RoomSlice:
+        """Return a slice of a shard's entries in rooms."""
+        replica = self._replicas.get(question.shard)
+        return RoomSlice(is_synced=False) if replica is None else replica.occupants(question)
 
     @property
     def node(self) -> NodeId:

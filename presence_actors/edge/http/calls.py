@@ -73,8 +73,8 @@ _RETRY_MS: Final = 1_000
 
 #: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
 AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
-#: Asks one worker for a slice of the online users. The answer is None if it gives none.
-AskSlice = Callable[[NodeName, bytes], Awaitable[bytes | None]]
+#: Asks one worker for a slice of a list, on that list's subject. None stands for no answer.
+AskSlice = Callable[[NodeName, str, bytes], Awaitable[bytes | None]]
 _Body = TypeVar("_Body", bound=msgspec.Struct)
 
 

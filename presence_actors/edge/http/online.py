@@ -1,28 +1,38 @@
-"""Serves the list and the number of a namespace's online users, by a walk over the replicas."""
+"""Serves the lists of a namespace's online users and occupied rooms, by walks over replicas."""
 
 from __future__ import annotations
 
-from typing import Final
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any, Final, TypeVar
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from presence_actors.core.commands import FindSources
+from presence_actors.core.commands import FindHidden, FindSources
 from presence_actors.core.ids import UserId
-from presence_actors.core.online import Sources, Walk
-from presence_actors.edge.http.calls import Call
+from presence_actors.core.limits import ID_CHARACTERS_MAX
+from presence_actors.core.online import RoomSlice, RoomWalk, ShardWalk, Slice, Sources, Walk
+from presence_actors.edge.http.calls import Api, Call
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.wire.certainty import with_certain
-from presence_actors.wire.peer import decode_slice, encode_slice_question
-from presence_actors.wire.validation import identifier
+from presence_actors.wire.peer import (
+    ROOMS_SUBJECT,
+    SLICE_SUBJECT,
+    decode_slice,
+    encode_slice_question,
+)
+from presence_actors.wire.validation import ROOM, identifier, plain_text, room_topic
 
-__all__ = ["count", "page"]
+__all__ = ["count", "page", "rooms"]
 
 #: Walks under way at one gateway. A node may scan one slice for each in one turn. Beyond: 503.
 _WALKS_MAX: Final = 4
 _RETRY_MS: Final = 1_000
+
+_Slice = TypeVar("_Slice", Slice, RoomSlice)
 
 
 async def page(call: Call) -> web.Response:
@@ -38,20 +48,47 @@ async def count(call: Call) -> web.Response:
     return answer((await _walk(call, None, None)).count())
 
 
+async def rooms(call: Call) -> web.Response:
+    """Answer with a page of the rooms that have a visible user."""
+    query = call.request.query
+    start = query.get("prefix", "").removeprefix(ROOM)
+    prefix = ROOM + plain_text(start, what="prefix", characters_max=ID_CHARACTERS_MAX)
+    after = room_topic(query["page"], what="page") if "page" in query else None
+    limit = limit_of(query.get("limit"))
+    async with _turn(call, FindSources(after_room=after)) as sources:
+        walk = RoomWalk(sources, call.identity.namespace, prefix=prefix, after=after, limit=limit)
+        while not walk.is_done:
+            await _ask(call.api, walk, ROOMS_SUBJECT, RoomSlice)
+            walk.count((await call.run(FindHidden(walk.occupants()))).hidden)
+    return answer(walk.page())
+
+
 async def _walk(call: Call, after: UserId | None, limit: int | None) -> Walk:
+    async with _turn(call, FindSources(after)) as sources:
+        walk = Walk(sources, call.identity.namespace, after=after, limit=limit)
+        await _ask(call.api, walk, SLICE_SUBJECT, Slice)
+    return walk
+
+
+@contextlib.asynccontextmanager
+async def _turn(call: Call, find: FindSources) -> AsyncIterator[Sources]:
+    """Count a walk as under way, and yield its sources."""
     api = call.api
     # The command goes first, because it refuses a revoked token.
-    sources = (await call.run(FindSources(after))).sources or Sources()
+    sources = (await call.run(find)).sources or Sources()
     if api.walks >= _WALKS_MAX:
         what = f"{_WALKS_MAX} listings are already under way"
         raise GatewayBusy(what=what, where="the gateway", retry_after_ms=_RETRY_MS)
-    walk = Walk(sources, call.identity.namespace, after=after, limit=limit)
     api.walks += 1
     try:
-        while (asked := walk.question()) is not None:
-            worker, question = asked[0], encode_slice_question(asked[1])
-            answered = None if api.ask_slice is None else await api.ask_slice(worker, question)
-            walk.take(worker, decode_slice(answered))
+        yield sources
     finally:
         api.walks -= 1
-    return walk
+
+
+async def _ask(api: Api, walk: ShardWalk[Any, _Slice], subject: str, kind: type[_Slice]) -> None:
+    """Send a walk's questions until it has none."""
+    while (asked := walk.question()) is not None:
+        worker, question = asked[0], encode_slice_question(asked[1])
+        answered = None if api.ask_slice is None else await api.ask_slice(worker, subject, question)
+        walk.take(worker, decode_slice(answered, kind))

@@ -17,11 +17,13 @@ from aiohttp import HttpVersion11, web
 from multidict import MultiMapping
 
 from presence_actors.core.commands import CheckAccess
-from presence_actors.core.effects import Answer
+from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import (
     QUERY_ENTRIES_MAX,
+    QUERY_ROOMS_MAX,
+    QUERY_SHARED_ENTRIES_MAX,
     QUERY_TOPICS_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
@@ -57,7 +59,7 @@ from presence_actors.wire.validation import (
     split_watched,
 )
 
-__all__ = ["Stale", "Users", "limit_of", "room", "statuses", "stream"]
+__all__ = ["Rooms", "Stale", "Users", "limit_of", "room", "rooms", "statuses", "stream"]
 
 #: The longest wait of a long poll, shorter than the read timeout of proxies.
 _WAIT_MS_MAX: Final = 55_000
@@ -87,6 +89,12 @@ class Users(msgspec.Struct, frozen=True):
     cursor: str | None
 
 
+class Rooms(msgspec.Struct, frozen=True):
+    """The first page of each requested room, in request order."""
+
+    rooms: list[TopicAnswer]
+
+
 class Stale(msgspec.Struct, frozen=True):
     """An error for data that is too stale or not loaded yet, with its quality and time."""
 
@@ -111,6 +119,20 @@ async def room(call: Call) -> web.Response:
     return _conditional_response(
         call.request, page, _tag(msgspec.structs.replace(page, cursor=None))
     )
+
+
+async def rooms(call: Call) -> web.Response:
+    """Answer with the first page of several rooms. A large one leaves the others their shares."""
+    only(call.request.query, known=("names", "max_staleness"), repeated=("names",))
+    topics = _rooms_of(call.request)
+    share = min(QUERY_ENTRIES_MAX, QUERY_SHARED_ENTRIES_MAX // len(topics))
+    options = _options_of(call.request.query, paged=False, beside=("names",))
+    result = await _query(call, topics, [], msgspec.structs.replace(options, limit=share))
+    if result.stale:
+        oldest = min((page.as_of for page in result.topics if page.as_of), default=None)
+        return _too_stale("the rooms", "partial" if oldest else "starting", oldest)
+    tag = _tag([msgspec.structs.replace(page, cursor=None) for page in result.topics])
+    return _conditional_response(call.request, Rooms(result.topics), tag)
 
 
 async def statuses(call: Call) -> web.Response:
@@ -352,6 +374,23 @@ def _users_of(request: web.BaseRequest) -> list[UserId]:
         )
     users = [identifier(name, what=f"ids[{index}]") for index, name in enumerate(named)]
     return [UserId(user) for user in dict.fromkeys(users)]
+
+
+def _rooms_of(request: web.BaseRequest) -> list[str]:
+    """Return the topics of the rooms in ``?names=lobby,design``, without duplicates.
+
+    Raises:
+        FrameRefused: There are no rooms, too many, or an invalid name.
+    """
+    named = _named_in(request, "names")
+    if not named:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "name at least one room: ?names=lobby,design")
+    if len(named) > QUERY_ROOMS_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"{len(named)} rooms; at most {QUERY_ROOMS_MAX} are allowed"
+        )
+    topics = (room_topic(name, what=f"names[{index}]") for index, name in enumerate(named))
+    return list(dict.fromkeys(topics))
 
 
 def _subscription_of(request: web.Request) -> Sub:

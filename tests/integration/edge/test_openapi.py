@@ -48,6 +48,8 @@ SAID = {"messages": [{"topic": "lobby", "event": "wave", "payload": {}}]}
 #: A valid URL and body for each (method, path).
 FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/topics/{topic}"): ("/v1/topics/lobby", None),
+    ("get", "/v1/topics"): ("/v1/topics?names=lobby,design", None),
+    ("get", "/v1/rooms"): ("/v1/rooms", None),
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
     ("get", "/v1/events"): ("/v1/events?topics=lobby", None),
     ("get", "/v1/online"): ("/v1/online", None),
@@ -96,6 +98,7 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("post", POLL): (POLL, None),
     ("options", POLL): (POLL, None),
     ("options", "/v1/topics/{topic}"): ("/v1/topics/lobby", None),
+    ("options", "/v1/topics"): ("/v1/topics", None),
     ("options", "/v1/users"): ("/v1/users", None),
     ("options", "/v1/events"): ("/v1/events", None),
     ("options", "/v1/stats"): ("/v1/stats", None),
@@ -122,7 +125,7 @@ UPGRADE = {
 SOCKETS = ("/ws", "/socket/websocket", "/realtime/v1/websocket")
 FOREIGN = {"Origin": "https://evil.example"}
 #: The routes that can report stale data.
-STALE = ("/v1/topics/{topic}", "/v1/users")
+STALE = ("/v1/topics/{topic}", "/v1/topics", "/v1/users")
 
 Ask = Callable[..., Awaitable[tuple[int, str, bytes]]]
 
@@ -307,6 +310,8 @@ async def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> N
         assert [entry["key"] for entry in room["entries"]] == ["alice"]
         await get(f"/v1/topics/lobby?cursor={room['cursor']}", "/v1/topics/{topic}")
         await get("/v1/users?ids=alice,nobody", "/v1/users")
+        await get("/v1/topics?names=lobby,yard,nowhere", "/v1/topics")
+        await get("/v1/rooms?limit=1", "/v1/rooms", Authorization="Bearer dev-server:x")
         await get("/v1/stats", "/v1/stats")
         await get("/readyz", "/readyz")
         await get("/v1/explain?user=alice", "/v1/explain", Authorization="Bearer dev-server:x")

@@ -166,13 +166,13 @@ class UserQuotas:
             "user_connects", account, self._connects.wait_ms(account, now)
         )
 
-    def read(self, account: str | None) -> Err | None:
-        """Check a query. It counts as a connection while it waits."""
+    def read(self, account: str | None, count: int = 1) -> Err | None:
+        """Check a query as `count` reads. It counts as a connection while it waits."""
         if account is None:
             return None
         now = self._context.now.instant
         return self._check_open(account) or self._refusal(
-            "user_reads", account, self._reads.wait_ms(account, now)
+            "user_reads", account, self._reads.wait_ms(account, now, count=count)
         )
 
     def opened(self, account: str | None) -> None:

@@ -13,7 +13,7 @@ topics, and is refused without them.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
-* `Explain` (`explanations`) and `FindSources` only read.
+* `Explain` (`explanations`) and the commands of `walks` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
   post to another gateway resumes the session there, with a resume number from the wall clock, and
@@ -34,7 +34,6 @@ from presence_actors.core.commands import (
     CheckAccess,
     Choose,
     Explain,
-    FindSources,
     Forget,
     IntentCommand,
     Kick,
@@ -42,6 +41,7 @@ from presence_actors.core.commands import (
     ReadIntent,
     ReadPrivacy,
     Revoke,
+    WalkCommand,
     Withdraw,
 )
 from presence_actors.core.effects import CommandResult
@@ -53,11 +53,12 @@ from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
+from presence_actors.core.gateway.http.walks import answer_walk
 from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.grants import Action, Scope
-from presence_actors.core.ids import RequestId, ShardId, Topic, user_topic
+from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     COMMANDS_PENDING_MAX,
@@ -65,7 +66,6 @@ from presence_actors.core.limits import (
     REPEAT_MS_MAX,
 )
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.online import Sources
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,
@@ -204,7 +204,7 @@ class Commands:
             # A renewal counts, or the stall would let the session's lease expire.
             return self._held(event.namespace, command) is None
         return not isinstance(
-            command, CheckAccess | Explain | FindSources | ReadIntent | ReadPrivacy
+            command, CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
         )
 
     def _held(self, namespace: str, command: Publish | Withdraw) -> Session | None:
@@ -222,7 +222,7 @@ class Commands:
         command, is_repeat = event.act, event.made is not None
         if isinstance(command, AccessCommand):
             return self._rules.required_topics(event.namespace, command, is_repeat=is_repeat)
-        if isinstance(command, FindSources) or (isinstance(command, Choose) and not is_repeat):
+        if isinstance(command, WalkCommand) or (isinstance(command, Choose) and not is_repeat):
             return []  # A new intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
         if isinstance(command, Explain):
@@ -263,9 +263,8 @@ class Commands:
         if isinstance(event.act, AccessCommand):
             self._change_rules(event, event.act, is_loaded=is_loaded)
             return
-        if isinstance(event.act, FindSources):
-            sources = self._sources(event.namespace, event.act)
-            self._results.append(CommandResult(event.request, sources=sources))
+        if isinstance(event.act, WalkCommand):
+            self._results.append(answer_walk(self._gateway, event, event.act))
             return
         topic = user_topic(event.namespace, event.act.user)
         match event.act:
@@ -313,19 +312,6 @@ class Commands:
                 registry.set_intent(topic, user, command.intent, made, request)
             else:
                 gateway.upstreams.of(topic).queue.confirm(request)
-
-    def _sources(self, namespace: str, command: FindSources) -> Sources:
-        """Return the replicas of each shard, the attached one first."""
-        upstreams, after = self._gateway.upstreams, command.after
-        since = upstreams.silence.since
-        return Sources(
-            workers=[
-                sorted(one.candidates, key=lambda name: name != one.worker) for one in upstreams
-            ],
-            first=ShardId(0) if after is None else upstreams.of(user_topic(namespace, after)).shard,
-            silences=[(name, since) for name in upstreams.silence.names if since],
-            awaits_clients=any(one.health.in_restart_grace for one in upstreams),
-        )
 
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:

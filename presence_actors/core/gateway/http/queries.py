@@ -106,7 +106,7 @@ class Queries:
             until=gateway.after(event.wait_ms),
         )
         quotas, account = gateway.quotas, query.account
-        query.over_limit = quotas.read(account)
+        query.over_limit = quotas.read(account, max(1, len(event.topics)))
         is_refused = query.over_limit is not None or self._refusal(query) is not None
         if not is_refused:
             query.over_limit = quotas.watch(account, event.users)

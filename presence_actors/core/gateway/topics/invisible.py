@@ -154,9 +154,15 @@ class InvisibleUsers:
             known[key] = None
         elif known != key:
             self._entries[user] = {known: None, key: None}
-        if user in self._users[namespace]:
+        self.hides_entry(namespace, user)
+
+    def hides_entry(self, namespace: str, user: str) -> bool:
+        """Return whether a user with a live entry is invisible. If so, have that looked up."""
+        is_invisible = user in self._users.get(namespace, ())
+        if is_invisible:
             self._doubted[user_topic(namespace, UserId(user))] = None
             self.timer.wake()
+        return is_invisible
 
     def entries_of(self, topic: str) -> list[Key]:
         """Return the keys of the live entries in rooms of the user with this topic."""

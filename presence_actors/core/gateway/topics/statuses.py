@@ -172,18 +172,23 @@ class TopicReporter:
         )
 
     def withholds(self, upstream: Upstream, row: Row) -> bool:
-        """Return whether an entry's holder is silent, and this gateway may lack its user's intent.
-
-        It lacks all if the user's shard was never synced. It may lack the settled ones, which were
-        settled only for that shard: an entry here may have been silent for even longer.
-        """
+        """Return whether an entry's holder is silent, and this gateway may lack the intent."""
         if (since := doubt_of(row, upstream.health, self._context.node)) is None:
             return False
         topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
-        theirs, reach = self._upstreams.of(topic), upstream.health.reach
+        reach = upstream.health.reach
         # `since` is later than the last contact if this gateway has lost its replica meanwhile.
         origin, holder = NodeId(row.origin), NodeId(row.holder)
         since = min(since, reach.origins.get(origin, since), reach.holders.get(holder, since))
+        return self.may_lack_intent(topic, since)
+
+    def may_lack_intent(self, topic: Topic, since: WallMs) -> bool:
+        """Return whether this gateway may lack an intent that a holder, silent `since`, has missed.
+
+        It lacks all if the user's shard was never synced. It may lack the settled ones, which were
+        settled only for that shard: an entry in a room may have been silent for even longer.
+        """
+        theirs = self._upstreams.of(topic)
         settled = self.settled.get(theirs.shard)
         is_old = settled is not None and since < settled + self._context.knobs.outlasts_ms
         return is_old or not theirs.health.was_synced
