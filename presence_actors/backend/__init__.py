@@ -19,9 +19,11 @@ from presence_actors.backend.gateways import RequestRefused
 from presence_actors.backend.results import (
     Erasure,
     HttpSession,
+    OccupiedRooms,
     OnlineCount,
     OnlineUsers,
     Privacy,
+    RoomCount,
     RoomState,
 )
 from presence_actors.backend.webhooks import StatusChange, WebhookRefused
@@ -31,10 +33,12 @@ __all__ = [
     "Backend",
     "Erasure",
     "HttpSession",
+    "OccupiedRooms",
     "OnlineCount",
     "OnlineUsers",
     "Privacy",
     "RequestRefused",
+    "RoomCount",
     "RoomState",
     "StatusChange",
     "WebhookRefused",

@@ -11,7 +11,7 @@ from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
 from presence_actors.backend.calls import AsyncBackend, Signer
 from presence_actors.backend.gateways import Access, base_urls
-from presence_actors.backend.results import BlockingOnlineUsers
+from presence_actors.backend.results import BlockingOccupiedRooms, BlockingOnlineUsers
 from presence_actors.backend.transports import (
     AsyncTransport,
     BlockingTransport,
@@ -58,6 +58,7 @@ class Backend(Signer):
     absent = _blocking(AsyncBackend.absent)
     count_online = _blocking(AsyncBackend.count_online)
     room = _blocking(AsyncBackend.room)
+    read_rooms = _blocking(AsyncBackend.read_rooms)
     explain = _blocking(AsyncBackend.explain)
     intent = _blocking(AsyncBackend.intent)
     set_intent = _blocking(AsyncBackend.set_intent)
@@ -81,7 +82,11 @@ class Backend(Signer):
 
     def online(self) -> BlockingOnlineUsers:
         """Return the statuses of all users that have a session; see `AsyncBackend.online`."""
-        return BlockingOnlineUsers(self._calls._online_pages)
+        return BlockingOnlineUsers(self._calls.online()._pages)
+
+    def rooms(self, *, prefix: str = "") -> BlockingOccupiedRooms:
+        """Return the occupied rooms with their counts; see `AsyncBackend.rooms`."""
+        return BlockingOccupiedRooms(self._calls.rooms(prefix=prefix)._pages)
 
     def changes(self, *, rooms: Iterable[str] = (), users: Iterable[str] = ()) -> Generator[Event]:
         """Yield the state and the changes of rooms and users; see `AsyncBackend.changes`."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import time
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
-from typing import Any, ClassVar, Final, Literal, Self
+from functools import partial
+from typing import Any, ClassVar, Final, Literal, Self, TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -14,19 +15,22 @@ from presence_actors.backend import webhooks
 from presence_actors.backend.changes import EventReader, follow
 from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
 from presence_actors.backend.results import (
+    AsyncOccupiedRooms,
     AsyncOnlineUsers,
     Erasure,
     HttpSession,
     OnlineCount,
     OnlinePage,
+    Page,
     Privacy,
+    RoomsPage,
     RoomState,
 )
 from presence_actors.backend.transports import AsyncTransport, Transport
 from presence_actors.client.arguments import checked, string_of, topic_of, user_of
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
-from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_TOPICS_MAX
+from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_ROOMS_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import Activity, OwnIntent, Quality, Set, Speak, UserStatus
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
@@ -35,6 +39,8 @@ from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mi
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["AsyncBackend", "Signer"]
+
+T = TypeVar("T")
 
 #: The names in one URL. A gateway takes 40 kB, but a proxy often only 8 kB.
 _URL_NAMES_BYTES: Final = 7_000
@@ -54,7 +60,12 @@ class _Users(msgspec.Struct, frozen=True):
 
 
 class _RoomPage(RoomState, frozen=True, kw_only=True):
+    topic: str = ""
     next: str | None = None
+
+
+class _Rooms(msgspec.Struct, frozen=True):
+    rooms: list[_RoomPage]
 
 
 class _Forgotten(Erasure, frozen=True, kw_only=True):
@@ -247,16 +258,28 @@ class AsyncBackend(Signer):
         A user that stays for the whole iteration appears exactly once, in no particular order.
         Afterwards, `complete` of the result says whether users may be missing.
         """
-        return AsyncOnlineUsers(self._online_pages)
+        return AsyncOnlineUsers(partial(self._pages, "/v1/online", OnlinePage))
 
-    async def _online_pages(self) -> AsyncGenerator[OnlinePage]:
-        """Yield the pages of `online`."""
-        query: str | None = ""
-        while query is not None:
-            call = Call("GET", f"/v1/online{query}", (Scope.LIST,), silence_s=_PATIENT_S)
-            page = await self._gateways.ask(call, OnlinePage)
+    def rooms(self, *, prefix: str = "") -> AsyncOccupiedRooms:
+        """Return the rooms that have a visible user and whose names begin with `prefix`.
+
+        A room that stays occupied for the whole iteration appears exactly once, in no particular
+        order. Afterwards, `complete` of the result says whether rooms or users may be missing.
+        """
+        chosen = f"prefix={_quoted(string_of(prefix, 'prefix'))}"
+        return AsyncOccupiedRooms(partial(self._pages, "/v1/rooms", RoomsPage, chosen))
+
+    async def _pages(self, route: str, kind: type[Page[T]], *query: str) -> AsyncGenerator[Page[T]]:
+        """Yield the pages of a list."""
+        parameters = query
+        while True:
+            path = f"{route}?{'&'.join(parameters)}" if parameters else route
+            call = Call("GET", path, (Scope.LIST,), silence_s=_PATIENT_S)
+            page = await self._gateways.ask(call, kind)
             yield page
-            query = page.next and f"?page={_quoted(page.next)}"
+            if page.next is None:
+                return
+            parameters = (*query, f"page={_quoted(page.next)}")
 
     async def count_online(self) -> OnlineCount:
         """Return the number of users that `online` would list."""
@@ -265,7 +288,24 @@ class AsyncBackend(Signer):
 
     async def room(self, room: str) -> RoomState:
         """Return all entries of a room. The quality is that of its worst page."""
-        path, pages = f"/v1/topics/{_quoted(topic_of(room))}", list[_RoomPage]()
+        return await self._whole_room(topic_of(room), [])
+
+    async def read_rooms(self, names: Iterable[str]) -> dict[str, RoomState]:
+        """Return `room` of any number of rooms, in their order and by their given spelling.
+
+        One request reads hundreds of rooms. Only a large room needs further ones.
+        """
+        topics = {name: topic_of(name) for name in _names(names, "names")}
+        found: dict[str, RoomState] = {}
+        for part in _parts(dict.fromkeys(topics.values()), QUERY_ROOMS_MAX, _URL_NAMES_BYTES):
+            call = Call("GET", f"/v1/topics?names={_listed(part)}", (Scope.READ,))
+            for first in (await self._gateways.ask(call, _Rooms)).rooms:
+                found[first.topic] = await self._whole_room(first.topic, [first])
+        return {name: found[topic] for name, topic in topics.items()}
+
+    async def _whole_room(self, topic: str, pages: list[_RoomPage]) -> RoomState:
+        """Read the pages that follow these, and join them all."""
+        path = f"/v1/topics/{_quoted(topic)}"
         while not pages or pages[-1].next:
             call = Call("GET", f"{path}?page={pages[-1].next}" if pages else path, (Scope.READ,))
             pages.append(await self._gateways.ask(call, _RoomPage))

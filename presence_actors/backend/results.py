@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Generator
+from typing import Generic, TypeVar
 
 import msgspec
 
@@ -10,7 +11,18 @@ from presence_actors.backend.transports import iterate
 from presence_actors.client.events import Status
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 
-__all__ = ["Erasure", "HttpSession", "OnlineCount", "OnlineUsers", "Privacy", "RoomState"]
+__all__ = [
+    "Erasure",
+    "HttpSession",
+    "OccupiedRooms",
+    "OnlineCount",
+    "OnlineUsers",
+    "Privacy",
+    "RoomCount",
+    "RoomState",
+]
+
+T = TypeVar("T")
 
 
 class RoomState(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,46 +53,90 @@ class OnlineCount(msgspec.Struct, frozen=True, kw_only=True):
     complete: bool
 
 
-class OnlinePage(msgspec.Struct, frozen=True, kw_only=True):
-    """One answer of `GET /v1/online`."""
+class RoomCount(msgspec.Struct, frozen=True):
+    """An occupied room, with the numbers of its visible users and of their devices."""
 
-    users: list[Status]
+    room: str
+    users: int
+    devices: int
+
+
+class Page(msgspec.Struct, Generic[T], frozen=True, kw_only=True):
+    """One answer of a route that lists."""
+
+    items: list[T]
     complete: bool
     next: str | None
 
 
-class OnlineUsers:
+class OnlinePage(Page[Status], frozen=True, kw_only=True):
+    """One answer of `GET /v1/online`."""
+
+    items: list[Status] = msgspec.field(name="users")
+
+
+class RoomsPage(Page[RoomCount], frozen=True, kw_only=True):
+    """One answer of `GET /v1/rooms`."""
+
+    items: list[RoomCount] = msgspec.field(name="rooms")
+
+
+class _Listing(Generic[T]):
+    def __init__(self, pages: Callable[[], AsyncGenerator[Page[T]]]) -> None:
+        self._pages = pages
+        self.complete = False
+
+    async def _items(self) -> AsyncGenerator[T]:
+        self.complete, is_complete = False, True
+        async for page in self._pages():
+            is_complete &= page.complete
+            for item in page.items:
+                yield item
+        self.complete = is_complete
+
+
+class OnlineUsers(_Listing[Status]):
     """The statuses of all users that have a session. Iterating fetches them page by page.
 
     Attributes:
         complete: Set at the end of an iteration, unless users may have been missing from it.
     """
 
-    def __init__(self, pages: Callable[[], AsyncGenerator[OnlinePage]]) -> None:
-        self._pages = pages
-        self.complete = False
-
-    async def _statuses(self) -> AsyncGenerator[Status]:
-        self.complete, is_complete = False, True
-        async for page in self._pages():
-            is_complete &= page.complete
-            for status in page.users:
-                yield status
-        self.complete = is_complete
-
 
 class AsyncOnlineUsers(OnlineUsers):
     """`OnlineUsers` for `async for`."""
 
     def __aiter__(self) -> AsyncGenerator[Status]:
-        return self._statuses()
+        return self._items()
 
 
 class BlockingOnlineUsers(OnlineUsers):
     """`OnlineUsers` for `for`."""
 
     def __iter__(self) -> Generator[Status]:
-        return iterate(self._statuses())
+        return iterate(self._items())
+
+
+class OccupiedRooms(_Listing[RoomCount]):
+    """The rooms that have a visible user. Iterating fetches them page by page.
+
+    Attributes:
+        complete: Set at the end of an iteration, unless rooms or users may have been missing.
+    """
+
+
+class AsyncOccupiedRooms(OccupiedRooms):
+    """`OccupiedRooms` for `async for`."""
+
+    def __aiter__(self) -> AsyncGenerator[RoomCount]:
+        return self._items()
+
+
+class BlockingOccupiedRooms(OccupiedRooms):
+    """`OccupiedRooms` for `for`."""
+
+    def __iter__(self) -> Generator[RoomCount]:
+        return iterate(self._items())
 
 
 class Privacy(msgspec.Struct, frozen=True, kw_only=True):

@@ -233,6 +233,8 @@ def test_each_route_for_app_servers_has_a_call(scripted):
     for rest in (
         lambda: backend.kick("x", ref="y"),
         lambda: list(backend.online()),
+        lambda: list(backend.rooms()),
+        lambda: backend.read_rooms(["x"]),
         lambda: list(backend.changes(users=["x"])),
     ):
         with pytest.raises(RequestRefused):
@@ -304,6 +306,24 @@ def test_a_list_is_complete_only_at_its_end_and_if_all_pages_are(scripted):
     assert (len(list(online)), online.complete) == (2, False)
     assert script.requests[1].url.endswith("/v1/online?page=a%2Cb")
     assert ([online.complete for _ in online], online.complete) == ([False], True)
+
+
+def test_each_page_of_rooms_is_asked_for_with_the_prefix(scripted):
+    def page(room, following):
+        rooms = [{"room": room, "users": 1, "devices": 2}]
+        return 200, {"rooms": rooms, "complete": True, "next": following}
+
+    backend, script = scripted(page("a&1", "a&1"), page("a&2", None))
+    rooms = backend.rooms(prefix="a&")
+    assert ([one.room for one in rooms], rooms.complete) == (["a&1", "a&2"], True)
+    assert script.requests[1].url.endswith("/v1/rooms?prefix=a%26&page=a%261")
+
+
+def test_a_gateway_without_the_routes_for_rooms_is_named_as_too_old(scripted):
+    backend, _ = scripted((404, b"404: Not Found"))
+    for lacking in (lambda: list(backend.rooms()), lambda: backend.read_rooms(["x"])):
+        with pytest.raises(RequestRefused, match="release has this route"):
+            lacking()
 
 
 def test_the_cluster_is_looked_up_again_after_failures_and_for_a_new_key(scripted):

@@ -1,5 +1,7 @@
 """The limits that all connections and queries of one user share."""
 
+from itertools import chain
+
 import pytest
 
 from presence_actors.config import AbuseLimits, load_limits
@@ -147,6 +149,14 @@ def test_s_rate_reads_are_limited_except_for_app_servers() -> None:
     anonymous = Identity(Namespace("default"), UserId(""))
     assert [read(stage, "bob") is None for _ in range(3)] == [True, True, False]
     assert not any(read(stage, "bob", identity=one) for one in (SERVER, anonymous) * 3)
+
+
+def test_s_rate_each_room_of_a_query_counts_as_a_read() -> None:
+    stage, eve = stage_with(user_reads=4), Identity(Namespace("default"), UserId("eve"))
+    rooms = ["room:a", "room:b", "room:c"]
+    effects = [stage.happens(QueryReceived(n, "default", rooms, [], identity=eve)) for n in (1, 2)]
+    refused = [one.request for one in chain(*effects) if isinstance(one, Answer) and one.refusal]
+    assert refused == [2]
 
 
 def test_s_scrape_subscriptions_queries_and_streams_share_one_count() -> None:
