@@ -1,14 +1,16 @@
-"""Lists all online users again and again, and measures how long their clients wait meanwhile."""
+"""Lists all online users or rooms again and again, and measures what clients notice meanwhile."""
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import numpy as np
 
 from benchmarks.crowd import Crowd
+from benchmarks.mark_counter import MarkCounter
 from benchmarks.own_process import OwnProcess
 from benchmarks.runner import RunContext, Runner
 from presence_actors.backend import Backend
@@ -20,6 +22,10 @@ _SECONDS: Final = 10.0
 #: Pings per second, over all clients. So no stall of more than a few milliseconds goes unseen.
 _RATE: Final = 500.0
 _WAIT_TARGET_MS: Final = 100
+_USERS_PER_ROOM: Final = 5
+_TICKETS_READ: Final = 200
+#: How long the last joins may take to reach both nodes.
+_SETTLE_S: Final = 30.0
 
 
 def online(context: RunContext) -> Iterator[Figure]:
@@ -40,14 +46,71 @@ def online(context: RunContext) -> Iterator[Figure]:
             crowd("beat", answered=True)
             crowd.start("ask", seconds=_SECONDS, rate=_RATE)
             spans_s = [] if load is None else _repeat(load, users)
-            waits_ms = crowd.finish().latencies_ms
-            p99, longest = map(float, np.percentile(waits_ms, [99, 100]))
-            if spans_s:
-                yield Figure(
-                    f"{name} {users:,} users", len(spans_s), float(np.median(spans_s)), "s"
-                )
-            yield Figure(f"{name}: p99 wait", len(waits_ms), p99, "ms")
-            yield Figure(f"{name}: longest wait", len(waits_ms), longest, "ms", aim=_WAIT_TARGET_MS)
+            yield from _figures(name, f"{users:,} users", spans_s, crowd.finish().latencies_ms)
+
+
+def rooms(context: RunContext) -> Iterator[Figure]:
+    """List the rooms of two nodes, and read some. Fail if a watcher at either gets a mark.
+
+    Each user is in a small room, and in one that has everybody. One node alone would never doubt.
+    """
+    users = 1_000 if context.options.quick else 19_000
+    tickets = users // _USERS_PER_ROOM
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(scratch_cluster(nodes=2)).cluster
+        crowds = [stack.enter_context(OwnProcess(Crowd, "crowd")) for _ in range(2)]
+        counter = stack.enter_context(OwnProcess(MarkCounter, "marks"))
+        urls = [*cluster.gateway_urls]
+        backend = Backend(urls)
+        cluster.disconnect()  # Otherwise Ray's threads would take CPU.
+        context.step(f"connecting {users:,} users")
+        for index, crowd in enumerate(crowds):
+            port = cluster.config.port + index
+            crowd("open", port=port, count=users // 2, at_once=50, prefix=f"node{index}")
+        for crowd in crowds:
+            crowd("enter", rooms=tickets, hall="hall")
+
+        def listed() -> int:
+            found = backend.rooms()
+            members = sum(one.users for one in found)
+            return members if found.complete else 0
+
+        def read() -> int:
+            found = backend.read_rooms(f"ticket-{n}" for n in range(_TICKETS_READ))
+            return sum(len(one.entries) for one in found.values())
+
+        deadline = time.monotonic() + _SETTLE_S
+        while listed() != 2 * users and time.monotonic() < deadline:
+            time.sleep(0.5)
+        counter("watch", urls=urls)
+        viewers = 2 * sum(n % tickets < _TICKETS_READ for n in range(users // 2))
+        for name, what, load, expected in (
+            ("listing rooms", f"({tickets + 1:,}, of {users:,} users)", listed, 2 * users),
+            ("reading rooms", f"({_TICKETS_READ})", read, viewers),
+        ):
+            context.step(name)
+            for crowd in crowds:
+                crowd("beat", answered=True)
+            for crowd in crowds:
+                crowd.start("ask", seconds=_SECONDS, rate=_RATE / 2)
+            spans_s = _repeat(load, expected)
+            waits_ms = [one for crowd in crowds for one in crowd.finish().latencies_ms]
+            yield from _figures(name, what, spans_s, waits_ms)
+        time.sleep(cluster.config.knobs.unreachable_after_ms / 1_000)
+        marks = counter("marks")
+    yield Figure("marks meanwhile", len(marks), sum(marks), "", aim=0)
+    if any(marks):
+        raise InvalidRun(f"no watcher should get a mark, but those at the two gateways got {marks}")
+
+
+def _figures(
+    name: str, what: str, spans_s: list[float], waits_ms: Sequence[float]
+) -> Iterator[Figure]:
+    p99, longest = map(float, np.percentile(waits_ms, [99, 100]))
+    if spans_s:
+        yield Figure(f"{name} {what}", len(spans_s), float(np.median(spans_s)), "s")
+    yield Figure(f"{name}: p99 wait", len(waits_ms), p99, "ms")
+    yield Figure(f"{name}: longest wait", len(waits_ms), longest, "ms", aim=_WAIT_TARGET_MS)
 
 
 def _repeat(load: Callable[[], int], users: int) -> list[float]:
@@ -62,4 +125,4 @@ def _repeat(load: Callable[[], int], users: int) -> list[float]:
 
 
 if __name__ == "__main__":
-    Runner("Listing the online users of one node", [online], quick="1,000 users").run()
+    Runner("Listing online users and occupied rooms", [online, rooms], quick="1,000 users").run()

@@ -16,9 +16,9 @@ import numpy as np
 from aiohttp import web
 
 from benchmarks.crowd import Crowd
+from benchmarks.mark_counter import MarkCounter
 from benchmarks.own_process import OwnProcess
 from benchmarks.runner import RunContext, Runner
-from presence_actors import connect
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.clusters import scratch_cluster
@@ -30,17 +30,15 @@ _SECONDS: Final = 15.0
 _RATE: Final = 250.0
 
 
-class App:
+class App(MarkCounter):
     """A backend: it receives the webhooks, and watches an absent user at each gateway."""
 
     def __init__(self) -> None:
+        super().__init__()
         #: {user: {number: what was reported}}, and when the last new report came.
         self._reports: defaultdict[str, dict[int, str]] = defaultdict(dict)
         self._counts: defaultdict[str, int] = defaultdict(int)
         self._last_at = 0.0
-        #: For each gateway, how often the watched `offline` has got a mark.
-        self._marks: dict[str, int] = {}
-        self._tasks: list[asyncio.Task[None]] = []
 
     async def listen(self) -> str:
         """Begin to receive webhooks, and return the URL for them."""
@@ -48,15 +46,6 @@ class App:
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         return f"http://127.0.0.1:{runner.addresses[0][1]}/"
-
-    async def watch(self, *, urls: list[str]) -> None:
-        """Count the marks at these gateways from now on."""
-        self._marks = dict.fromkeys(urls, 0)
-        self._tasks = [asyncio.create_task(self._count_marks(url)) for url in urls]
-
-    async def marks(self) -> list[int]:
-        """Return how often a mark has come, for each gateway."""
-        return [*self._marks.values()]
 
     async def until(self, *, report: str, count: int) -> float:
         """Wait for this many reports of one kind. Return the monotonic time of the last."""
@@ -82,13 +71,6 @@ class App:
             self._last_at = time.monotonic()
         reports[data["number"]] = report
         return web.Response(status=204)
-
-    async def _count_marks(self, url: str) -> None:
-        async with connect(url, "dev:watcher") as client:
-            was_certain = True
-            async for status in await client.watch(["nobody"]):
-                self._marks[url] += was_certain and not status.certain
-                was_certain = status.certain
 
 
 def confirmations(context: RunContext) -> Iterator[Figure]:

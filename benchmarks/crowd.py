@@ -183,6 +183,16 @@ class Crowd:
         self._clients += new
         return await self._connect(new, at_once=at_once, jitter_s=1.0)
 
+    async def enter(self, *, rooms: int, hall: str) -> None:
+        """Let each client join one of the rooms `ticket-N`, and the hall, without watching them."""
+        with self._counting():
+            for index, client in enumerate(self._clients):
+                ticket = Set(topic=f"room:ticket-{index % rooms}")
+                client.socket.send(frames_of(ticket, Set(id=1, topic=f"room:{hall}")))
+                if index % 100 == 0:
+                    await self.gather(frames=index)
+            await self.gather(frames=len(self._clients))
+
     async def cut(self) -> None:
         """Drop all connections without a close frame."""
         for client in self._clients:
