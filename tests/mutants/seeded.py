@@ -24,6 +24,7 @@ _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _CHANGES: Final = "tests/simulation/test_changes.py"
 _PROMISE: Final = "tests/simulation/test_promise.py"
 _SICK: Final = "tests/simulation/test_sick_machine.py"
+_REPEATS: Final = "tests/simulation/test_repeated_commands.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
 _WEBHOOKS: Final = "tests/simulation/test_notifications.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
@@ -234,7 +235,7 @@ MUTANTS: Final = (
         "date an intent by the gateway's own clock",
         "presence_actors/core/gateway/sessions/intents.py",
         "self._upstreams.clock.wall()",
-        "now.wall",
+        "self._context.now.wall",
         "tests/simulation/test_intent_order.py",
         "wrong_clock",
     ),
@@ -743,5 +744,21 @@ MUTANTS: Final = (
         "elif False:",
         _WEBHOOKS,
         "not_retried",
+    ),
+    Mutant(
+        "let a repeat change a rule that is later",
+        "presence_actors/core/gateway/http/privacy.py",
+        "if made is not None and self._has_changed(rule.key, made):",
+        "if False:",
+        _REPEATS,
+        "undoes_no_later_act and block",
+    ),
+    Mutant(
+        "date a repeated kick by its arrival",
+        "presence_actors/core/gateway/http/commands.py",
+        "until = event.made or self._latest_start(topic)",
+        "until = self._latest_start(topic)",
+        _REPEATS,
+        "next_login",
     ),
 )

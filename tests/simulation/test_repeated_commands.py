@@ -160,6 +160,22 @@ def test_a_repeat_follows_a_command_of_the_same_millisecond(name):
     assert state(world) == state(plain)
 
 
+@pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
+def test_a_repeat_keeps_its_place_at_a_gateway_with_a_wrong_clock(ahead_ms):
+    world = small_world(workers=3, gateways=3)
+    world.set_clock(G[1], ahead_ms=ahead_ms)
+    world.run(3_000)
+    early = clock(world, 1)
+    world.run(1_000)
+    done(world, 0, BLOCK)
+    world.run(1_000)
+    late = clock(world, 1)
+    world.run(1_000)
+    for made, hidden_from in ((early, ["bob"]), (late, [])):
+        done(world, 1, UNBLOCK, made)
+        assert done(world, 0, ReadPrivacy("alice")).privacy.hidden_from == hidden_from
+
+
 def test_a_repeated_intent_keeps_a_later_text():
     world, made = begin(None)
     done(world, 0, DND)

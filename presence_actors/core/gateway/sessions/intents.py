@@ -76,7 +76,7 @@ class Intents:
     def amend(self, topic: Topic, user: UserId, amend: Amend) -> None:
         """Send a replica the current intent with another text or emoji, unless that is later."""
         current, before = self._current(topic, user), self.own(topic, user)
-        made = WallMs(self._upstreams.clock.wall() - amend.age_ms)
+        made = self._ago(amend.age_ms)
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
         changed = (decode_intent(current.value).amended or made_at(current)) if current else 0
         if amend.age_ms and max(changed, forgotten_at or 0) > made:
@@ -106,7 +106,7 @@ class Intents:
 
         It follows one of the same millisecond, which may be from its caller's previous command.
         """
-        current, made = self._current(topic, user), self._upstreams.clock.wall() - age_ms
+        current, made = self._current(topic, user), self._ago(age_ms)
         lead_ms = made - (made_at(current) if current else 0)
         return None if lead_ms < 0 else self._context.after((lead_ms == 0) - age_ms)
 
@@ -120,7 +120,7 @@ class Intents:
         knobs = self._context.knobs
         current = self._current(topic, user)
         now = self._context.now
-        wall = self._upstreams.clock.wall() - max(0, now.instant - made)
+        wall: int = self._ago(max(0, now.instant - made))
         if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:
             restated, wall = False, min(wall, intent.made)
             is_hidden = self.status(topic, user) == IntentStatus.INVISIBLE
@@ -144,6 +144,9 @@ class Intents:
         row = ordered_after(new, current, drift_ms_max=knobs.drift_ms_max)
         if row is not None:
             self._upstreams.of(topic).queue.write_durable(row)
+
+    def _ago(self, age_ms: int) -> WallMs:
+        return WallMs(self._upstreams.clock.wall() - age_ms)
 
     def _current(self, topic: Topic, user: UserId) -> Row | None:
         """Return the current intent: the stored one, or one in flight to a replica."""
