@@ -230,7 +230,10 @@ export interface Room<M = Meta> {
   patch<G = M>(fields: GivenMeta<Patch<M>, G>): Promise<void>
   /** Leave the room at once, but keep observing it. */
   unset(): Promise<void>
-  /** Leave the room and stop observing it. Also resolves if the client is closed first. */
+  /**
+   * Leave the room and stop observing it. A `Room` of another call goes on if it has handlers. Also
+   * resolves if the client is closed first.
+   */
   leave(): Promise<void>
 }
 

@@ -11,6 +11,7 @@ import { Activities } from "./lib/activities.js"
 import { LATE, OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
 import { Device } from "./lib/device.js"
 import { LoggedOut, PresenceError, isTemporary } from "./lib/errors.js"
+import { Handle } from "./lib/handle.js"
 import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts, textOf } from "./lib/requests.js"
@@ -265,6 +266,7 @@ class Typing extends Emitter {
   }
 }
 
+/** What all handles of one room share. */
 class Room extends Emitter {
   #client
   /** The last count from the gateway, while it sends counts instead of entries. */
@@ -278,6 +280,9 @@ class Room extends Emitter {
   #staleView
   #publishedView = COMPLETE
   entries = new Map()
+  /** The handles that have handlers, and the one that was returned last. */
+  _listening = new Set()
+  _latest
 
   constructor(client, topic) {
     super()
@@ -334,8 +339,11 @@ class Room extends Emitter {
     return this._messages.send(event, payload, options)
   }
 
-  async leave() {
-    this.#client._forget(this.topic)
+  /** Leave for one handle, whose `ready` is to fail. */
+  async _leave(fail) {
+    const error = new PresenceError({ code: "left", message: "left" })
+    fail(error)
+    this.#client._forget(this.topic, error)
     if (this.meta) await this.unset()
   }
 
@@ -715,12 +723,13 @@ class Client extends Emitter {
   }
 
   join(name, meta, options) {
-    const room = this.observe(name, options)
+    const handle = this.observe(name, options)
+    const room = handle._shared
     room.set(meta).catch((error) => {
       if (!error.retrying) room._reject(error)
       this.#refuse(room, error)
     })
-    return room
+    return handle
   }
 
   observe(name, options) {
@@ -730,7 +739,8 @@ class Client extends Emitter {
     const isNew = !room.ready || room._countsOnly || !isSame(room.keys, keys)
     room._countsOnly = undefined
     if (isNew) room._resubscribe(keys)
-    return room
+    // A call that names a range, or changes what is watched, continues the last one.
+    return (room._latest = ((isNew || keys) && room._latest) || new Handle(room))
   }
 
   count(name, options) {
@@ -741,7 +751,7 @@ class Client extends Emitter {
       room._countsOnly = true
       room._resubscribe()
     }
-    return room
+    return (room._latest = new Handle(room))
   }
 
   #room(name, options) {
@@ -840,8 +850,9 @@ class Client extends Emitter {
     for (const part of inParts(users)) this.#requests.send({ type: "unsub", users: part })
   }
 
-  _forget(topic) {
-    const error = new PresenceError({ code: "left", message: "left" })
+  /** Stop observing a room, unless a handle still has handlers. */
+  _forget(topic, error) {
+    if (this.#observed.get(topic)?._listening.size) return
     if (this.#drop(topic, error)) this.#requests.send({ type: "unsub", topics: [topic] })
   }
 

@@ -135,14 +135,14 @@ class SharedRoom {
 
   #observe(permit) {
     const room = this.#hub.client.observe(this.#topic, { permit, retry: true })
-    if (room === this.room) return
+    if (room._shared === this.room?._shared) return
     // This is the first call, or the client has dropped the room after a refusal.
     this.room = room
     this.#stops.clear()
     room.onSync(() => this.#update({ users: room.who() }))
     room.onView(() => this.#update())
     room.onRefused((error) => this.#update({ error }))
-    room._on("accepted")((action) => {
+    room._shared._on("accepted")((action) => {
       if (this.error?.retrying && this.error.action === action) this.#update({ error: undefined })
     })
     if (room.synced) this.#update({ users: room.who() })
