@@ -64,6 +64,19 @@ export interface RoomState<M = Meta> {
 /** Join or watch a room. The device leaves shortly after the last hook with a meta has unmounted. */
 export function useRoom<M = Meta, G = M>(room: Name, options?: RoomOptions<M, G>): RoomState<M>
 
+/** A room of `useRooms`. It stays the same object until that room changes. */
+export type WatchedRoom<M = Meta> = Pick<RoomState<M>, "users" | "view" | "error">
+
+export interface RoomsState<M = Meta> {
+  /** Every given room, in the given order. A room that has not loaded is empty and `starting`. */
+  readonly rooms: ReadonlyMap<string, WatchedRoom<M>>
+  /** The end of the session, or else the first error of a room. The other rooms go on. */
+  readonly error: PresenceError | undefined
+}
+
+/** Watch up to 1,000 rooms, without joining them. */
+export function useRooms<M = Meta>(rooms: readonly Name[] | null | undefined, options?: PermitOption): RoomsState<M>
+
 export interface StatusesState {
   /** Every given user, in the given order. A user that has not loaded is `unknown`. */
   readonly statuses: ReadonlyMap<string, Status>

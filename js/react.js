@@ -1,6 +1,6 @@
 // React hooks for the client in presence.js.
 //
-// Each mounted hook is a *holder* of a room, some users or an activity. The provider's hub derives
+// Each mounted hook is a *holder* of rooms, users or an activity. The provider's hub derives
 // one desired state from all holders, and sends only the difference. Rendering reads from the hub
 // and changes nothing, so it is safe on a server and in a render that React discards.
 
@@ -98,6 +98,8 @@ class SharedRoom {
   users = NO_ROOM.users
   view = NO_ROOM.view
   error
+  /** Those three, in an object that stays the same until one of them changes. */
+  state = NO_ROOM
 
   constructor(hub, topic) {
     this.#hub = hub
@@ -178,6 +180,8 @@ class SharedRoom {
   #update(fields) {
     Object.assign(this, fields)
     if (sortedText(this.room.view) !== sortedText(this.view)) this.view = this.room.view
+    const state = { users: this.users, view: this.view, error: this.error }
+    if (!isSame(state, this.state)) this.state = state
     this.#hub.notify(this.#topic)
   }
 }
@@ -299,6 +303,8 @@ const grouped = (items, keysOf) => {
   return groups
 }
 
+const topicsOf = ({ topic, topics = [topic] }) => topics
+
 const keepOnly = (watch, wanted) => watch.remove([...watch.users].filter((user) => !wanted.has(user)))
 
 /** The client of one provider, and all that its hooks hold. It connects for the first holder. */
@@ -336,12 +342,13 @@ class Hub {
 
   /** Count a holder until shortly after the returned function is called. */
   hold(holder, onChange) {
-    const { topic } = holder
     if (!this.client && this.#url && this.#options.token) this.#connect()
-    this.#holders.set(topic, (this.#holders.get(topic) ?? new Set()).add(holder))
+    for (const topic of topicsOf(holder)) {
+      this.#holders.set(topic, (this.#holders.get(topic) ?? new Set()).add(holder))
+      this.syncSoon(topic)
+    }
     holder.leaving?.delete(holder)
     holder.onChange = onChange
-    this.syncSoon(topic)
     return () => {
       holder.onChange = undefined
       holder.leaving = (this.#leaving ??= this.#releaseLater()).add(holder)
@@ -356,10 +363,13 @@ class Hub {
   }
 
   #release(holder) {
-    const holders = this.#holders.get(holder.topic)
-    holders.delete(holder)
-    if (!holders.size) this.#holders.delete(holder.topic)
-    if (this.#holders.size) return this.syncSoon(holder.topic)
+    for (const topic of topicsOf(holder)) {
+      const holders = this.#holders.get(topic)
+      holders.delete(holder)
+      if (!holders.size) this.#holders.delete(topic)
+      this.syncSoon(topic)
+    }
+    if (this.#holders.size) return
     this.client?.close()
     this.client = this.error = undefined
   }
@@ -405,8 +415,8 @@ class Hub {
 
   #sync() {
     if (!this.#unsynced.size) return
-    const all = [...this.#holders.values()].flatMap((holders) => [...holders])
-    for (const { topic } of shareSources(all)) this.#unsynced.add(topic)
+    const all = new Set([...this.#holders.values()].flatMap((holders) => [...holders]))
+    for (const topic of shareSources([...all]).flatMap(topicsOf)) this.#unsynced.add(topic)
     for (const topic of this.#unsynced) {
       this.#unsynced.delete(topic)
       if (!this.client || this.error || topic === LINK) continue
@@ -534,8 +544,28 @@ export const useRoom = (name, options) => {
   return useRoomHolder(name, create, options)
 }
 
-export const useStatuses = (given, options) => {
+/** Return the names that have loaded, and a key that changes with them. */
+const listOf = (given) => {
   const names = [given].flat().filter(isGiven)
+  return [names, JSON.stringify(names.map((name) => (isWrong(name) ? [String(name)] : name)))]
+}
+
+export const useRooms = (given, options) => {
+  const [names, key] = listOf(given)
+  const create = () => {
+    const wrong = nameError("room", names.find(isWrong))
+    const rows = names.map((name) => [name, isWrong(name) ? LINK : roomTopic(name)])
+    const read = (hub) => {
+      const rooms = new Map(rows.map(([name, topic]) => [name, hub.rooms.get(topic)?.state ?? NO_ROOM]))
+      return { rooms, error: wrong ?? hub.error ?? [...rooms.values()].find(({ error }) => error)?.error }
+    }
+    return { topics: [...new Set([LINK, ...rows.map(([, topic]) => topic)])], read }
+  }
+  return useHolder(useHub(), key, create, options)
+}
+
+export const useStatuses = (given, options) => {
+  const [names, key] = listOf(given)
   const create = () => {
     const wrong = nameError("user", names.find(isWrong))
     const rows = names.map((user) => [user.normalize?.(), { user, status: "unknown", certain: false }])
@@ -546,7 +576,6 @@ export const useStatuses = (given, options) => {
     })
     return { topic: USERS, users, read }
   }
-  const key = JSON.stringify(names.map((name) => (isWrong(name) ? [String(name)] : name)))
   return useHolder(useHub(), key, create, options)
 }
 

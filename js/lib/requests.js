@@ -14,6 +14,9 @@ import { now, resendMs } from "./time.js"
  * @property {string} [topic]
  * @property {string[]} [topics]
  * @property {string[]} [users]
+ * @property {object} [keys]
+ * @property {string} [cursor]
+ * @property {boolean} [counts] A `sub` that gives this, even as false, gets a frame of its own.
  */
 
 /**
@@ -29,6 +32,8 @@ import { now, resendMs } from "./time.js"
 /** A gateway closes the connection after a longer frame, which fails all other requests too. */
 const FRAME_BYTES_MAX = 65_536
 const NAMES_PER_FRAME = 50
+/** So many rooms are subscribed to at once, each in its own frame. Further ones share frames. */
+const SINGLE_SUBS = 4
 const CHANGES_MAX = 1_000
 /** Each of a connection's 2,000 subscriptions may have a `sub` and a permit of its own. */
 const FLIGHTS_MAX = CHANGES_MAX + 2 * 2_000
@@ -53,7 +58,10 @@ export const aged = ({ at = NaN, ...frame }) => ({ ...frame, age_ms: now() - at 
  */
 export const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellFormed?.() ?? value)
 
-/** @param {string[]} names */
+/**
+ * @template Name
+ * @param {Name[]} names
+ */
 export const inParts = (names, size = NAMES_PER_FRAME) =>
   Array.from({ length: Math.ceil(names.length / size) }, (_, part) =>
     names.slice(part * size, (part + 1) * size),
@@ -90,6 +98,10 @@ export class Requests {
   #once = new Map()
   /** @type {Map<string | undefined, (Frame | { isOpen: boolean })[]>} Frames behind their gates. */
   #lanes = new Map()
+  /** The `sub`s of whole rooms in this turn of the event loop: their number, and those that wait. */
+  #subs = 0
+  /** @type {Frame[]} */
+  #batch = []
   /** @type {Refusal | undefined} */
   #ended
 
@@ -198,6 +210,35 @@ export class Requests {
 
   /** @param {Frame} frame */
   #write(frame) {
+    // A cursor, a range and `counts` would apply to all rooms of a frame.
+    const mayShare = frame.type === "sub" && frame.topics && (frame.cursor ?? frame.keys ?? frame.counts) === undefined
+    if (mayShare && !this.#subs++) {
+      Promise.resolve().then(() => {
+        this.#subs = 0
+        this.#writeBatch()
+      })
+    }
+    if (mayShare && this.#subs > SINGLE_SUBS) return void this.#batch.push(frame)
+    this.#writeBatch()
+    this.#writeNow(frame)
+  }
+
+  /** One room fails a whole `sub`. Each room is then asked for again, to get its own answer. */
+  #writeBatch() {
+    for (const part of inParts(this.#batch.splice(0).filter(({ id = 0 }) => this.has(id)))) {
+      this.#once.set(++this.#ids, (answer) => {
+        if (!answer) return
+        for (const { id = 0, topics } of part) {
+          if (!answer.code || isTemporary(answer)) this.answer(id, answer)
+          else this.send({ type: "sub", id, topics, counts: false })
+        }
+      })
+      this.#writeNow({ type: "sub", id: this.#ids, topics: part.flatMap(({ topics = [] }) => topics) })
+    }
+  }
+
+  /** @param {Frame} frame */
+  #writeNow(frame) {
     const { id } = frame
     const isSettled = id && !this.#flights.has(id) && !this.#once.has(id)
     if (isSettled || !this.#client.isOpen()) return
@@ -255,6 +296,7 @@ export class Requests {
    */
   disconnect(refusal) {
     this.#lanes.clear()
+    this.#batch = []
     if (refusal) this.answerAll(refusal)
     for (const done of this.#once.values()) done(refusal)
     this.#once.clear()

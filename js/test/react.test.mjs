@@ -10,7 +10,8 @@ import { StrictMode, createElement as h, useEffect } from "react"
 import { renderToString } from "react-dom/server"
 import WebSocket from "ws"
 
-import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useStatuses, useTyping } from "../react.js"
+import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "../react.js"
+import { FakeGateway } from "../testing.js"
 import { Cluster, KEY, sign, signPermit } from "./cluster.mjs"
 import { told } from "./peer.mjs"
 
@@ -67,6 +68,14 @@ function Members({ room, id = room, onRender, ...options }) {
   const { users, view, error } = state
   const names = [...users].map(([user, [{ ref }]]) => (view.unreachable?.includes(ref) ? `${user}?` : user))
   return h("p", { "data-testid": id }, error ? `${error.code}` : `${view.quality}: ${names.sort()}`)
+}
+
+function Tickets({ names, onRender, ...options }) {
+  const state = useRooms(names, options)
+  onRender?.(state)
+  const loaded = [...state.rooms].filter(([, { view }]) => view.quality === "complete")
+  const occupied = loaded.filter(([, { users }]) => users.size).map(([name, { users }]) => `${name} ${[...users.keys()]}`)
+  return h("p", { "data-testid": "tickets" }, `${state.error?.code ?? "loaded"} ${loaded.length}: ${occupied.join("; ")}`)
 }
 
 function Friends({ users, id = "friends", onRender, permit }) {
@@ -368,6 +377,51 @@ test("2,000 rows with a hook each load with one fetch of the permit, and go toge
   rerender(appWith({ token }))
   await eventually(() => assert.equal(said.flatMap((frame) => frame.users).length, 2_000))
   assert.equal(said.length, 40)
+})
+
+test("200 rooms load in a few frames with one permit, stay live, and change by the difference", async () => {
+  const all = Array.from({ length: 201 }, (_, index) => `t${index}`)
+  const [token, permit] = [sign("alice", { users: [] }), mock.fn(() => signPermit("alice", { rooms: { watch: all } }))]
+  let state
+  const page = (names) => appWith({ token }, h(Tickets, { names, permit, onRender: (latest) => (state = latest) }))
+  const bob = other("bob")
+  await bob.join("t7").ready
+  const { rerender } = render(page(all.slice(0, 200)))
+  await shows("tickets", "loaded 200: t7 bob")
+  assert.deepEqual([sent(), permit.mock.callCount()], [["hello", "permit", ...Array(8).fill("sub")], 1])
+  const before = state.rooms
+  bob.join("t199")
+  await shows("tickets", "loaded 200: t7 bob; t199 bob")
+  assert.deepEqual([...state.rooms.keys()].filter((name) => state.rooms.get(name) !== before.get(name)), ["t199"])
+  rerender(page(all.slice(1)))
+  const changes = () => said.filter(({ topics }) => topics).map(({ type, topics }) => `${type} ${topics}`)
+  await eventually(() => assert.deepEqual(changes(), ["sub room:t200", "unsub room:t0"]))
+})
+
+test("a forbidden room in a list has its own error, and a hook that joins a listed room keeps it", async () => {
+  const names = ["l0", "l1", "l2", "l3", "l4", "closed", "l5", null, "room:l5"]
+  let state
+  const list = h(Tickets, { names, onRender: (latest) => (state = latest) })
+  const page = (tickets) => appWith({ token: sign("alice", { rooms: { join: ["l*"] } }) }, tickets, h(Members, { room: "l5", meta: {} }))
+  const { rerender } = render(page(list))
+  await shows("tickets", "forbidden 7: l5 alice; room:l5 alice")
+  assert.deepEqual([...state.rooms].flatMap(([name, { error }]) => (error ? name : [])), ["closed"])
+  rerender(page(null))
+  await eventually(() => assert.ok(said.some(({ type }) => type === "unsub")))
+  assert.ok(!said.some(({ type, topics }) => type === "unsub" && topics.includes("room:l5")))
+  await shows("l5", "complete: alice")
+})
+
+test("the fake gateway drives a list of rooms, in which a number is named as an error", async () => {
+  const gateway = new FakeGateway()
+  const names = Array.from({ length: 9 }, (_, index) => `t${index}`)
+  const page = (given) => h(PresenceProvider, gateway.options, h(Tickets, { names: given }))
+  assert.match(renderToString(page(names)), /loaded 0: </)
+  gateway.setRoom("t8", { bob: {} })
+  const { rerender } = render(page(names))
+  await shows("tickets", "loaded 9: t8 bob")
+  rerender(page([...names, 42]))
+  await shows("tickets", "bad_frame 9: t8 bob")
 })
 
 test("rooms share a permit function that each render replaces, until they get different ones", async () => {

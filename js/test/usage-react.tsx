@@ -1,5 +1,5 @@
 // Checks the types of typical React code. Compiled, but never run.
-import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useStatuses, useTyping } from "presence-actors/react"
+import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "presence-actors/react"
 
 export const App = ({ token }: { token?: string }) => (
   <PresenceProvider url="wss://one.example" token={token ?? (() => fetch("/token"))} activity>
@@ -44,5 +44,8 @@ export function Typed({ id, cursor }: { id?: string; cursor: Cursor }) {
   useRoom<Cursor>(id, { meta: { x: "1" } })
   // @ts-expect-error an id is a string
   useStatuses([42])
+  useRooms<Cursor>([id, "doc-8"], { permit: "text" }).rooms.get("doc-8")?.users.get("bob")?.[0].meta.x.toFixed()
+  // @ts-expect-error these rooms are only watched
+  useRooms([id], { meta: cursor })
   return useRoom<Cursor>(id, { meta: cursor }).users.get("bob")?.[0].meta.x.toFixed()
 }
