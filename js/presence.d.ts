@@ -39,7 +39,12 @@ export interface Entry<M = Meta> {
   meta: M
   /** From the token and the room's permit. Unlike `meta`, no client can forge it. */
   profile?: Profile
+  /** When this device's profile was signed, if that is known. `profileOf` compares it. */
+  profile_at?: number
 }
+
+/** Return the newest profile among a user's devices, which differ for a while after a rename. */
+export function profileOf(devices: readonly Entry<unknown>[] | undefined): Profile | undefined
 
 /** The user ids in [`start`, `end`), in code point order. Either bound may be omitted. */
 export interface KeyRange {

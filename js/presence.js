@@ -60,8 +60,8 @@ const merged = (target, patch) => {
 /** Return whether the value serialises as a JSON object. */
 const isObject = (value) => JSON.stringify(value)?.[0] === "{"
 
-/** Serialise the fields that count as a change. `as_of` advances, and `reason` may be unknown. */
-const visibleFields = ({ type, scope, as_of, reason, ...rest } = {}) => JSON.stringify(rest)
+/** Serialise the fields that count as a change. The two times advance, and `reason` may be unknown. */
+const visibleFields = ({ type, scope, as_of, reason, profile_at, ...rest } = {}) => JSON.stringify(rest)
 
 // All gateways send an entry's fields in the same order, and a meta's in the order of its author.
 const isSame = (one, other) => visibleFields(one) === visibleFields(other)
@@ -1575,5 +1575,11 @@ const swapStored = (url, value) => {
     // Storage is blocked or full. Each page then has a session of its own.
   }
 }
+
+const signedAt = ({ profile_at, since }) => profile_at ?? since
+
+/** Return the newest profile among a user's entries. They differ for a while after a rename. */
+export const profileOf = (devices = []) =>
+  devices.filter(({ profile }) => profile).sort((a, b) => signedAt(a) - signedAt(b) || a.since - b.since).at(-1)?.profile
 
 export const connect = (urls, options) => new Client(urls, options)

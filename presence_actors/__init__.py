@@ -35,7 +35,7 @@ if TYPE_CHECKING:
         connect,
     )
     from presence_actors.config import Knobs
-    from presence_actors.core.vocabulary import Entry, OwnIntent, Quality, UserStatus
+    from presence_actors.core.vocabulary import Entry, OwnIntent, Quality, UserStatus, profile_of
     from presence_actors.errors import (
         ConfigError,
         GatewayBusy,
@@ -89,6 +89,7 @@ __all__ = [
     "View",
     "Watch",
     "connect",
+    "profile_of",
 ]
 
 _MODULES = ("client", "core.vocabulary", "errors", "config")

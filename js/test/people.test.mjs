@@ -3,9 +3,9 @@
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
 
-import { connect } from "../presence.js"
+import { connect, profileOf } from "../presence.js"
 import { FakeGateway } from "../testing.js"
-import { AppState, Peer, WELCOME, settled } from "./peer.mjs"
+import { AppState, Peer, WELCOME, entry, settled, told } from "./peer.mjs"
 
 const HOUR_MS = 3_600_000
 const CHESS = { text: "chess" }
@@ -197,4 +197,20 @@ test("the fake gateway shows profiles", async () => {
   gateway.setRoom("guild", { bob: {} }, { profiles: { bob: { role: "mod" } } })
   const room = await connect(gateway.options.url, gateway.options).observe("guild").ready
   assert.deepEqual(room.entries.get("bob").profile, { role: "mod" })
+})
+
+test("the newest profile is the one signed last, and a new date alone is no update", async () => {
+  const peer = new Peer()
+  const [room, topic] = [peer.client.observe("hall"), "room:hall"]
+  const tab = (since, name, profile_at) => entry("ann", { ref: `${since}`, since, profile: name && { name }, profile_at })
+  const name = () => profileOf(room.who().get("ann"))?.name
+  await peer.stand()
+  assert.equal(name(), undefined)
+  await peer.tell({ type: "snap", topic, state: [tab(10, "An"), tab(20, "Ann"), tab(90)] })
+  assert.equal(name(), "Ann")
+  await peer.tell({ type: "diff", topic, updates: [tab(10, "Anna", 30)], joins: [tab(40, "Ann", 5)] })
+  assert.equal(name(), "Anna")
+  const heard = told(room)
+  await peer.tell({ type: "diff", topic, updates: [tab(10, "Anna", 50)] })
+  assert.deepEqual(heard, [])
 })

@@ -116,6 +116,8 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     profile: Meta | None = None
     #: Only in the user's topic: the last post of an HTTP session so far. Earlier releases skip it.
     posted: WallMs | None = None
+    #: Only with a profile, as in `Entry`. Earlier releases skip it.
+    profile_at: WallMs = WallMs(0)
 
 
 #: An earlier name, which is released.
@@ -216,7 +218,9 @@ def encode_value(
     """Encode a value. Equal values give equal bytes."""
     fields = msgspec.structs.astuple(value)
     if isinstance(value, EntryValue):
-        if not value.posted:
+        if value.posted:
+            fields = fields[:-1]
+        elif not (value.profile and value.profile_at):
             fields = fields[: 6 if value.profile else 5 if value.lost_at else 3 + value.ephemeral]
     elif isinstance(value, EndValue) and not value.heard_at:
         fields = fields[: -1 if value.ephemeral else -2]
@@ -336,6 +340,7 @@ def entry_of(row: Row, *, ref: str | None) -> Entry:
         meta=value.meta,
         intent=entry_intent(row.status),
         profile=value.profile or _NO_PROFILE,
+        profile_at=value.profile_at,
     )
 
 

@@ -10,6 +10,7 @@ Field names are those of the native protocol.
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from typing import Final, cast
 
 import msgspec
@@ -68,6 +69,7 @@ __all__ = [
     "UserStatus",
     "ViewFrame",
     "Welcome",
+    "profile_of",
     "typing_in",
 ]
 
@@ -416,11 +418,23 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     intent: str = ""
     #: What the backend has signed about the user. Unlike `meta`, no client can write it.
     profile: Meta = {}
+    #: When this device's profile was signed, or 0 if that is unknown. `profile_of` compares it.
+    profile_at: WallMs = WallMs(0)
 
     @property
     def shown(self) -> str:
         """The effective status: the intent if there is one, otherwise the device's status."""
         return self.intent or self.status
+
+
+def profile_of(devices: Iterable[Entry]) -> Meta:
+    """Return the newest profile among a user's entries in a room, or an empty one.
+
+    Each device shows the profile of its own token, so they differ for a while after a rename.
+    """
+    signed = (entry for entry in devices if entry.profile)
+    newest = max(signed, key=lambda one: (one.profile_at or one.since, one.since), default=None)
+    return {} if newest is None else newest.profile
 
 
 class Leave(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -36,7 +36,7 @@ from presence_actors.core.online import SliceQuestion
 from presence_actors.core.replica.records import retention
 from presence_actors.core.replica.scanning import scan
 from presence_actors.core.shared import rules
-from presence_actors.core.vocabulary import Identity
+from presence_actors.core.vocabulary import Identity, profile_of
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.wire.native import decode_client, encode_server
 from tests.simulation.steering import G, W
@@ -187,6 +187,30 @@ def test_a_rename_is_one_update_and_an_equal_renewal_sends_nothing(town, stock):
     assert named == ["default/room:hall"]
     ann.renew(None)
     assert town.changes() == [("updates", None)]
+
+
+@pytest.mark.parametrize("has_iat", [True, False])
+def test_a_rename_in_the_older_tab_is_the_newest_profile(town, has_iat):
+    """All tokens are of one second."""
+    issued = town.now.wall if has_iat else None
+    tabs = [Socket(town, "ann", gateway, ANN) for gateway in G[:2]]
+    for tab in tabs:
+        tab.token = replace(tab.token, issued=issued)
+        tab.renew(ANN)
+        tab.send("set", topic="hall")
+    tabs[0].renew(ANNA)
+    (hall,) = town.query(1, topics=["room:hall"], users=[]).topics
+    assert profile_of(hall.entries) == ANNA
+
+
+def test_a_tab_that_joins_later_with_an_older_token_does_not_undo_a_rename(town):
+    for profile, age_ms in ((ANNA, 0), (ANN, 60_000)):
+        tab = Socket(town)
+        tab.token = replace(tab.token, issued=town.now.wall - age_ms)
+        tab.renew(profile)
+        tab.send("set", topic="hall")
+    (hall,) = town.query(1, topics=["room:hall"], users=[]).topics
+    assert profile_of(hall.entries) == ANNA
 
 
 def test_a_stock_client_keeps_its_profile_when_another_tab_takes_its_slot(town):

@@ -1,4 +1,4 @@
-import type { Status } from "presence-actors"
+import { type Status, profileOf } from "presence-actors"
 import { useRoom, useStatuses } from "presence-actors/react"
 import type { ReactNode } from "react"
 
@@ -46,7 +46,7 @@ function doings(status?: Status) {
 export function Members({ me, members }: Community) {
   const { users, view } = useRoom(ROOM, { meta: {}, permit })
   const present = [...users].flatMap(([id, devices]) => {
-    const profile = devices.at(-1)?.profile
+    const profile = profileOf(devices)
     return profile ? { ...profile, id } : []
   })
   const groups = Object.entries(ROLES).map(([role, title]) => ({ title, list: present.filter((one) => one.role === role) }))

@@ -425,7 +425,8 @@ def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
     room.entries[entry.ref] = entry
     if before is None:
         return [JoinHappened(topic=topic, entry=entry)]
-    if before == entry:
+    # Another gateway dates the same profile by a newer token, and a reconnect must go unnoticed.
+    if before == entry or msgspec.structs.replace(before, profile_at=entry.profile_at) == entry:
         return []
     return [UpdateHappened(topic=topic, entry=entry, previous=before)]
 

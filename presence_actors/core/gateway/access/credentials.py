@@ -88,6 +88,11 @@ class Credentials:
         """Return the permits that name a topic, which has no namespace."""
         return self._permits.get(topic, ())
 
+    def profile_issued(self, room: str) -> WallMs:
+        """Return the latest `iat` of the sources of a room's profile, or 0 if none has one."""
+        permits = (one.issued for one in self.permits_for(room) if one.profile)
+        return WallMs(max([self.identity.issued or 0, *permits]))
+
     def names_any(self, token_ids: Collection[str]) -> bool:
         """Return whether the token or a permit has one of these ids."""
         return self.identity.token_id in token_ids or any(

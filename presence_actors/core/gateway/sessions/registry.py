@@ -370,7 +370,7 @@ class SessionRegistry:
             stored_since = since_in(self._subscriptions.get(topic), session)
             since = since if stored_since is None else stored_since
         entry = session.set_entry(topic, attachment=upstream.number, since=since, meta=meta)
-        entry.profile = self._profile(session, topic)
+        self._update_profile(session, topic)
         session.leaving = without(session.leaving, topic)
         self._write(session, topic)
         return entry.since
@@ -453,16 +453,24 @@ class SessionRegistry:
     def review_profiles(self, session: Session, rooms: Iterable[Topic]) -> None:
         """Write the entries whose profile has changed, as when a permit has come or ended."""
         for room in rooms:
-            entry, profile = session.entries[room], self._profile(session, room)
-            if entry.profile != profile:
-                entry.profile = profile
+            if self._update_profile(session, room):
                 session.raise_epoch(room, attachment=self._upstreams.of(room).number)
                 self._write(session, room)
 
-    def _profile(self, session: Session, topic: Topic) -> Meta | None:
+    def _update_profile(self, session: Session, topic: Topic) -> bool:
+        """Give an entry the profile of the session's credentials. Return whether that differs."""
         if session.signed is None or topic == session.topic:
-            return None
-        return self._revocations.profile_in(session.signed, topic.partition("/")[2])
+            return False
+        entry, room = session.entries[topic], topic.partition("/")[2]
+        profile = self._revocations.profile_in(session.signed, room)
+        if profile == entry.profile:
+            return False
+        issued = session.signed.profile_issued(room)
+        if entry.profile is not None:
+            # `iat` has whole seconds, and a rename must beat another tab's token of its second.
+            issued = WallMs(max(issued or self._context.now.wall, entry.profile_at) + 1)
+        entry.profile, entry.profile_at = profile, issued
+        return True
 
     def set_activities(self, session: Session, activities: Meta) -> Err | None:
         """Replace all activities of a session, or return the error. Clearing always succeeds."""

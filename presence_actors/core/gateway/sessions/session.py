@@ -181,13 +181,14 @@ def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
 class SessionEntry:
     """A session's entry in a room, or in the user's own topic with its activities as meta."""
 
-    __slots__ = ("epoch", "meta", "profile", "since")
+    __slots__ = ("epoch", "meta", "profile", "profile_at", "since")
 
     def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
         self.epoch = epoch
         self.since = since
         self.meta = meta
         self.profile: Meta | None = None
+        self.profile_at = WallMs(0)
 
 
 class Session:
@@ -379,7 +380,13 @@ class Session:
         meta = VACANT if is_vacant else entry.meta
         posted = self.posted if topic == self.topic else None
         value = EntryValue(
-            since, self.device, meta, self.ephemeral, profile=entry.profile, posted=posted
+            since,
+            self.device,
+            meta,
+            self.ephemeral,
+            profile=entry.profile,
+            posted=posted,
+            profile_at=entry.profile_at,
         )
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)

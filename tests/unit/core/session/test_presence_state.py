@@ -232,3 +232,11 @@ def test_more_than_a_connection_may_watch_is_refused() -> None:
     presence = watched()
     assert presence.has_space([ROOM], [f"user {number}" for number in range(1_998)])
     assert not presence.has_space([ROOM], [f"user {number}" for number in range(1_999)])
+
+
+def test_a_profile_that_is_only_dated_anew_is_no_update() -> None:
+    state = watched()
+    signed = msgspec.structs.replace(entry("1"), profile={"name": "Ann"}, profile_at=WallMs(1))
+    state.take(Snap(topic=ROOM, state=[signed]))
+    renewed = msgspec.structs.replace(signed, profile_at=WallMs(2))
+    assert state.take(Diff(topic=ROOM, updates=[renewed])) == []
