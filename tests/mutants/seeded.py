@@ -761,4 +761,12 @@ MUTANTS: Final = (
         _REPEATS,
         "next_login",
     ),
+    Mutant(
+        "count an invisible user whose holder has not ended her entry in a room",
+        "presence_actors/core/gateway/http/walks.py",
+        "if invisible.hides_entry(namespace, user)",
+        "if False",
+        "tests/simulation/test_occupied_rooms.py",
+        "behind_a_cut",
+    ),
 )
