@@ -546,7 +546,7 @@ class ReplicaMachine:
         """Return a slice of the users that have a session."""
         return scan(self._store, self._context.reach, question, now.wall)
 
-    def occupants(self, question: RoomQuestion) -> RoomSlice:
+    def _occupants(self, question: RoomQuestion) -> RoomSlice:
         """Return a slice of the entries in rooms."""
         return scan_rooms(self._store, self._context.reach, question)
 

@@ -233,7 +233,9 @@ class WorkerMachine:
     def occupants(self, question: RoomQuestion) -> RoomSlice:
         """Return a slice of a shard's entries in rooms."""
         replica = self._replicas.get(question.shard)
-        return RoomSlice(is_synced=False) if replica is None else replica.occupants(question)
+        if replica is None:
+            return RoomSlice(is_synced=False)
+        return replica._occupants(question)  # noqa: SLF001  # a public member would be released
 
     @property
     def node(self) -> NodeId:
