@@ -1,4 +1,4 @@
-"""The kit and the gateway of this release work with those of the previous one."""
+"""The kit and the gateway of this release work with those of a checkout before 0.2.0."""
 
 import contextlib
 import os

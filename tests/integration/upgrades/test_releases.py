@@ -35,14 +35,17 @@ ACTORS = ["NodeActor", "NodeActor", "SupervisorActor"]
 INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range(16)}
 COMMAND_S = 240
 PROFILE, GAME, PUSH = {"role": "mod"}, {"text": "chess"}, {"on": "mobile"}
+KIM = ("late", ["mobile"])
 ROLL = "restart --rolling --over 1s"
+#: These have no profiles and no activities, and a shorter default of `unreachable_ms_max`.
+BEFORE_0_2 = RELEASES[:2]
 
 
 class Installation:
     """A project's wheel in an environment of its own, with the dependencies of the tests."""
 
-    def __init__(self, project: Path, folder: Path) -> None:
-        self.project = project
+    def __init__(self, project: Path, folder: Path, commit: str | None = None) -> None:
+        self.project, self.commit = project, commit
         venv.create(folder, symlinks=True)
         self._python, self._importers = folder / "bin/python", folder / "importers"
         packages = next(folder.glob("lib/*/site-packages"))
@@ -80,7 +83,7 @@ def new(tmp_path_factory) -> Installation:
 @pytest.fixture(scope="module", params=RELEASES)
 def old(request, tmp_path_factory) -> Installation:
     folder = tmp_path_factory.mktemp("old")
-    return Installation(source_of(request.param, folder), folder / "venv")
+    return Installation(source_of(request.param, folder), folder / "venv", request.param)
 
 
 @pytest.fixture
@@ -139,6 +142,27 @@ def store_activities(urls: list[str]) -> None:
         backend.block("ann", "eve")
 
 
+def store_times_of_commands(urls: list[str]) -> None:
+    """Store each kind of row to which this release adds a time. Kim then has the text `late`."""
+    with Backend(urls, key=KEY) as backend:
+        backend.block("kim", "max")
+        backend.unblock("kim", "max", "never blocked")
+        backend.set_intent("kim", "dnd", text="early")
+        backend.update_intent("kim", text="late")
+        for device in ("web", "mobile"):
+            backend.publish("kim", "door", device=device, lease_s=COMMAND_S)
+
+
+def assert_kim_shows(urls: list[str]) -> None:
+    with client(urls, "max") as watching:
+        watch = watching.watch(["kim"])
+        until(
+            lambda: [(one.text, one.devices) for one in watch.statuses.values()] == [KIM],
+            within_s=5,
+            what="kim shows",
+        )
+
+
 def assert_activities(urls: list[str], watcher: str, **expected: dict) -> None:
     with client(urls, watcher) as watching:
         watch = watching.watch([*expected])
@@ -166,7 +190,7 @@ def player(urls: list[str]) -> Iterator[PresenceClient]:
 
 
 def go_back(old: Installation, home: Path, urls: list[str]) -> None:
-    """Roll back under a player, who must lose only the profile and the activity."""
+    """Roll back under a player, who must lose only what the old release lacks."""
     with player(urls), client(urls, "eve") as eve:
         room, watch = eve.join("club"), eve.watch(["bob"])
 
@@ -178,26 +202,27 @@ def go_back(old: Installation, home: Path, urls: list[str]) -> None:
         until(lambda: shown() == playing, within_s=5, what="bob plays")
         events = eve.events()
         old.run(home, ROLL)
-        until(lambda: shown() == ([{}], [("online", {})]), within_s=5, what="bob stays")
+        kept = ([{}], [("online", {})]) if old.commit in BEFORE_0_2 else playing
+        until(lambda: shown() == kept, within_s=5, what="bob stays")
         room.update(is_last=True)
         while not (isinstance(event := events.get(timeout_s=5), Update) and event.entry.meta):
             assert not isinstance(event, Leave)
             assert getattr(event, "status", None) != "offline"
 
 
-def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home, request) -> None:
+def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home) -> None:
     urls = up(old, home)
     store_intents(urls)
     with Crowd(urls, KEY).running() as crowd:
         assert (old.actors(), new.actors()) == (ACTORS, [])
         assert crowd.check() == 0
-        new.run(home, f"{ROLL} --unset unreachable_ms_max")
+        new.run(home, f"{ROLL} --unset unreachable_ms_max" if old.commit in BEFORE_0_2 else ROLL)
         assert (old.actors(), new.actors()) == ([], ACTORS)
         assert 1 <= crowd.check() <= 2
         assert_intents_apply(urls)
         assert crowd.check() == 0
         store_activities(urls)
-        if request.node.callspec.params["old"] == RELEASES[-1]:
+        if old.commit != RELEASES[0]:
             go_back(old, home, urls)
             assert (old.actors(), new.actors()) == (ACTORS, [])
             assert 1 <= crowd.check() <= 2
@@ -222,6 +247,8 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
     second = up(new, home, f"--zone b --join 127.0.0.1:{port}", nodes=1)
     assert old.actors() == new.actors() == ["NodeActor", "SupervisorActor"]
     store_activities(second)
+    store_times_of_commands(second)
+    assert_kim_shows(first)
     with client(first, "alice") as alice, player(second) as bob:
         rooms = [one.join("hall", {"n": 0}) for one in (alice, bob)]
 
@@ -229,8 +256,10 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
             return [entry.meta["n"] for room in rooms for entry in room.entries.values()]
 
         until(lambda: numbers() == [0] * 4, within_s=5, what="both see both")
-        assert_activities(first, "eve", ann={}, bob={})
-        assert_activities(second, "eve", ann={"push": PUSH}, bob={"game": GAME})
+        shown = {"ann": {"push": PUSH}, "bob": {"game": GAME}}
+        lacking = {"ann": {}, "bob": {}}
+        assert_activities(first, "eve", **(lacking if old.commit in BEFORE_0_2 else shown))
+        assert_activities(second, "eve", **shown)
         events = [one.events() for one in (alice, bob)]
         assert_intents_apply(second)
         for room in rooms:
@@ -262,7 +291,7 @@ def test_an_old_client_returns_after_its_handshake_was_turned_away(old, monkeypa
     assert not holds
 
 
-@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+@pytest.mark.parametrize("old", BEFORE_0_2[-1:], indirect=True)
 def test_at_an_old_gateway_only_the_new_calls_of_the_python_client_fail(old, home):
     with client(up(old, home, nodes=1), "alice") as alice:
         for call in (alice.intents, lambda: alice.update_intent(text="lunch")):
