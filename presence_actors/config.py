@@ -52,6 +52,9 @@ _PORT_LAST: Final = 65_535
 _DERIVED: Final = cast("int", msgspec.UNSET)
 _COUNT_DEFAULT: Final = 2
 _HORIZON_MS: Final = 3_600_000
+#: The backoff of the JavaScript client, and the default of the Python one. Gateways have no say.
+_CLIENT_JITTER_MS: Final = 10_000
+_CLIENT_BACKOFF_MS_MAX: Final = 60_000
 _LIMIT_MAX: Final = 10_000_000
 _PUBLIC_URL: Final = r"wss?://([^\s@#?{}]|\{n\})+"
 
@@ -231,13 +234,13 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def returns_ms(self, outage_ms: int) -> int:
-        """Return how long clients take to reconnect once gateways are back after an outage.
+        """Return how long clients take to return once gateways are back after an outage.
 
-        A client's backoff grows with the outage, up to `reconnect_ms_max`. The result also allows
-        for gateways starting at different times.
+        A client that has noticed the outage has a backoff that grows with it, up to
+        `reconnect_ms_max`. One that has not, such as a phone between two heartbeats, needs
+        `lost_grace_ms`. The result also allows for gateways starting at different times.
         """
-        backoff_ms = min(self.reconnect_jitter_ms + 2 * outage_ms, self.reconnect_ms_max)
-        return backoff_ms + self.startup_grace_ms
+        return max(backoff_ms(self, outage_ms), self.lost_grace_ms) + self.startup_grace_ms
 
     @property
     def stall_ms(self) -> int:
@@ -257,6 +260,22 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         value: int = getattr(self, name)
         if value < least:
             raise ConfigError(name, value, f"must be at least {formula} = {least}")
+
+
+def backoff_ms(knobs: Knobs, outage_ms: int) -> int:
+    """Return how far apart a client's rounds of attempts may be after an outage."""
+    first_ms = max(knobs.reconnect_jitter_ms, _CLIENT_JITTER_MS)
+    return min(first_ms + 2 * outage_ms, knobs.reconnect_ms_max)
+
+
+def for_any_client(knobs: Knobs) -> Knobs:
+    """Return the settings of a server whose clients have their own, unlike simulated ones.
+
+    A server reads `reconnect_ms_max` only to wait for clients, so a lower value would end its waits
+    while they are still backing off.
+    """
+    longest_ms = max(knobs.reconnect_ms_max, _CLIENT_BACKOFF_MS_MAX)
+    return msgspec.structs.replace(knobs, reconnect_ms_max=longest_ms)
 
 
 class AbuseLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -46,7 +46,7 @@ from presence_actors.actors.directory import (
     seats_of,
 )
 from presence_actors.actors.health.diagnosis import (
-    has_clients,
+    end_of_run,
     restart_wait,
     unread_records,
     unsaved_records,
@@ -887,10 +887,15 @@ class Cluster:
         with contextlib.suppress(RayError, PresenceError):
             self._refresh()
             # Ray would print a stack trace for the inspection of an older release's worker.
-            gateways = seats_of(self.config, "gateway")
-            if has_clients(self._inspect_seats(gateways).values()):
-                return SystemClock().now().wall
-        return None
+            gateways = self._inspect_seats(seats_of(self.config, "gateway")).values()
+            return end_of_run(gateways, before=self._previous_end(), now=SystemClock().now().wall)
+        return WallMs(0)
+
+    def _previous_end(self) -> WallMs | None:
+        """Return the end of the run before this one, or 0 if the supervisor does not say."""
+        with contextlib.suppress(RayError, PresenceError):
+            return self.settings().ended
+        return WallMs(0)
 
     def _refresh(self) -> None:
         self._connect()

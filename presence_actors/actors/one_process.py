@@ -22,7 +22,7 @@ from presence_actors.actors.control import preconditions
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import Fault, Seat, actors_of
 from presence_actors.actors.health.diagnosis import (
-    has_clients,
+    end_of_run,
     restart_wait,
     unread_records,
     unsaved_records,
@@ -102,10 +102,9 @@ class OneProcessZone:
         async with self._cleanup:
             if self._is_broken:
                 self.ended = WallMs(0)
-            # Clients of the previous run that are still away have backed off since its end.
-            elif self.ended is None or not self.restart_wait():
-                is_used = has_clients(one.inspect() for one in self.gateways)
-                self.ended = _CLOCK.now().wall if is_used else None
+            else:
+                gateways = (one.inspect() for one in self.gateways)
+                self.ended = end_of_run(gateways, before=self.ended, now=_CLOCK.now().wall)
 
     @property
     def gateways(self) -> list[HostedGateway]:

@@ -247,7 +247,7 @@ def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str)
     away = {name: world.disks.files.pop(name) for name in ("a/w1", "a/w2", "a/w3")}
     for name in ("a/w0", *away):
         world.start(name, beside="a/w0")
-    world.run(60_000)
+    world.run(world.config.knobs.returns_ms(0))
     clients = sign_in(world, [0])
     for client in clients:
         client.ask(Sub(users=USERS))

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from presence_actors.config import ClusterConfig
+from presence_actors.config import ClusterConfig, backoff_ms
 from presence_actors.core.effects import WelcomeHappened
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import statuses, watch
@@ -37,7 +37,7 @@ def test_all_clients_return_in_time_when_one_of_three_gateways_is_gone(
     world.run(outage_ms)
     world.replace_cluster(ClusterConfig(nodes=2, shards=2))
     up_ms = world.elapsed_ms
-    world.run(world.config.knobs.returns_ms(outage_ms))
+    world.run(backoff_ms(world.config.knobs, outage_ms) + world.config.knobs.startup_grace_ms)
     assert [client.name for client in clients if back_ms(client) < up_ms] == []
     per_second = Counter(back_ms(client) // 1_000 for client in clients)
     assert max(per_second.values()) <= busiest_share * len(clients)

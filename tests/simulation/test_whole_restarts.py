@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.core.commands import Publish
 from presence_actors.core.effects import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
@@ -162,3 +163,30 @@ def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
     world.run(5_000)
     assert [event for _, event in watcher.told] == []
     assert {mover.machine.view(room).quality for room in rooms} == {Quality.COMPLETE}
+
+
+def test_a_phone_that_misses_a_crash_of_all_nodes_is_not_reported_as_offline() -> None:
+    """It resumes no session, so only the roster tells the gateways that they had predecessors."""
+    knobs = msgspec.structs.replace(KNOBS, heartbeat_ms=4_000, client_lease_ms=8_000)
+    config = ClusterConfig(shards=2, knobs=knobs, webhook="http://127.0.0.1:1/")
+    world = World(config, seed=0, disks=True)
+    notices: list[str] = []
+    world.notified = lambda _node, notify, _answer: notices.append(notify.status)
+    beat = Publish("ann", "phone", "online", "phone", {}, 3 * knobs.heartbeat_ms)
+    world.run(1_000)
+    world.act(G[0], beat)
+    world.run(knobs.heartbeat_ms)
+    world.act(G[0], beat)
+    next_beat_ms = world.elapsed_ms + 2 * knobs.heartbeat_ms  # One beat is lost.
+    for name in list(world.processes):
+        world.kill(name, restart_after_ms=200)
+    world.run(1_000)
+    while world.elapsed_ms < next_beat_ms:
+        (ann,) = world.query(0, topics=[], users=["ann"]).users
+        assert ann.status != UserStatus.OFFLINE or ann.as_of is not None
+        world.run(250)
+    world.act(G[0], beat)
+    world.run(2 * knobs.heartbeat_ms)
+    assert set(notices) == {UserStatus.ONLINE}
+    (absent,) = world.query(0, topics=[], users=["bob"]).users
+    assert (absent.status, absent.as_of) == (UserStatus.OFFLINE, None)

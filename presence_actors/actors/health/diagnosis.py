@@ -32,7 +32,7 @@ __all__ = [
     "Trouble",
     "TroubleKind",
     "diagnose",
-    "has_clients",
+    "end_of_run",
     "listed",
     "notes_of",
     "restart_wait",
@@ -602,10 +602,26 @@ def utc_text(wall_ms: int) -> str:
 # What a start and a stop need to know.
 
 
-def has_clients(inspections: Iterable[Inspection | None]) -> bool:
-    """Return whether any gateway reports sessions."""
-    views = [inspection.view for inspection in inspections if inspection is not None]
-    return any(isinstance(view, GatewayView) and view.sessions > 0 for view in views)
+def end_of_run(
+    gateways: Iterable[Inspection | None], *, before: WallMs | None, now: WallMs
+) -> WallMs | None:
+    """Return since when clients have been without a zone that stops now; None if it has none.
+
+    Args:
+        gateways: The inspection of each gateway, or None if it does not answer.
+        before: The result for the previous run.
+        now: The time of the stop.
+    """
+    views = [one.view if one else None for one in gateways]
+    answers = [view for view in views if isinstance(view, GatewayView)]
+    if len(answers) < len(views):
+        return WallMs(0)  # Its clients may have been backing off for any time.
+    if any(view.awaits_clients_until for view in answers):
+        return before or WallMs(0)
+    # A gateway reports its wait only once it has a shard.
+    if before is not None and not any(one.ready for view in answers for one in view.attachments):
+        return before
+    return now if any(view.sessions for view in answers) else None
 
 
 def restart_wait(inspections: Iterable[Inspection | None]) -> str | None:

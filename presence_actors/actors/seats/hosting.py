@@ -2,11 +2,14 @@
 
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from presence_actors.actors.directory import Seat
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
+from presence_actors.config import for_any_client
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.runtime.timers import Ticker
 
@@ -28,6 +31,8 @@ def host_seats(
         first: Whether this is the first incarnation, which has no earlier state to recover.
         limits: The limits of the gateway's edge.
     """
+    config = replace(settings.config, knobs=for_any_client(settings.config.knobs))
+    settings = replace(settings, config=config)
     hosted: dict[Seat, HostedWorker | HostedGateway] = {}
     ticker = Ticker(settings.config.knobs)
     own_worker = next((seat.node_name for seat in seats if seat.role == "worker"), None)

@@ -14,6 +14,7 @@ import aiohttp
 import psutil
 import pytest
 
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.client import connect
 from presence_actors.client.events import Join, Leave
 from presence_actors.config import Knobs
@@ -27,10 +28,10 @@ GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
 USERS = [f"user{number}" for number in range(100)]
 #: A crash may lose the intents that were acknowledged within this time.
 UNSAVED_S = 0.1
-#: After a restart, a cluster waits for its clients twice as long as it was down, and at most this.
+#: After a restart, a cluster waits for its clients for at most this long.
 RETURN_S_MAX = Knobs().returns_ms(Knobs().reconnect_ms_max) / 1_000
-#: Shortens that wait, for a test without clients.
-NO_CLIENTS = ("--knob", "reconnect_max=1s")
+#: With these, the wait depends on how long it was down.
+KNOBS = ("reconnect_jitter=500ms", "heartbeat=5s", "client_lease=10s", "grace_gateway=15s")
 APART = ("--workers", "3", "--gateways", "1", "--shards", "5")
 EAGER = Knobs(reconnect_jitter_ms=200, reconnect_ms_max=400)
 
@@ -50,7 +51,7 @@ class Service:
 
     async def up(self, *options: str) -> str:
         return await self.run(
-            "up", "--port", str(self.port), "--knob", "reconnect_jitter=500ms", *options
+            "up", "--port", str(self.port), *(f"--knob={one}" for one in KNOBS), *options
         )
 
     def http(self, gateway: int = 0) -> aiohttp.ClientSession:
@@ -202,10 +203,13 @@ def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator: Opera
 
     async def scenario() -> None:
         number, lost = 0, []
-        await service.up(*NO_CLIENTS)
+        await service.up()
         for kill in range(repeats(5)):
             safe, number = await service.kill_under_load(moments.uniform(0.5, 2.5), number)
-            await service.up(*NO_CLIENTS)
+            # There are no clients to wait for.
+            await service.run("down")
+            StateFolder(operator.state_dir / "a").note_end(None)
+            await service.up()
             frames = await service.shown([*safe])
             lost += [(kill, one) for one in frames if int(one.get("text", -1)) < safe[one["user"]]]
         assert lost == []

@@ -131,7 +131,9 @@ def test_down_cleans_up_after_a_crash_and_remembers_it(tmp_path):
 
 def test_an_empty_file_stops_the_start_until_a_flag_accepts_the_loss(operator, tmp_path):
     (tmp_path / "a.w0.sqlite").touch()
-    line = operator.is_refused("serve", "--port=0", f"--data={tmp_path}")
+    done = operator.run("serve", "--port=0", f"--data={tmp_path}")
+    assert (done.returncode, done.stdout) == (2, "")
+    line = done.stderr.splitlines()[-1]
     assert f"{tmp_path}/a.w0.sqlite was damaged (it is empty)" in line
     assert "--open-shards" in line
     with serving("--data", tmp_path, "--open-shards") as served, Backend(served.url) as backend:
@@ -164,6 +166,24 @@ def test_a_cluster_without_its_records_stays_closed_until_open_shards(operator, 
             until(lambda: backend.statuses(["bob"])["bob"].certain, within_s=10, what="it serves")
     finally:
         assert operator.run("down").returncode == 0
+
+
+@pytest.mark.ray
+@pytest.mark.long
+def test_a_cluster_awaits_a_client_that_has_missed_a_whole_run(operator):
+    port = first_of_free_ports(1)
+    try:
+        for run in range(3):
+            done = operator.run("up", f"--port={port}", "--nodes=1")
+            assert ("clients from before the restart" in done.stdout) == (run > 0), done
+            with Backend(f"ws://127.0.0.1:{port}") as backend:
+                if run:
+                    assert not backend.statuses(["bob"])["bob"].certain
+                else:
+                    backend.publish("bob", "phone")
+            assert operator.run("down").returncode == 0
+    finally:
+        operator.run("down")
 
 
 @pytest.mark.ray

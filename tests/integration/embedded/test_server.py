@@ -5,6 +5,7 @@ import gc
 import os
 import socket
 import threading
+import time
 import urllib.request
 import weakref
 
@@ -15,6 +16,7 @@ from presence_actors import Knobs, PresenceError, UsageError, connect
 from presence_actors.client import blocking
 from presence_actors.embedded import Server
 from tests.integration.polling import until
+from tests.integration.quick_zone import QUICK
 from tests.integration.receiver import WebhookReceiver
 
 pytestmark = pytest.mark.sockets
@@ -105,6 +107,13 @@ def test_the_next_server_has_the_records_and_awaits_only_clients_that_were_conne
     for _ in range(2):  # The second follows a server that Bob had no time to return to.
         with Server(data=tmp_path) as server:
             assert not status_of(server, "bob").certain
+
+
+def test_short_settings_do_not_shorten_the_wait_after_a_crash(tmp_path):
+    (tmp_path / "a.last_end").write_text("0")
+    began = time.time()
+    with Server(data=tmp_path, knobs=QUICK) as server:
+        assert server._zone.gateways[0].inspect().view.awaits_clients_until > (began + 60) * 1_000
 
 
 @pytest.mark.parametrize(

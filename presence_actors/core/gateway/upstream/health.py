@@ -161,10 +161,10 @@ class RestartGrace:
     Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
     reconnect, a missing entry does not prove that a user is offline (`ShardHealth.is_synced`).
 
-    A gateway expects such clients if its driver reports a previous run, or once a client resumes a
-    session or a cursor that is older than the state of the replicas. Neither happens in a new
-    cluster, so an empty room is reported as empty at once. Nor does it wait if any worker is older:
-    then only some machines have failed, and the other gateways do not wait either.
+    A gateway expects such clients if its driver reports a previous run, or once it learns of a
+    session, a cursor or a dead gateway that is older than the state of the replicas. Neither
+    happens in a new cluster, so an empty room is reported as empty at once. Nor does it wait if any
+    worker is older: then only some machines have failed, and the other gateways do not wait either.
 
     `ended` is when the previous run of the cluster ended, or None if there was none.
     """
@@ -177,13 +177,13 @@ class RestartGrace:
         self._until = Instant(now.instant + span_ms)
         #: If the replicas started before this time, older clients have had time to reconnect.
         self._since = WallMs(now.wall - longest_ms)
-        #: The start of the oldest session that is known to have existed.
+        #: The start of the oldest session that may have existed.
         self._oldest = None if ended is None else WallMs(0)
         #: The start of the oldest worker that has answered.
         self._zone_began = math.inf
 
     def note_start(self, started: WallMs | None) -> None:
-        """Record the start of a session that a client resumes, or of a replica in its cursor."""
+        """Record the start of a resumed session, of a replica in a cursor, or of a dead gateway."""
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
 

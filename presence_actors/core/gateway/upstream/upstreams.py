@@ -238,6 +238,8 @@ class Upstreams:
         hosts = {worker.name: worker.host for worker in event.workers}
         self.clocks.note_cluster(event.workers, event.gateways, event.roster)
         self.lease.note_roster(event.roster)
+        for dead in event.roster.ended.values() if event.roster else ():
+            self.restart_grace.note_start(WallMs(started_wall(dead)))
         ranks = self._rank_workers(event)
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         self._layout = layout.version

@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
-from presence_actors.config import Knobs
+from presence_actors.config import Knobs, backoff_ms
 from presence_actors.core.contract import DeadlineReached
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -378,7 +378,8 @@ def test_a_client_is_back_in_the_time_that_the_server_assumes(gone: str, silent_
             client.rng.value = draws.choice([0.0, 0.999])
             for url in [one.url for one in client.waits() if isinstance(one, OpenConnection)]:
                 if url != gone:
-                    assert client.at - missed_at <= KNOBS.returns_ms(missed_at - lost_at)
+                    within_ms = backoff_ms(KNOBS, missed_at - lost_at) + KNOBS.startup_grace_ms
+                    assert client.at - missed_at <= within_ms
                     missed_at = client.at
                 if silent_ones == "none" or (silent_ones == "the gone one" and url != gone):
                     client.happens(ConnectFailed(url, "refused"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.config import Knobs
+from presence_actors.config import Knobs, for_any_client
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import session_start
 from presence_actors.core.gateway.upstream.health import RestartGrace
@@ -26,12 +26,11 @@ NEW = SessionId(f"{START + 1_000:012x}-00ff")
         pytest.param(None, NEW, 0, 2_000, False, id="a client changes gateways in a new cluster"),
         pytest.param(None, SessionId("any"), 0, 10, False, id="an id without a start time"),
         pytest.param(None, OLD, 0, 10, True, id="a client is older than the cluster"),
-        pytest.param(None, OLD, 0, 62_000, True, id="after an unknown outage it may take a minute"),
-        pytest.param(None, OLD, 0, 63_000, False, id="the grace period is over"),
+        pytest.param(None, OLD, 0, 77_000, True, id="it may need its lease to notice the stop"),
+        pytest.param(None, OLD, 0, 78_000, False, id="the grace period is over"),
         pytest.param(None, OLD, -9 * MINUTE, 10, False, id="workers were restarted long ago"),
-        pytest.param(-8_000, None, 0, 28_000, True, id="the cluster was down for a moment"),
-        pytest.param(-8_000, None, 0, 29_000, False, id="after a short outage all are back soon"),
-        pytest.param(-10 * MINUTE, None, 0, 62_000, True, id="after a long one it may take longer"),
+        pytest.param(-8_000, None, 0, 77_000, True, id="the cluster was down for a moment"),
+        pytest.param(-8_000, None, 0, 78_000, False, id="then all are back"),
         pytest.param(-8_000, None, -9 * MINUTE, 10, False, id="a gateway is restarted later"),
     ],
 )
@@ -43,3 +42,20 @@ def test_clients_are_expected_that_are_older_than_the_memory_of_replicas(
     grace.note_start(session_start(session or ""))
     context.now = Now(Instant(after_ms), WallMs(START + after_ms))
     assert grace.are_expected(WallMs(START + began)) is expected
+
+
+@pytest.mark.parametrize(
+    ("outage_ms", "backoff_ms"), [(0, 10_000), (8_000, 26_000), (MINUTE, MINUTE)]
+)
+def test_no_setting_of_a_server_shortens_the_wait_for_clients_that_back_off(outage_ms, backoff_ms):
+    hasty = Knobs(
+        heartbeat_ms=100,
+        client_lease_ms=200,
+        grace_connection_ms=1,
+        grace_gateway_ms=1,
+        reconnect_jitter_ms=1,
+        reconnect_ms_max=1,
+    )
+    context = Context(G0, for_any_client(hasty), Now(Instant(0), WallMs(START)))
+    grace = RestartGrace(context, ended=WallMs(START - outage_ms))
+    assert grace.ends_at() == START + backoff_ms + hasty.startup_grace_ms
