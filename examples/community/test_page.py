@@ -48,9 +48,9 @@ class Tab:
     def _find(self, selector):
         return f"{self._page}.querySelector({json.dumps(selector)})"
 
-    async def reads(self, selector, text):
+    async def reads(self, selector, text, **waiting):
         found = f"{self._find(selector)}?.textContent.includes({json.dumps(text)})"
-        await self._browser.until(f"{selector} has {text!r}", found)
+        await self._browser.until(f"{selector} has {text!r}", found, **waiting)
 
     async def click(self, selector):
         await self.run(selector, "it.click()")
@@ -125,9 +125,9 @@ async def evening(browser, folder):
     await alice.click("summary")
     await take_screenshots(browser, folder)
 
-    # A game ends with its tab.
+    # A game ends with its tab, after the grace period of 15 s.
     await alice.run("#bob", "it.src = 'about:blank'")
-    await alice.reads(f"{friend('bob')}:not(:has(mark))", "Last seen")
+    await alice.reads(f"{friend('bob')}:not(:has(mark))", "Last seen", within_s=15 + 15)
 
 
 def test_members_see_each_others_roles_activities_and_typing(url, browser_program, tmp_path):  # noqa: F811

@@ -544,3 +544,23 @@ test("a partition shows the far user as unreachable, and never as offline", asyn
   await shows("friends", "far online")
   assert.deepEqual(shown, new Set(["far unreachable", "far online"]))
 })
+
+test("a reload in Strict Mode continues the session, also if the old page unmounts as it goes", async (context) => {
+  for (const name of ["addEventListener", "removeEventListener"]) {
+    const before = globalThis[name]
+    globalThis[name] = window[name].bind(window)
+    context.after(() => (globalThis[name] = before))
+  }
+  const page = () => render(appWith({ token: () => sign("reloader") }, h(Members, { room: "reload", meta: {} })))
+  const sees = await witness("reload")
+  const { unmount } = page()
+  await sees("+reloader")
+  fireEvent(window, new window.Event("pagehide"))
+  unmount()
+  await lingered()
+  page()
+  await shows("reload", "complete: reloader")
+  const [, bye, hello, ...others] = said.filter(({ type }) => ["hello", "bye"].includes(type))
+  assert.deepEqual([bye.linger_ms > 0, hello.resume, others], [true, 2, []])
+  await sees("+reloader")
+})
