@@ -4,6 +4,12 @@ import { ConnectionLost, messageOf } from "./errors.js"
 
 /** @typedef {NonNullable<import("../server.js").BackendOptions["fetch"]>} Fetch */
 
+/**
+ * Silence is counted in slices, and a late timer counts as one. A process that is busy, as with thousands
+ * of calls, would otherwise give up on answers that it has not yet read.
+ */
+const SLICE_MS = 250
+
 /** A request and its response. Its owner reads it with `text`, or closes it. A failure of the network is a `ConnectionLost`. */
 export class Exchange {
   #closing = new AbortController()
@@ -62,7 +68,13 @@ export class Exchange {
    * @param {Promise<T>} waiting
    */
   async #inTime(waiting) {
-    const timer = setTimeout(this.close, this.#silenceMs)
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let timer
+    /** @param {number} leftMs */
+    const wait = (leftMs) => {
+      timer = setTimeout(leftMs > SLICE_MS ? () => wait(leftMs - SLICE_MS) : this.close, Math.min(leftMs, SLICE_MS))
+    }
+    wait(this.#silenceMs)
     try {
       return await waiting
     } catch (error) {

@@ -55,6 +55,14 @@ test("in an outage all waiting calls fail after one timeout", async (t) => {
   assert.match(`${errors.at(-1)}`, /^Unavailable: .* waited behind others/)
 })
 
+test("the time in which this process stands still is not taken for a gateway's silence", async (t) => {
+  const [url] = await serving(t, (_, response) => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_100)
+    setTimeout(() => response.end('{"hidden_from":[]}'))
+  })
+  assert.deepEqual(await new Backend(url, { timeoutMs: 1_000 }).blocked("x"), [])
+})
+
 test("a framework's fetch is told to keep nothing, and is called in its own request's context", async (t) => {
   const [presence, requests] = [new Backend(A), new AsyncLocalStorage()]
   t.mock.method(globalThis, "fetch", async (url, { cache, signal }) => {
