@@ -10,7 +10,7 @@ import jwt
 import msgspec
 import pytest
 
-from presence_actors.backend import Backend, OnlineUsers
+from presence_actors.backend import Backend, OccupiedRooms, OnlineUsers
 from presence_actors.backend.transports import NotConnected, Reply
 from presence_actors.errors import PresenceError
 from tests.key_pairs import KeyPair
@@ -121,7 +121,7 @@ def _result_of(backend, step):
         return [_plain(event) for event in islice(result, len(step.get("result", "?")))]
     if name in ("statuses", "read_rooms"):
         return [[key, _plain(value)] for key, value in result.items()]
-    if isinstance(result, OnlineUsers):
+    if isinstance(result, OnlineUsers | OccupiedRooms):
         return {"items": [_plain(item) for item in result], "complete": result.complete}
     return _plain(result)
 

@@ -114,7 +114,7 @@ export class Backend {
   /** @type {Api["rooms"]} */
   rooms(options = {}) {
     const { prefix = "" } = optionsOf(options, ["prefix"])
-    const query = stringOf(prefix, "prefix") ? [`prefix=${quoted(prefix)}`] : []
+    const query = [`prefix=${quoted(stringOf(prefix, "prefix"))}`]
     return this.#listing("/v1/rooms", query, "rooms", (/** @type {RoomCount} */ one) => one)
   }
 

@@ -9,7 +9,6 @@ import { buffer } from "node:stream/consumers"
 import { after, before, test } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
 import { fileURLToPath } from "node:url"
-import { inspect } from "node:util"
 
 import { connect } from "presence-actors"
 import { Backend } from "presence-actors/server"
@@ -29,7 +28,7 @@ let server, presence
 
 before(async () => {
   await once(receiver.listen(0, "127.0.0.1"), "listening")
-  server = await startServer({ command, nodes: 2, webhook: `http://127.0.0.1:${receiver.address().port}`, flags: ["--closed"] })
+  server = await startServer({ command, nodes: 2, knobs: { grace_connection: "200ms" }, origins: ["http://localhost:3000"], webhook: `http://127.0.0.1:${receiver.address().port}`, flags: ["--closed"] })
   presence = server.backend
 })
 after(async () => {
@@ -113,15 +112,22 @@ test("the gateway takes each command, and the reads show it", async (t) => {
   await until(() => kicked.ended && revoked.ended && named.ended)
 })
 
-test("5,000 calls at once all succeed", async () => {
+test("rooms are listed and read together, unless the gateway is too old for that", async () => {
+  await presence.publish("viewer", "desk", { rooms: { "ticket:1": {}, elsewhere: {} } })
+  const [list, read] = [() => presence.rooms({ prefix: "ticket:" }).all(), () => presence.readRooms(["ticket:1", "ticket:2"])]
+  if (process.env.PRESENCE_IS_OLDER) {
+    for (const call of [list, read]) await assert.rejects(call, /RequestRefused: .* release has this route/)
+    return
+  }
+  await until(async () => (await list()).items.length)
+  assert.deepEqual(await list(), { items: [{ room: "ticket:1", users: 1, devices: 1 }], complete: true })
+  assert.deepEqual(Array.from(await read(), ([name, room]) => [name, ...room.who().keys()]), [["ticket:1", "viewer"], ["ticket:2"]])
+})
+
+test("5,000 calls at once all succeed", { skip: !process.env.LONG && "only in the long run" }, async () => {
   const users = Array.from({ length: 5_000 }, (_, index) => `u${index}`)
   const answers = await Promise.all(users.map((user) => presence.absent([user])))
   assert.deepEqual(answers.flat(), users)
-})
-
-test("a backend shows no key in a log", () => {
-  const shown = inspect(presence, { depth: null, showHidden: true, getters: true }) + JSON.stringify(presence)
-  assert.ok(!shown.includes(server.key) && !shown.includes(server.webhookKey))
 })
 
 // The last test of this server, since it kills a gateway.

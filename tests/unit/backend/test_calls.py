@@ -1,4 +1,4 @@
-"""The kit's requests and retries, over a scripted transport with a clock of its own."""
+"""What only the Python kit does, over a scripted transport. `test_cases.py` has the rest."""
 
 import contextlib
 import dataclasses
@@ -12,17 +12,15 @@ import sys
 from itertools import islice
 from urllib.parse import unquote
 
-import jwt
 import pytest
 
 from presence_actors import Connected, Interrupted, Join, Leave, Refused, Snapshot, View
 from presence_actors.backend import AsyncBackend, Backend, RequestRefused
-from presence_actors.backend.transports import NotConnected, Reply
+from presence_actors.backend.transports import Reply
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.routes import ROUTES
-from presence_actors.errors import ConfigError, RemoteProtocolError, Unavailable, UsageError
-from tests.key_pairs import KeyPair
+from presence_actors.errors import ConfigError, Unavailable, UsageError
 from tests.project_files import ROOT
 
 KEY = "a secret of thirty-two characters"
@@ -84,43 +82,12 @@ def scripted(monkeypatch):
     return make
 
 
-@pytest.mark.parametrize(
-    "failure",
-    [BUSY, (429, {}, "1"), (502, b"<html>"), (404, b""), ConnectionResetError(), TimeoutError()],
-)
-def test_after_a_failure_calls_go_to_the_next_gateway_and_stay(scripted, failure):
-    backend, script = scripted(failure, NOBODY)
-    assert backend.absent(["x"]) == backend.absent(["x"]) == ["x"]
-    assert script.hosts == "abb"
-
-
-def test_without_an_answer_nobody_is_called_absent(scripted):
-    backend, script = scripted(ConnectionRefusedError("refused"), TimeoutError())
-    with pytest.raises(Unavailable, match=r"a\.invalid: no answer in time.*b\.invalid"):
-        backend.absent(["x"])
-    assert script.now == pytest.approx(10)
-
-
-def test_rounds_wait_for_retry_after_within_the_deadline(scripted):
-    backend, script = scripted((503, {"message": "busy"}, "4"))
-    with pytest.raises(Unavailable, match="busy") as raised:
-        backend.absent(["x"])
-    assert (script.hosts, script.now, raised.value.retry_after_ms) == ("ababab", 8, 4_000)
-
-
 def test_a_refusal_is_final_and_survives_pickling(scripted):
     backend, script = scripted((403, {"code": "forbidden", "message": "not so"}))
     with pytest.raises(RequestRefused, match="not so") as raised:
         backend.kick("x")
     error = pickle.loads(pickle.dumps(raised.value))  # noqa: S301
     assert (error.status, error.code, script.hosts) == (403, "forbidden", "a")
-
-
-def test_a_route_that_no_gateway_has_and_a_foreign_server_are_named(scripted):
-    with pytest.raises(RequestRefused, match="release has this route"):
-        scripted((404, b"404: Not Found"))[0].count_online()
-    with pytest.raises(RemoteProtocolError, match="URL of a gateway"):
-        scripted((200, b"<html>"))[0].kick("x")
 
 
 def test_a_repeated_command_has_the_same_times(scripted, monkeypatch):
@@ -131,74 +98,6 @@ def test_a_repeated_command_has_the_same_times(scripted, monkeypatch):
     bodies = [json.loads(request.body) for request in script.requests]
     assert bodies == 3 * [bodies[0]] + 3 * [{"user": "x", "issued_before": 1_800_000_001}]
     assert isinstance(bodies[0]["until"], int)
-
-
-@pytest.mark.parametrize("ahead_s", [-60, 60])
-def test_a_command_s_deadline_follows_the_clock_of_the_gateway(scripted, ahead_s):
-    left_ms = []
-
-    def gateway(request):
-        wall = round((script.time() + ahead_s) * 1_000)
-        left_ms.append(int(request.headers["Presence-Deadline"]) - wall)
-        return *(BUSY if left_ms[-1] < 0 else (200, {}, "")), str(wall)
-
-    backend, script = scripted(gateway)
-    backend.kick("x")
-    backend.kick("x")
-    assert ({*left_ms[1:]}, {*script.hosts}, script.now) == ({3_000}, {"a"}, 0)
-
-
-def gateway_with_clock(script, ahead_ms, *, way_s=0.0):
-    """Return a reply that obeys the deadline, and takes `way_s` to reach the kit."""
-
-    def reply(request):
-        wall = round(script.time() * 1_000) + ahead_ms
-        script.now += way_s
-        is_late = int(request.headers["Presence-Deadline"]) < wall
-        return *(BUSY if is_late else (200, {}, "")), str(wall)
-
-    return reply
-
-
-@pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
-def test_a_repeated_first_call_is_dated_by_a_clock_that_it_has_yet_to_learn(scripted, ahead_ms):
-    backend, script = scripted(TimeoutError())
-    script.replies.append(gateway_with_clock(script, ahead_ms, way_s=0.25))
-    called_ms = round(script.time() * 1_000) + ahead_ms
-    backend.kick("x")
-    first, question, repeat = (request.headers for request in script.requests)
-    assert "Presence-Made" not in {*first, *question}
-    assert (question["Presence-Deadline"], script.hosts) == ("0", "abb")
-    assert int(repeat["Presence-Made"]) == called_ms - 250
-
-
-@pytest.mark.parametrize(("first_ahead_ms", "made_ms"), [(0, 0), (1_500, 1_500), (60_000, -250)])
-def test_a_repeat_follows_the_previous_call_unless_that_met_a_wrong_clock(
-    scripted, first_ahead_ms, made_ms
-):
-    backend, script = scripted()
-    start_ms = round(script.time() * 1_000)
-    script.replies = [(200, {}, "", str(start_ms + first_ahead_ms)), ConnectionResetError()]
-    script.replies.append(gateway_with_clock(script, 0, way_s=0.25))
-    backend.block("x", "y")
-    backend.unblock("x", "y")
-    assert int(script.requests[-1].headers["Presence-Made"]) == start_ms + made_ms
-
-
-@pytest.mark.parametrize("failure", [TimeoutError(), ConnectionResetError(), (504, b"<html>")])
-def test_a_message_that_may_have_been_sent_is_not_repeated(scripted, failure):
-    backend, script = scripted(failure, (202, b""))
-    with pytest.raises(Unavailable, match="may have been sent"):
-        backend.send("x", "y")
-    backend.send("x", "z")
-    assert script.hosts == "ab"
-
-
-@pytest.mark.parametrize("failure", [NotConnected(), (*BUSY, "1"), (429, {}, "1")])
-def test_a_message_that_was_not_sent_is_repeated(scripted, failure):
-    backend, script = scripted(failure, (202, b""))
-    backend.send("x", "y")
-    assert script.hosts == "ab"
 
 
 @pytest.mark.parametrize("others_succeed", [True, False])
@@ -253,26 +152,6 @@ def test_each_route_for_app_servers_has_a_call(scripted):
     }
 
 
-def test_each_request_has_a_short_token_with_only_its_scopes(scripted):
-    backend, script = scripted(NOBODY)
-    backend.statuses(["x"])
-    backend.kick("x")
-    backend.kick("x", revoke=True)
-    backend.block("x", "y")
-    tokens = [request.headers["Authorization"].split()[1] for request in script.requests]
-    claims = [jwt.decode(token, KEY, ["HS256"], audience="presence") for token in tokens]
-    scopes = [one["scope"].replace("presence:", "") for one in claims]
-    assert scopes == ["read", "kick", "kick revoke", "privacy"]
-    assert {one["exp"] - one["iat"] for one in claims} == {300}
-
-
-def test_only_a_certain_online_or_dnd_is_not_absent(scripted):
-    words = ("online", "dnd", "away", "offline", "unreachable", "unknown")
-    users = [{"user": word, "status": word} for word in words]
-    backend, _ = scripted((200, {"users": [*users, {"user": "old", "status": "dnd", "as_of": 5}]}))
-    assert backend.absent([*words, "old"]) == [*words[2:], "old"]
-
-
 @pytest.mark.parametrize("stem", ["", "😀" * 120])
 def test_long_lists_are_split_by_number_and_by_size(scripted, stem):
     def echo(request):
@@ -290,13 +169,6 @@ def test_long_lists_are_split_by_number_and_by_size(scripted, stem):
     assert sum(len(json.loads(body)["add"]) for body in bodies) == 2 * len(users)
 
 
-def test_empty_lists_send_nothing_and_revoke_nothing(scripted):
-    backend, script = scripted()
-    backend.revoke("x", users=[])
-    backend.block("x")
-    assert (backend.absent([]), script.requests) == ([], [])
-
-
 def test_a_list_is_complete_only_at_its_end_and_if_all_pages_are(scripted):
     def page(complete, following):
         return 200, {**NOBODY[1], "complete": complete, "next": following}
@@ -306,24 +178,6 @@ def test_a_list_is_complete_only_at_its_end_and_if_all_pages_are(scripted):
     assert (len(list(online)), online.complete) == (2, False)
     assert script.requests[1].url.endswith("/v1/online?page=a%2Cb")
     assert ([online.complete for _ in online], online.complete) == ([False], True)
-
-
-def test_each_page_of_rooms_is_asked_for_with_the_prefix(scripted):
-    def page(room, following):
-        rooms = [{"room": room, "users": 1, "devices": 2}]
-        return 200, {"rooms": rooms, "complete": True, "next": following}
-
-    backend, script = scripted(page("a&1", "a&1"), page("a&2", None))
-    rooms = backend.rooms(prefix="a&")
-    assert ([one.room for one in rooms], rooms.complete) == (["a&1", "a&2"], True)
-    assert script.requests[1].url.endswith("/v1/rooms?prefix=a%26&page=a%261")
-
-
-def test_a_gateway_without_the_routes_for_rooms_is_named_as_too_old(scripted):
-    backend, _ = scripted((404, b"404: Not Found"))
-    for lacking in (lambda: list(backend.rooms()), lambda: backend.read_rooms(["x"])):
-        with pytest.raises(RequestRefused, match="release has this route"):
-            lacking()
 
 
 def test_the_cluster_is_looked_up_again_after_failures_and_for_a_new_key(scripted):
@@ -360,11 +214,6 @@ def test_a_stream_doubts_while_it_is_lost_and_resumes_with_the_net_changes(scrip
     ]
     cursors = [request.url.partition("&cursor=")[2] for request in script.requests]
     assert cursors == ["", "c1", "c1", "c1", ""]
-
-
-def test_a_stream_that_never_began_raises(scripted):
-    with pytest.raises(Unavailable):
-        next(scripted(BUSY)[0].changes(users=["x"]))
 
 
 @pytest.mark.parametrize(
@@ -407,13 +256,6 @@ def test_a_pickle_has_the_key_and_a_repr_has_not(kind):
     assert TokenVerifier(KEY.encode()).verify(copy.token("x")).namespace == "shop"
     assert repr(copy) == f"{kind.__name__}(['https://a.invalid/p'], namespace='shop')"
     assert KEY not in repr(vars(copy))
-
-
-def test_a_private_key_signs():
-    pair = KeyPair("one")
-    token = Backend(A, key=pair.private_pem).token("x", users=["y"])
-    public = pair.private.public_key()
-    assert jwt.decode(token, public, [pair.algorithm], audience="presence")["users"] == ["y"]
 
 
 def test_both_backends_have_the_same_calls():
