@@ -176,6 +176,17 @@ groups:
             `presence status` has the remedy.
           runbook: docs/monitoring.md#presence-status
 
+      - alert: PresenceWebhooksFailing
+        expr: max by (zone, subject) (presence_trouble{kind="webhooks"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The webhooks of zone {{ $labels.zone }} are failing
+          description: >-
+            The receiver is down or refuses them, so the backend does not learn who has left.
+            `presence status` has the cause.
+          runbook: docs/monitoring.md#presence-status
+
   # Problems that show only from outside, or only over time.
   - name: presence-trends
     rules:

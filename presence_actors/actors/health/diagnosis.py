@@ -7,6 +7,7 @@ and a consequence that adds nothing is left out. docs/monitoring.md lists the ru
 import datetime as dt
 import enum
 import errno
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -49,6 +50,16 @@ _REFUSED_TOKENS_MIN: Final = 20
 _TLS_CODES: Final = ("tls", "certificate")
 _NEED_RAY: Final = ("fault", "open-shards", "restart", "retire-zone", "scale")
 _RECENTLY: Final = f"in the last {RECENT_MS // 1_000} s"
+_CHECK_RECEIVER: Final = "they are retried: check the URL of --webhook, and the receiver's log"
+_CHECK_KEY: Final = (
+    "they are retried: check that the receiver has the key of --webhook-key-file and the right "
+    "time, and that its route needs no login"
+)
+_WEBHOOK_REMEDIES: Final = {
+    "status 401": _CHECK_KEY,
+    "status 403": _CHECK_KEY,
+    "status 410": "that answer stops them for good: mend the receiver, and restart the service",
+}
 
 
 class TroubleKind(enum.StrEnum):
@@ -69,6 +80,7 @@ class TroubleKind(enum.StrEnum):
     LAG = "lag"
     DELTAS_REFUSED = "deltas_refused"
     SHARED_MACHINE = "shared_machine"
+    WEBHOOKS = "webhooks"
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -98,6 +110,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
         *rules.lags(),
         *rules.refused_deltas(),
         *rules.shared_machines(),
+        *rules.webhooks(),
     ]
     return sorted(found, key=lambda trouble: list(TroubleKind).index(trouble.kind))
 
@@ -518,6 +531,15 @@ class _Rules:
                 f"{len(shards)} of {len(holders)} shards; a worker moves by itself once Ray runs "
                 f"on {lost} (deploy/ray-node)",
             )
+
+    def webhooks(self) -> Iterator[Trouble]:
+        """Report the most common cause for which webhooks keep failing. All go to one receiver."""
+        views = (one.notices for view in self._workers.values() for one in view.replicas)
+        causes = Counter(one.failure for one in views if one and one.failure)
+        for cause, _ in causes.most_common(1):
+            remedy = _WEBHOOK_REMEDIES.get(cause.partition(":")[0], _CHECK_RECEIVER)
+            text = f"webhooks fail ({cause}), so your backend does not learn of changes; {remedy}"
+            yield Trouble(TroubleKind.WEBHOOKS, self._survey.zone, text)
 
     def _command(self, arguments: str) -> str:
         must_wait = self._is_headless and arguments.startswith(_NEED_RAY)

@@ -10,7 +10,7 @@ from presence_actors.actors.health.survey import clock_offsets, decode_survey
 from presence_actors.cli.examine.survey_client import merge
 from presence_actors.cli.examine.tables import tables_of
 from presence_actors.core.messages import Roster
-from presence_actors.core.views import PeerLag, ZoneView
+from presence_actors.core.views import NoticesView, PeerLag, ZoneView
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import SeedInfo
 from presence_actors.storage.driver import DiskInfo
@@ -339,3 +339,22 @@ def test_workers_may_share_a_machine_if_each_shard_has_a_replica_elsewhere() -> 
     assert found(zone) == []
     zone.change_replica("a/w2", shard=1)
     assert "all replicas of 1 of 2 shards" in only(zone, "shared_machine 10.0.0.0")
+
+
+@pytest.mark.parametrize(
+    ("cause", "remedy"),
+    [
+        ("status 401", "--webhook-key-file"),
+        ("status 410: the receiver accepts no more notifications", "restart the service"),
+        ("no answer within 15 s", "the URL of --webhook"),
+    ],
+)
+def test_failing_webhooks_are_one_trouble_with_their_cause(cause, remedy) -> None:
+    zone, notices = Zone(), NoticesView(waiting=1, sent=0, failed=9, dead_total=0, dead=[])
+    zone.change_replica("a/w0", notices=notices)
+    assert found(zone) == []
+    for name in ("a/w0", "a/w1"):
+        zone.change_replica(name, notices=replace(notices, failure=cause))
+    text = only(zone, "webhooks a")
+    assert text.startswith(f"webhooks fail ({cause})")
+    assert remedy in text
