@@ -80,6 +80,14 @@ community-build: $(COMMUNITY)/.installed examples/community/node_modules
 community: community-build  ## run the example app with React and FastAPI (ARGS="--port 8001")
 	PYTHONPATH=$(COMMUNITY) $(BIN)/python -m examples.community $(ARGS)
 
+# The kit is linked into the example, and finds its own packages in js/.
+desk-build desk test-desk: export NEXT_TELEMETRY_DISABLED := 1
+desk-build: js/node_modules examples/desk/node_modules
+	cd examples/desk && node_modules/.bin/next build
+
+desk: $(STAMP) desk-build  ## run the support desk in Next.js (ARGS="--port 3100")
+	$(BIN)/python -m examples.desk $(ARGS)
+
 # One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
 # process, so that its fixtures are built once.
 test: $(STAMP)  ## run the quick tests (under three minutes); use before a commit
@@ -182,6 +190,9 @@ test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and
 test-community: community-build  ## run the example app's own tests, and drive it in Chromium
 	PYTHONPATH=$(COMMUNITY) PYTEST_ADDOPTS= $(PYTEST) examples/community/test_*.py $(ARGS)
 
+test-desk: $(STAMP) desk-build  ## drive the support desk in Chromium, through reloads and faults of a cluster
+	PYTEST_ADDOPTS= $(PYTEST) examples/desk/test_desk.py $(ARGS)
+
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
 
@@ -259,7 +270,7 @@ lock: $(STAMP)  ## regenerate the lock files (ARGS="--upgrade")
 	$(RESOLVE) --no-annotate --output-file examples/community/requirements.lock examples/community/requirements.txt
 
 clean:  ## remove caches and build output, but keep the environment
-	rm -rf build dist examples/community/dist .coverage .coverage.* .hypothesis .import_linter_cache .mypy_cache \
-	  .pytest_cache .ruff_cache
+	rm -rf build dist examples/community/dist examples/desk/.next .coverage .coverage.* .hypothesis \
+	  .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	find crdt presence_actors tests benchmarks examples -type d -name __pycache__ -prune \
 	  -exec rm -rf {} +

@@ -47,8 +47,9 @@ def test_the_copies_of_the_version_agree_with_the_package() -> None:
     assert _project(_CLIENT)["version"] == __version__
     package = json.loads(text_of(ROOT / "js/package.json"))
     lock = json.loads(text_of(ROOT / "js/package-lock.json"))
-    example = json.loads(text_of(ROOT / "examples/community/package-lock.json"))
-    for copy in (package, lock, lock["packages"][""], example["packages"]["../../js"]):
+    examples = [json.loads(text_of(path)) for path in ROOT.glob("examples/*/package-lock.json")]
+    linked = [example["packages"]["../../js"] for example in examples]
+    for copy in (package, lock, lock["packages"][""], *linked):
         assert copy["version"] == __version__.replace(".dev", "-dev.")  # npm's spelling
 
 

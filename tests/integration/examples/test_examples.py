@@ -68,7 +68,7 @@ def missing(lines: list[str], printed: str) -> list[str]:
 
 
 def test_each_example_is_run() -> None:
-    apart = python_files("examples/community")  # Run in `make test-community`.
+    apart = python_files("examples/community", "examples/desk")  # Stages of the long run.
     there = {Path(name_of(path)).name for path in python_files("examples") if path not in apart}
     there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
     # The chat's backend runs in tests/integration/browser/test_chat.py.

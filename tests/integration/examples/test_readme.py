@@ -26,6 +26,7 @@ class Blocks(NamedTuple):
     make: str
     react: str
     backend: str
+    handler: str  # Runs in test_acting.py.
     install_and_serve: str
     join: str
 

@@ -1,0 +1,46 @@
+"""Runs the desk, and `presence serve` beside it with a throwaway key for each purpose."""
+
+import argparse
+import contextlib
+import json
+import os
+import secrets
+import signal
+import sys
+from pathlib import Path
+from subprocess import PIPE, Popen
+from tempfile import TemporaryDirectory
+
+HERE = Path(__file__).parent
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--port", type=int, default=3000, help="the service takes the next one")
+parser.add_argument("--data", type=Path, default=Path("build/desk"), help="the folder for tickets")
+arguments = parser.parse_args()
+port, data = arguments.port, arguments.data.resolve()
+data.mkdir(parents=True, exist_ok=True)
+signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+with TemporaryDirectory() as folder, contextlib.suppress(KeyboardInterrupt):
+    keys = {name: secrets.token_hex(32) for name in ("TOKEN_KEY", "WEBHOOK_KEY")}
+    for name, key in keys.items():
+        Path(folder, name).touch(mode=0o600)
+        Path(folder, name).write_text(key)
+    # With --stdin, the server ends when this program does.
+    serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin", "--closed"]
+    serve += [f"--port={port + 1}", "--metrics-port=off", "--log-level=error"]
+    serve += [f"--jwt-key-file={folder}/TOKEN_KEY", f"--webhook-key-file={folder}/WEBHOOK_KEY"]
+    serve += [f"--webhook=http://127.0.0.1:{port}/api/presence"]
+    serve += [f"--origin=http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
+    # The service keeps its data beside the tickets, and so remembers whose leave it owes the desk.
+    state = os.environ | {"PRESENCE_STATE_DIR": str(data / "presence")}
+    with Popen(serve, stdin=PIPE, stdout=PIPE, env=state) as server:  # noqa: S603  # our own command
+        if not (ready := server.stdout and server.stdout.readline()):
+            sys.exit("presence serve has not started")
+        settings = {"GATEWAYS": json.loads(ready)["url"], "DESK_FILE": str(data / "desk.json")}
+        start = ["node_modules/.bin/next", "start", "--hostname=127.0.0.1", f"--port={port}"]
+        with Popen(start, cwd=HERE, env=os.environ | keys | settings) as app:  # noqa: S603
+            try:
+                sys.exit(app.wait())
+            finally:
+                app.terminate()

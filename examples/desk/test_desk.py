@@ -1,0 +1,341 @@
+"""The desk in Chromium: as its command starts it, and against two nodes with default settings."""
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from presence_actors.actors.cluster import Cluster
+from presence_actors.config import ClusterConfig
+from tests.integration.browser.chromium import Chromium
+from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
+from tests.integration.ray.conftest import wait_until_healthy
+
+pytestmark = [pytest.mark.long, pytest.mark.browser]
+
+HERE = Path(__file__).parent
+TOKEN_KEY, WEBHOOK_KEY = "t" * 32, "w" * 32
+#: Those who stay, and how long a reload takes each of them.
+RELOAD_S = {"alice": 1, "bob": 4, "carol": 10}
+#: Runs before the page. Notes the socket in use, and holds the token back as a slow network would.
+PROBE = """
+const { WebSocket: Socket, fetch: plainFetch } = window
+window.WebSocket = class extends Socket {
+  constructor(...given) {
+    super(...given)
+    this.addEventListener("message", () => (window.socket = this))
+  }
+}
+window.fetch = async (url, options) => {
+  const ms = url.startsWith?.("/api/token") ? (sessionStorage.reloadMs ?? 0) - performance.now() : 0
+  if (ms > 0) await new Promise((resolve) => setTimeout(resolve, ms))
+  return plainFetch(url, options)
+}
+"""
+
+
+def answers(url):
+    with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=10):  # noqa: S310
+        return True
+    return False
+
+
+class Agent:
+    """One agent's window."""
+
+    def __init__(self, name, page):
+        self.name, self.page = name, page
+
+    @classmethod
+    async def arrive(cls, browser, url, name):
+        agent = cls(name, await browser.window())
+        await agent.page.say("Page.addScriptToEvaluateOnNewDocument", source=f"{{{PROBE}}}")
+        await agent.page.open(f"{url}/?as={name}")
+        await agent.sees(name, "At work", within_s=60)
+        return agent
+
+    async def reads(self, selector, text="", within_s=15):
+        found = f"document.querySelector({selector!r})?.textContent.includes({text!r})"
+        await self.page.until(f"{self.name}: {selector} has {text!r}", found, within_s=within_s)
+
+    async def sees(self, agent, words, within_s=15):
+        await self.reads(f"[data-agent={agent}]", words, within_s)
+
+    async def click(self, selector):
+        await self.reads(selector)
+        await self.page.click(selector)
+
+    async def take_next(self):
+        await self.click("[name=next]")
+        await self.reads("main li", f"{self.name} took it")
+
+    async def reload(self, seconds):
+        await self.page.look(f"sessionStorage.reloadMs = {seconds * 1000}; window.isOld = true")
+        await self.page.say("Page.reload", ignoreCache=True)
+        await self.page.until("the new page", "!window.isOld")
+        await self.sees(self.name, "At work", within_s=seconds + 15)
+        assert await self.page.look("performance.now()") >= seconds * 1000
+
+    async def port(self):
+        return int(await self.page.look("new URL(socket.url).port"))
+
+    async def end_shift(self):
+        await self.click("[name=end]")
+        await self.reads("h1", "Your shift is over")
+
+    async def close_tab(self):
+        await self.page.say("Page.close")
+
+    async def photograph(self, path, *, width=1280, dark=False):
+        await self.page.show(width=width, height=860, dark=dark)
+        await self.page.screenshot(path)
+        assert await self.page.look("document.scrollingElement.scrollWidth") <= width
+
+
+class DeskFile:
+    """What the desk has saved."""
+
+    def __init__(self, folder):
+        self.path = folder / "desk.json"
+
+    def read(self):
+        empty = {"tickets": [], "agents": {}}
+        return json.loads(self.path.read_text()) if self.path.exists() else empty
+
+    def status(self, agent):
+        return self.read()["agents"].get(agent, {}).get("status")
+
+    def tickets(self, agent):
+        return [one["id"] for one in self.read()["tickets"] if one["agent"] == agent]
+
+    def losses(self):
+        """Return the agent, the ticket and the time of each reassignment."""
+        moves = [(one["id"], move) for one in self.read()["tickets"] for move in one["moves"]]
+        return [(move["from"], ticket, move["at"]) for ticket, move in moves if move["from"]]
+
+
+async def soon(what, is_true, within_s=30):
+    deadline = time.monotonic() + within_s
+    while not is_true():
+        assert time.monotonic() < deadline, f"not within {within_s} s: {what}"
+        await asyncio.sleep(0.1)
+
+
+class Office(contextlib.ExitStack):
+    """The app and a cluster of two nodes, each of which can be stopped and started again."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.folder, self.file = folder, DeskFile(folder)
+        first = first_of_free_ports(3)
+        self.ports, self.url = [first, first + 1], f"http://127.0.0.1:{first + 2}"
+        self.agents = {}
+        #: When each agent left, in milliseconds since 1970.
+        self.left = {}
+        self.cluster = self.app = None
+        self.callback(self.stop_service)
+        self.callback(self.kill_app)
+
+    def start_service(self):
+        webhook = f"{self.url}/api/presence"
+        self.cluster = Cluster.start(
+            ClusterConfig(nodes=2, port=self.ports[0], webhook=webhook, closed=True, faults=True),
+            state_dir=self.folder / "state",
+            token_key=TOKEN_KEY.encode(),
+            webhook_key=WEBHOOK_KEY.encode(),
+            allowed_origins=[self.url],
+            tied=True,
+        )
+
+    def stop_service(self):
+        if self.cluster:
+            self.cluster.stop()
+        self.cluster = None
+
+    def start_app(self):
+        settings = {
+            "GATEWAYS": ",".join(f"ws://127.0.0.1:{port}" for port in self.ports),
+            "TOKEN_KEY": TOKEN_KEY,
+            "WEBHOOK_KEY": WEBHOOK_KEY,
+            "DESK_FILE": str(self.file.path),
+        }
+        port = self.url.rpartition(":")[2]
+        command = ["node_modules/.bin/next", "start", "--hostname=127.0.0.1", f"--port={port}"]
+        self.app = subprocess.Popen(command, cwd=HERE, env=os.environ | settings)
+        until(lambda: answers(self.url), within_s=15, what="the app answers")
+
+    def kill_app(self):
+        if self.app:
+            self.app.kill()
+            self.app.wait()
+
+    def cut(self):
+        for pair in (("w0", "w1"), ("w0", "g1"), ("g0", "w1")):
+            assert self.cluster.cut(*pair) == []
+
+    async def nodes_of(self, *names):
+        return [self.ports.index(await self.agents[name].port()) for name in names]
+
+    async def leave(self, name, how):
+        assert self.file.tickets(name), f"{name} has lost all tickets while still there"
+        self.left[name] = time.time() * 1000
+        await how(self.agents[name])
+
+    async def until_reassigned(self, *names, within_s):
+        for name in names:
+            await soon(f"{name} is reassigned", lambda n=name: not self.file.tickets(n), within_s)
+        losses = self.file.losses()
+        for name, ticket, at in losses:
+            assert at >= self.left.get(name, float("inf")), f"{name} was there, and lost {ticket}"
+        assert len({loss[:2] for loss in losses}) == len(losses), f"lost twice: {losses}"
+
+
+async def reloads(office):
+    await office.leave("dave", Agent.close_tab)
+    await asyncio.gather(*(office.agents[name].reload(s) for name, s in RELOAD_S.items()))
+    await office.until_reassigned("dave", within_s=30)
+
+
+async def a_cut(office):
+    """It outlasts the grace period, and one agent leaves on each side."""
+    alice, bob = office.agents["alice"], office.agents["bob"]
+    assert await office.nodes_of("alice", "erin", "bob", "frank") == [1, 1, 0, 0]
+    await asyncio.to_thread(office.cut)
+    await alice.sees("bob", "Unreachable")
+    await bob.sees("alice", "Unreachable")
+    await office.leave("erin", Agent.close_tab)
+    await office.leave("frank", Agent.end_shift)
+    for name in ("erin", "frank"):
+        await soon(f"{name}'s marked offline", lambda n=name: office.file.status(n) == "offline")
+        assert office.file.tickets(name)
+    await alice.sees("erin", "May have left")
+    await alice.photograph(office.folder / "desk-cut.png")
+    await asyncio.to_thread(office.cluster.heal)
+    await office.until_reassigned("erin", "frank", within_s=60)
+
+
+async def a_killed_gateway(office):
+    """The app is down too. Grace's tab closes with her gateway, and Henry leaves at the other."""
+    assert await office.nodes_of("alice", "carol", "grace", "henry") == [1, 1, 1, 0]
+    office.kill_app()
+    await office.agents["grace"].page.look("WebSocket = class {}")  # She must not resume first.
+    await asyncio.to_thread(office.cluster.kill_gateway, 1, hard=True)
+    await office.leave("grace", Agent.close_tab)
+    await office.leave("henry", Agent.end_shift)
+    for name in ("alice", "carol"):
+        await office.agents[name].page.until("she is back", "socket.readyState === 1", within_s=60)
+    await office.agents["bob"].sees("henry", "Left", within_s=90)
+    await asyncio.sleep(4)  # His webhook is due, and fails.
+    await asyncio.to_thread(office.start_app)
+    await office.until_reassigned("henry", "grace", within_s=120)
+
+
+async def a_restart(office):
+    """Ivan leaves while the service is down."""
+    await asyncio.to_thread(office.stop_service)
+    await office.leave("ivan", Agent.close_tab)
+    await asyncio.to_thread(office.start_service)
+    await office.until_reassigned("ivan", within_s=120)
+
+
+async def a_bad_day(chromium, tmp_path):
+    names = [*RELOAD_S, "dave", "erin", "frank", "grace", "henry", "ivan"]
+    with Office(tmp_path) as office:
+        await asyncio.gather(*map(asyncio.to_thread, (office.start_service, office.start_app)))
+        await asyncio.to_thread(wait_until_healthy, office.cluster)
+        async with Chromium(chromium, tmp_path / "profile") as browser:
+            for name in names:
+                office.agents[name] = await Agent.arrive(browser, office.url, name)
+            for name, agent in office.agents.items():
+                await soon(f"{name} has arrived", lambda n=name: office.file.status(n) == "online")
+                await agent.take_next()
+            assert [agent.page.complaints for agent in office.agents.values()] == [[]] * len(names)
+
+            for fault in (reloads, a_cut, a_killed_gateway, a_restart):
+                await fault(office)
+
+            # Each page shows the truth without a reload, and nothing more happens.
+            for name in RELOAD_S:
+                for other in names:
+                    await office.agents[name].sees(
+                        other, "At work" if other in RELOAD_S else "Left"
+                    )
+                for ticket in office.file.tickets(name):
+                    await office.agents[name].reads(f"[aria-label=Yours] [data-ticket='{ticket}']")
+            await asyncio.sleep(5)
+            await office.until_reassigned(*office.left, within_s=0)
+            for name, ticket, at in office.file.losses():
+                print(f"{name} lost {ticket} {(at - office.left[name]) / 1000:.0f} s after leaving")
+            assert sum(len(office.file.tickets(name)) for name in RELOAD_S) == len(names)
+            await office.agents["alice"].click("[data-ticket='105']")
+            await office.agents["alice"].reads("main li:nth-child(2)", "erin left")
+            await office.agents["alice"].photograph(tmp_path / "desk-after.png", dark=True)
+
+
+@contextlib.contextmanager
+def the_command(port, folder):
+    command = [sys.executable, "-m", "examples.desk", f"--port={port}", f"--data={folder}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as app:
+        try:
+            until(lambda: answers(f"http://127.0.0.1:{port}"), within_s=15, what="the app answers")
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            app.send_signal(signal.SIGINT)
+            # The pipe closes only when Next.js and `presence serve` have ended too.
+            errors = app.communicate(timeout=30)[1]
+    assert "Traceback" not in errors
+
+
+async def a_quiet_day(chromium, tmp_path):
+    port, file = first_of_free_ports(2), DeskFile(tmp_path)
+    async with Chromium(chromium, tmp_path / "profile") as browser:
+        with the_command(port, tmp_path) as url:
+            await browser.open(url)
+            await Agent("nobody", browser).reads("a", "alice")
+            await Agent("nobody", browser).photograph(tmp_path / "desk-sign-in.png")
+            alice, bob = [await Agent.arrive(browser, url, name) for name in ("alice", "bob")]
+            await soon("both have arrived", lambda: file.status("alice") and file.status("bob"))
+
+            # The next ticket is the oldest that nobody is looking at.
+            await bob.click("[data-ticket='101']")
+            await alice.reads("[data-ticket='101'] [aria-label=bob]")
+            await alice.take_next()
+            await bob.click("[name=take]")
+            await alice.reads("[aria-label='With colleagues']", "#101 · bob")
+            assert (file.tickets("alice"), file.tickets("bob")) == (["102"], ["101"])
+            await alice.click("[data-ticket='101']")
+            await bob.reads("main [aria-label=alice]")
+            await bob.photograph(tmp_path / "desk-wide.png")
+            await bob.photograph(tmp_path / "desk-narrow.png", width=375)
+
+            await bob.end_shift()
+            await alice.reads("main", "bob left, so it went to alice")
+            assert alice.page.complaints == bob.page.complaints == []
+
+        with the_command(port, tmp_path):
+            assert file.tickets("alice") == ["101", "102"]
+            await alice.reload(1)
+            await alice.reads("[aria-label=Yours]", "Yours · 2")
+            # Nobody is left to take them.
+            await alice.end_shift()
+            await soon("the queue has all", lambda: len(file.tickets(None)) == 12, within_s=90)
+
+
+def test_agents_see_viewers_and_their_tickets_outlive_the_command(browser_program, tmp_path):  # noqa: F811
+    asyncio.run(a_quiet_day(browser_program, tmp_path))
+
+
+@pytest.mark.ray
+@pytest.mark.timeout(1200)
+def test_faults_move_the_tickets_of_those_who_left_once_and_no_others(browser_program, tmp_path):  # noqa: F811
+    asyncio.run(a_bad_day(browser_program, tmp_path))
