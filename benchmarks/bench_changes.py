@@ -285,7 +285,7 @@ def changes(context: RunContext) -> Iterator[Figure]:
     if large := context.options.large:
         form = {"nodes": large, "shards": 1 << (large - 1).bit_length()}
     knobs = Knobs(pulse_ms=context.options.pulse)
-    with scratch_cluster(token_key=keys["old"], knobs=knobs, **form) as scratch:
+    with scratch_cluster(token_key=keys["old"], webhook_key=None, knobs=knobs, **form) as scratch:
         for name, key in keys.items():
             write_secret(scratch.states / name, key)
         urls = scratch.cluster.gateway_urls
