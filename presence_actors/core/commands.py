@@ -1,6 +1,6 @@
 """Commands from app servers and from clients without a socket, one per HTTP request.
 
-Every command is idempotent.
+Every command can be repeated. `core.gateway.http.commands` keeps a repeat from undoing later acts.
 """
 
 from __future__ import annotations

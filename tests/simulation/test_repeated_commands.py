@@ -28,7 +28,7 @@ from presence_actors.core.commands import (
 from presence_actors.core.events import ActRequested
 from presence_actors.core.limits import REPEAT_MS_MAX
 from presence_actors.core.shared import rules
-from presence_actors.core.vocabulary import Amend, ErrorCode, Intent
+from presence_actors.core.vocabulary import Amend, ErrorCode, Intent, Ok
 from tests.simulation.steering import (
     ROOM,
     G,
@@ -40,6 +40,9 @@ from tests.simulation.steering import (
     small_world,
     watch,
 )
+from tests.simulation.test_own_intent import device
+
+pytestmark = pytest.mark.simulation
 
 DOOR = http_session_id("door")
 REQUESTS = itertools.count(10**6)
@@ -149,7 +152,9 @@ def test_two_repeats_that_never_ran_act_as_the_commands_would_have(name):
         assert state(world) == state(plain)
 
 
-@pytest.mark.parametrize("name", ["intent", "text", "activity", "block", "unblock", "withdrawal"])
+@pytest.mark.parametrize(
+    "name", ["invisible", "text", "activity", "block", "unblock", "withdrawal"]
+)
 def test_a_repeat_follows_a_command_of_the_same_millisecond(name):
     _, command, later = STORIES[name]
     (world, made), (plain, _) = begin(None), begin(None)
@@ -234,13 +239,18 @@ def test_a_repeated_revocation_spares_later_tokens():
 def test_an_amendment_that_a_client_repeats_undoes_no_later_one():
     world = small_world()
     done(world, 0, LUNCH)
-    alice = arrive(world, "alice", [1])
-    world.drop(alice)
-    alice.ask(Amend(text="earlier"))
-    world.run(5)
-    done(world, 0, BACK)
-    world.run(3_000)
-    assert alice.answers
+    alice = device(world, 1)
+    world.run(200)
+    for gateway in G[:2]:
+        world.pause(gateway)
+    world.tear(alice, noticed_after_ms=1_000)
+    request = alice.ask(Amend(text="earlier"))
+    world.run(300)
+    for gateway in G[:2]:
+        world.resume(gateway)
+    done(world, 0, BACK)  # Before she has reconnected.
+    assert world.run_until(lambda: request in alice.answers, 10_000)
+    assert isinstance(alice.answers[request], Ok)
     assert done(world, 1, ReadIntent("alice")).intent.text == "back"
 
 
