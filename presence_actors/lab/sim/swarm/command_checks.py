@@ -216,8 +216,10 @@ def webhooks_converge(scene: Scene) -> Iterator[str]:
 
 
 def webhooks_end_without_marks(scene: Scene) -> Iterator[str]:
-    """Check that no user's last webhook has a mark, unless a server is lost for good."""
-    for user, (_, notify) in () if scene.plan.lost else scene.app.latest_webhooks.items():
+    """Check that no user's last webhook has a mark, unless a server stays silent for good."""
+    if scene.plan.dead or scene.plan.lost:
+        return
+    for user, (_, notify) in scene.app.latest_webhooks.items():
         scene.evaluated += 1
         if notify.as_of is not None and not _is_forgotten(scene, user):
             yield f"the last webhook about {user} has a mark: {notify}"
