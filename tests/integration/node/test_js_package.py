@@ -99,7 +99,9 @@ def test_a_copy_of_the_served_client_needs_no_other_file(js_package: None, tmp_p
 
 
 @pytest.mark.long
-def test_client_and_gateway_work_with_a_release_before_0_2(js_package: None, tmp_path: Path) -> None:
+def test_client_and_gateway_work_with_a_release_before_0_2(
+    js_package: None, tmp_path: Path
+) -> None:
     _run("git", "archive", "-o", tmp_path / "old.tar", "4975b3ee", folder=ROOT)
     _run("tar", "xf", "old.tar", folder=tmp_path)
     with Server(token_key=TOKEN_KEY) as server:
