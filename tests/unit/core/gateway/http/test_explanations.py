@@ -113,8 +113,8 @@ def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     assert (found.rule, found.shown.status) == ("not_synced", "unknown")
     assert "restarted" in found.because
     assert (
-        found.awaits_clients_until == stage.machine.inspect().awaits_clients_until == WALL + 63_000
+        found.awaits_clients_until == stage.machine.inspect().awaits_clients_until == WALL + 78_000
     )
-    stage.passes(63_000)
+    stage.passes(78_000)
     found = explained(stage)
     assert (found.shown.status, found.awaits_clients_until) == ("offline", None)
