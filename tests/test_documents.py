@@ -47,7 +47,7 @@ def blocks(text: str, language: str) -> Iterator[str]:
 
 def test_the_failure_model_counts_the_seeds_that_break_the_promise() -> None:
     page = text_of(ROOT / "docs/internals/failure-model.md")
-    section = page.partition("### Expected failures")[2].partition("\n#")[0]
+    section = page.partition("## Expected failures")[2].partition("\n#")[0]
     counts = re.findall(r"^\| `(.+?)` \| (\d+) \|", section, re.MULTILINE)
     assert {rule: int(count) for rule, count in counts} == Counter(KNOWN.values())
     assert f" {len(KNOWN)} seeds are expected to fail" in section

@@ -209,19 +209,19 @@ async def reloads(office):
 async def a_cut(office):
     """It outlasts the grace period, and one agent leaves on each side."""
     alice, bob = office.agents["alice"], office.agents["bob"]
-    assert await office.nodes_of("alice", "erin", "bob", "frank") == [1, 1, 0, 0]
+    assert await office.nodes_of("alice", "erin", "bob", "felix") == [1, 1, 0, 0]
     await asyncio.to_thread(office.cut)
     await alice.sees("bob", "Unreachable")
     await bob.sees("alice", "Unreachable")
     await office.leave("erin", Agent.close_tab)
-    await office.leave("frank", Agent.end_shift)
-    for name in ("erin", "frank"):
+    await office.leave("felix", Agent.end_shift)
+    for name in ("erin", "felix"):
         await soon(f"{name}'s marked offline", lambda n=name: office.file.status(n) == "offline")
         assert office.file.tickets(name)
     await alice.sees("erin", "May have left")
     await alice.photograph(office.folder / "desk-cut.png")
     await asyncio.to_thread(office.cluster.heal)
-    await office.until_reassigned("erin", "frank", within_s=60)
+    await office.until_reassigned("erin", "felix", within_s=60)
 
 
 async def a_killed_gateway(office):
@@ -241,15 +241,15 @@ async def a_killed_gateway(office):
 
 
 async def a_restart(office):
-    """Ivan leaves while the service is down."""
+    """Iris leaves while the service is down."""
     await asyncio.to_thread(office.stop_service)
-    await office.leave("ivan", Agent.close_tab)
+    await office.leave("iris", Agent.close_tab)
     await asyncio.to_thread(office.start_service)
-    await office.until_reassigned("ivan", within_s=120)
+    await office.until_reassigned("iris", within_s=120)
 
 
 async def a_bad_day(chromium, tmp_path):
-    names = [*RELOAD_S, "dave", "erin", "frank", "grace", "henry", "ivan"]
+    names = [*RELOAD_S, "dave", "erin", "felix", "grace", "henry", "iris"]
     with Office(tmp_path) as office:
         await asyncio.gather(*map(asyncio.to_thread, (office.start_service, office.start_app)))
         await asyncio.to_thread(wait_until_healthy, office.cluster)

@@ -7,7 +7,7 @@ import pytest
 
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import Diff, Entry, Err, ErrorCode, Goaway, Snap
+from presence_actors.core.vocabulary import Diff, Entry, Err, ErrorCode, Goaway, Snap, StatusFrame
 from presence_actors.wire.event_stream import EventAdapter, close_event, mark_event, retry_event
 from presence_actors.wire.validation import FrameRefused
 
@@ -59,3 +59,12 @@ def test_cursor_close_and_retry_have_their_own_events() -> None:
 def test_an_event_stream_refuses_input() -> None:
     with pytest.raises(FrameRefused):
         EventAdapter().decode("{}")
+
+
+@pytest.mark.parametrize(
+    ("status", "as_of", "certain"),
+    [("offline", None, True), ("offline", 5, False), ("unknown", None, False)],
+)
+def test_a_status_always_says_whether_it_is_certain(status, as_of, certain) -> None:
+    event = fields(EventAdapter().encode(StatusFrame(user="bob", status=status, as_of=as_of)))
+    assert (event["event"], msgspec.json.decode(event["data"])["certain"]) == ("status", certain)

@@ -18,7 +18,12 @@ from presence_actors.core.effects import CommandResult, GatewayEffect
 from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import Namespace, RequestId, SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX, RESUME_MAX
+from presence_actors.core.limits import (
+    COMMANDS_PENDING_MAX,
+    HTTP_SESSIONS_PER_USER_MAX,
+    REPEAT_MS_MAX,
+    RESUME_MAX,
+)
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry, decode_intent
 from presence_actors.core.vocabulary import Amend, ErrorCode, Intent
@@ -218,3 +223,55 @@ def test_an_intent_that_has_not_loaded_is_not_taken_for_none(command: Command) -
     asks(stage, command)
     assert refusal(stage.passes(2 * KNOBS.snapshot_wait_ms)) is ErrorCode.UNAVAILABLE
     assert not stage.replica.chosen
+
+
+# --- repeats
+
+
+def repeats(stage: Stage, command: Command, *, made_at: int) -> list[GatewayEffect]:
+    """Submit a command that was first made at this time of the stage, and let it finish."""
+    event = ActRequested(RequestId(99), Namespace("default"), command, made=WallMs(WALL + made_at))
+    return stage.happens(event) + stage.ticks() + stage.ticks()
+
+
+def after(command: Command) -> tuple[Stage, int]:
+    """Return a stage a second after a command, and the time of that command."""
+    stage = Stage()
+    stage.passes(1_000)
+    at = stage.at
+    asks(stage, command)
+    stage.passes(1_000)
+    return stage, at
+
+
+@pytest.mark.parametrize(("lead_ms", "status"), [(-500, "invisible"), (500, "dnd")])
+def test_a_repeated_intent_applies_only_if_it_was_made_later(lead_ms: int, status: str) -> None:
+    stage, at = after(Choose(ALICE, Intent(status="invisible")))
+    effects = repeats(stage, Choose(ALICE, Intent(status="dnd")), made_at=at + lead_ms)
+    assert [answer.refusal for answer in acted(effects)] == [None]
+    assert decode_intent(stage.replica.chosen[-1].value).status == status
+
+
+@pytest.mark.parametrize(("lead_ms", "stays"), [(-500, True), (500, False)])
+@pytest.mark.parametrize("command", [Withdraw(ALICE, DOOR), Kick(ALICE)])
+def test_a_repeat_ends_only_a_session_from_before_it(command, lead_ms: int, stays: bool) -> None:
+    stage, at = after(posts())
+    effects = repeats(stage, command, made_at=at + lead_ms)
+    assert [answer.refusal for answer in acted(effects)] == [None]
+    assert stage.replica.heard[OWN_DOOR].live == stays
+
+
+def test_a_repeated_post_does_not_undo_a_later_withdrawal() -> None:
+    stage, at = after(Withdraw(ALICE, DOOR))
+    assert [answer.refusal for answer in acted(repeats(stage, posts(), made_at=at - 500))] == [None]
+    assert OWN_DOOR not in stage.replica.rows
+
+
+def test_a_repeat_is_refused_if_later_acts_are_forgotten_or_not_loaded() -> None:
+    stage = Stage()
+    effects = repeats(stage, Kick(ALICE), made_at=stage.at - REPEAT_MS_MAX - 1)
+    assert refusal(effects) is ErrorCode.BAD_FRAME
+    stage.replica.loads = False
+    effects = repeats(stage, Kick(ALICE), made_at=stage.at - 1)
+    assert refusal(effects + stage.passes(2 * KNOBS.snapshot_wait_ms)) is ErrorCode.UNAVAILABLE
+    assert not stage.replica.written

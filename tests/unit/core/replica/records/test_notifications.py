@@ -11,14 +11,19 @@ from msgspec.structs import replace
 from crdt import Row
 from presence_actors.core.effects import Notify, Send
 from presence_actors.core.entries import EntryStatus
-from presence_actors.core.events import DeadlineReached, NoticeAnswered, ReplicaEvent
+from presence_actors.core.events import (
+    ClusterChanged,
+    DeadlineReached,
+    NoticeAnswered,
+    ReplicaEvent,
+)
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
     NOTIFICATION_ANSWER_MS_MAX,
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_SPAN_MS_MAX,
 )
-from presence_actors.core.messages import DURABLE
+from presence_actors.core.messages import DURABLE, Worker
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.shared.rules import Marker, marker_row
 from presence_actors.core.values import NOTIFIED_KEY, EndValue, decode_notified, encode_value
@@ -28,6 +33,7 @@ from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, atta
 OWN = "default/user:alice"
 DEBOUNCE = KNOBS.webhook_debounce_ms
 ALICE = unstamped(entry("alice", topic=OWN))
+ONLY_US = [Worker("a/w0", "host of a/w0")]
 
 
 class Notifier(Stage):
@@ -287,3 +293,52 @@ def test_the_last_offline_of_a_forgotten_user_keeps_a_pause_and_leaves_no_record
     stage.answers(last)
     assert stage.waits(3 * DEBOUNCE) == []
     assert not stage.machine.maps()[DURABLE].topic_rows(OWN)
+
+
+# --- marks
+
+
+def in_a_silence() -> Notifier:
+    """Return a replica that has reported alice as online, and misses another zone."""
+    stage = Notifier()
+    stage.writes(ALICE)
+    stage.answers(*stage.waits(DEBOUNCE + 100))
+    stage.happens(ClusterChanged(ONLY_US, zones={"b": [Worker("b/w0", "far away")]}))
+    stage.waits(2 * KNOBS.unreachable_after_ms)
+    return stage
+
+
+def leaves(stage: Notifier) -> None:
+    stage.writes(unstamped(end(ALICE, written=2)))
+
+
+def is_forgotten(stage: Notifier) -> None:
+    marker = Marker(WALL + stage.at, b"secret")
+    stage.operates(durable=[marker_row("default", "alice", marker, kept_ms=10**9)])
+
+
+@pytest.mark.parametrize("goes", [leaves, is_forgotten])
+def test_an_offline_with_a_mark_is_sent_once_and_confirmed_once(goes) -> None:
+    stage = in_a_silence()
+    goes(stage)
+    (marked,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(marked)
+    assert marked.as_of is not None
+    assert stage.waits(5 * DEBOUNCE) == []
+    stage.happens(ClusterChanged(ONLY_US))
+    (certain,) = stage.waits(KNOBS.peer_silence_ms + 1_000)
+    stage.answers(certain)
+    assert certain == replace(marked, id=certain.id, number=marked.number + 1, as_of=None)
+    assert certain.id != marked.id
+    assert stage.waits(5 * DEBOUNCE) == []
+
+
+def test_a_user_who_returns_before_the_confirmation_gets_none() -> None:
+    stage = in_a_silence()
+    leaves(stage)
+    (marked,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(marked)
+    stage.writes(unstamped(entry("alice", topic=OWN, session="s2")))
+    stage.happens(ClusterChanged(ONLY_US))
+    (online,) = stage.waits(2 * DEBOUNCE)
+    assert (online.status, online.number > marked.number + 1) == ("online", True)
