@@ -161,7 +161,7 @@ def test_no_old_file_backup_or_device_revives_an_intent_or_reveals_a_user() -> N
     world.disks.replace(W[1], old_file)
     for _ in range(2):
         restart(world)
-        world.run(SAVED_MS)
+        world.run(max(SAVED_MS, LIMITED.returns_ms(0)))
         assert [frame.status for frame in shown(world, users)] == ["online", "online", "offline"]
     for worker in map(world.worker, (0, 1)):
         kinds = [row.key[1:] for row in worker.replica(0).maps()[DURABLE].all_rows()]
