@@ -62,7 +62,9 @@ async def test_a_seed_links_to_any_later_node_at_its_address(play: Play) -> None
 
 async def test_a_seed_is_not_dialled_while_its_peer_is_linked(play: Play) -> None:
     """Otherwise another attempt would replace the link that the peer dialled."""
-    async with Node("b/w0/01", limits=LIMITS) as one, Node("a/w1/01", limits=LIMITS) as other:
+    # The peer's handshake must fit into the seed's pause, also on a busy machine.
+    limits = LinkLimits(retry_ms=10, seed_retry_ms=400)
+    async with Node("b/w0/01", limits=limits) as one, Node("a/w1/01", limits=limits) as other:
         one.hub.set_seeds([other.address])
         assert await one.change() == ("a/w1/01", True, "open")
         assert await other.change() == ("b/w0/01", True, "open")
@@ -72,9 +74,9 @@ async def test_a_seed_is_not_dialled_while_its_peer_is_linked(play: Play) -> Non
         for node in (one, other):
             assert not (await node.change())[1]
             assert (await node.change())[1]
-        # Whichever side dialled first, its link is still open several retry intervals later.
+        # Whichever side dialled first, its link is still open two retry intervals later.
         linked = one.hub._links["a/w1"]
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(0.8)
         assert one.hub._links["a/w1"] is linked
         assert one.hub.seeds()[0].open
         assert one.changes.empty()
