@@ -30,6 +30,14 @@ type Draw = (...what: unknown[]) => void
 declare const draw: Draw, banner: Draw, show: Draw, badge: Draw, x: number, y: number
 declare const input: HTMLInputElement, form: HTMLFormElement, iframe: HTMLIFrameElement
 declare const client: import("presence-actors").Client, room: import("presence-actors").Room
+declare const presence: import("presence-actors/server").Backend
+type Desk = { agents: Record<string, { status: string; number: number }> }
+declare function transaction(change: (desk: Desk) => void): void
+declare function handOver(desk: Desk, agent: string): void
+declare module "vue" {
+  export function shallowRef<T>(value: T): { value: T }
+  export function onUnmounted(call: () => void): void
+}
 """
 
 
