@@ -87,10 +87,9 @@ def confirmations(context: RunContext) -> Iterator[Figure]:
         context.step(f"connecting {users + early:,} users")
         for index, crowd in enumerate(crowds):
             port, count = cluster.config.port + index, (users + early) // 2
+            crowd("keep_alive")
             crowd("open", port=port, count=count, at_once=50, prefix=f"node{index}")
-        _beat(crowds)
         app("until", report=_ONLINE, count=users + early)
-        _beat(crowds)
         app("watch", urls=[*cluster.gateway_urls])
         before = crowds[0]("sign_off", count=early)
         app("until", report=_CERTAIN, count=early)
@@ -99,10 +98,8 @@ def confirmations(context: RunContext) -> Iterator[Figure]:
         for one, other in itertools.product(("worker-0", "gateway-0"), ("worker-1", "gateway-1")):
             cluster.cut(one, other)
         time.sleep(2 * cluster.config.knobs.unreachable_after_ms / 1_000)
-        _beat(crowds)
         during = crowds[0]("sign_off", count=leaving)
         app("until", report=_MARKED, count=leaving)
-        _beat(crowds)
 
         context.step("confirming")
         for crowd in crowds:
@@ -126,11 +123,6 @@ def confirmations(context: RunContext) -> Iterator[Figure]:
     for user, history in histories.items():
         if history != expected.get(user, [_ONLINE]):
             raise InvalidRun(f"{user} was reported as: {', '.join(history)}")
-
-
-def _beat(crowds: list[OwnProcess]) -> None:
-    for crowd in crowds:
-        crowd("beat", answered=False)
 
 
 if __name__ == "__main__":

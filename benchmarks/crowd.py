@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import random
 import re
 import struct
@@ -37,6 +38,8 @@ _RETRY_AFTER: Final = re.compile(rb"(?i)\r\nretry-after: *([0-9.]+)")
 _STAMP: Final = re.compile(rb'"a?t":([0-9]{2,})')
 _CONNECT_S: Final = 120.0
 _FRAMES_S: Final = 30.0
+#: Each client beats in one of the steps of this interval.
+_BEAT_S, _BEAT_STEPS = 25.0, 100
 
 
 def frames_of(*messages: ClientMessage) -> bytes:
@@ -162,6 +165,20 @@ class Crowd:
     def __init__(self) -> None:
         self._clients: list[_Client] = []
         self._done = Done()
+        self._beating: asyncio.Task[None] | None = None
+
+    async def keep_alive(self) -> None:
+        """From now on, send the quiet heartbeats of all clients, as evenly as real ones come."""
+
+        async def beat_for_ever() -> None:
+            ping = frames_of(Ping(quiet=True))
+            for step in itertools.cycle(range(_BEAT_STEPS)):
+                await asyncio.sleep(_BEAT_S / _BEAT_STEPS)
+                for client in self._clients[step::_BEAT_STEPS]:
+                    if client.session is not None:
+                        client.socket.send(ping)
+
+        self._beating = asyncio.create_task(beat_for_ever())
 
     async def open(
         self,
