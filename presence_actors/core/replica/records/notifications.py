@@ -237,6 +237,8 @@ class Farewells:
 
 #: The rows, and the users, that one tick looks at.
 _STEP = 100
+#: The confirmations of one tick. A silence ends for all shards of a worker in the same tick.
+_CONFIRMATIONS_STEP = 10
 _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
@@ -525,7 +527,8 @@ class Notifications:
         """Remove and return the next users who got a mark, once the silence has ended."""
         if self._silence.since is not None:
             return []
-        return [self._unconfirmed.popitem()[0] for _ in range(min(_STEP, len(self._unconfirmed)))]
+        count = min(_CONFIRMATIONS_STEP, len(self._unconfirmed))
+        return [self._unconfirmed.popitem()[0] for _ in range(count)]
 
     def _awaits_certainty(self, key: _UserKey, status: UserStatus) -> bool:
         """Return whether the receiver has this status with a mark, and the silence goes on."""
