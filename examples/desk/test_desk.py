@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import json
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -290,7 +289,7 @@ def the_command(port, folder):
             until(lambda: answers(f"http://127.0.0.1:{port}"), within_s=15, what="the app answers")
             yield f"http://127.0.0.1:{port}"
         finally:
-            app.send_signal(signal.SIGINT)
+            app.terminate()  # A shell's background job ignores SIGINT.
             # The pipe closes only when Next.js and `presence serve` have ended too.
             errors = app.communicate(timeout=30)[1]
     assert "Traceback" not in errors
