@@ -199,7 +199,8 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     output, errors = up.communicate(timeout=UP_S)
     assert (up.returncode, output.splitlines()[-1]) == (0, "cluster a is down"), errors
     assert errors.count(f" Listening host=127.0.0.1 port={port}") == 1
-    assert left_besides_logs(operator) == []
+    # The clients from before the crash have not had their time, so the next start waits too.
+    assert left_besides_logs(operator) == [operator.state_dir / "a" / "last_end"]
     assert not Path(state["local_ray"]["folder"]).exists()
 
 

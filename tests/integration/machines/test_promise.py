@@ -100,7 +100,7 @@ def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
             what="the machine joins Ray again",
         )
         back = time.monotonic()
-        is_well = zone.on_head("presence status", check=False).returncode == 0
+        is_well, _ = zone.status()
         assert not is_well or eve.watch.statuses["ann"].status == "offline"
         until(lambda: eve.watch.statuses["ann"].status == "offline", within_s=10, what="the block")
         record_property("seconds_until_in_force", round(time.monotonic() - back, 1))

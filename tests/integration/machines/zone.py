@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import secrets
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 from presence_actors.client import Event, blocking
 from presence_actors.config import Knobs
@@ -94,6 +96,20 @@ class Zone:
                     machines.append(machine.name)
         return found
 
+    def status(self, flags: str = "") -> tuple[bool, str]:
+        """Return whether `presence status` finds no trouble, and its output.
+
+        The webhooks' receiver runs only while an `Audience` does, so their failure does not count.
+        """
+        done = self.on_head(f"presence status {flags}", check=False)
+        troubles = re.findall(r"(?m)^trouble: (\w+)", done.stdout + done.stderr)
+        return done.returncode == 0 or troubles == ["webhooks"], done.stdout
+
+    def _seats(self) -> dict[str, Any]:
+        is_well, output = self.status("--json")
+        assert is_well, self.status()[1]
+        return json.loads(output)
+
     def wait_until_whole(self, *, within_s: float) -> None:
         """Wait until each node runs at home only, if that is on, and the status has no trouble."""
 
@@ -102,18 +118,17 @@ class Zone:
             places = zip(self.servers, self.gateways().values(), strict=True)
             if any(home.is_on and found != [home.name] for home, found in places):
                 return False
-            return self.on_head("presence status", check=False).returncode == 0
+            return self.status()[0]
 
         until(is_whole, within_s=within_s, what="each node at home, and no trouble")
 
     def incarnations(self) -> dict[str, str]:
         """Return the id of each seat's incarnation."""
-        seats = json.loads(self.on_head("presence status --json").stdout)
-        return {name: seat["description"]["node"] for name, seat in seats.items()}
+        return {name: seat["description"]["node"] for name, seat in self._seats().items()}
 
     def served_without(self, machines: Iterable[Machine]) -> Callable[[str], bool]:
         """Return whether a user or a room has a replica on another machine, as they are now."""
-        seats = json.loads(self.on_head("presence status --json").stdout).values()
+        seats = self._seats().values()
         away = {one.address for one in machines}
         views = [one["view"] for one in seats if one["description"]["host"] not in away]
         alive = {replica["shard"] for view in views for replica in view.get("replicas", ())}
