@@ -314,18 +314,20 @@ KNOWN = {
     37240316: "false offline",
 }
 KNOWN |= dict.fromkeys((86, 251, 384, 1297, 1427), "needless doubt")
-# In 2025 a wrong clock has no majority against it. In the rest, Ray replaces running nodes.
-KNOWN |= dict.fromkeys((2025, 2044, 2056, 2134, 2207), "needless doubt")
+# Ray replaces running nodes.
+KNOWN |= dict.fromkeys((2044, 2134, 2207), "needless doubt")
 # A successor behind a one-way cut is heard without a handshake, and displaces the old worker.
 KNOWN |= {3292: "needless doubt"}
 # A gateway without a replica of the user writes a block, which lacks her offline activity.
 KNOWN |= dict.fromkeys((3105, 146673630), "false offline")
 MENDED = [5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 449, 467, 494, 806, 814, 855]
 MENDED += [1068, 1129, 1194, 1286, 1487, 2051, 2167, 3240]
+#: These pass, although their causes remain: a wrong clock without a majority, and replaced nodes.
+SPARED = [2025, 2056]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(51, *MENDED, *KNOWN, fresh=12))
+@pytest.mark.parametrize("seed", seeds(51, *MENDED, *SPARED, *KNOWN, fresh=12))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     check(run_seed(seed, Options(PROMISE)), KNOWN.get(seed))
 
