@@ -203,6 +203,17 @@ def test_a_repeat_spares_the_next_login(command):
     assert in_room(watcher) == ["alice"]
 
 
+def test_a_kick_whose_first_copy_never_ran_spares_the_next_login():
+    world = small_world()
+    watcher, first = watch(world, [0]), arrive(world, "alice", [1])
+    made = clock(world)
+    world.run(1_000)
+    second = arrive(world, "alice", [1])
+    done(world, 0, Kick("alice"), made)
+    assert (first.link is None, second.link is None) == (True, False)
+    assert in_room(watcher) == ["alice"]
+
+
 def test_a_repeated_kick_does_not_replace_a_later_one_that_waits_for_a_heal():
     world = small_world()
     place(world, {0: 0, 1: 1})
