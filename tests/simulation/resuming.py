@@ -250,9 +250,6 @@ class Trials:
     def _tamper(self, watcher: Watcher) -> None:
         states = watcher.client.machine._presence._rooms
         kind = self.random.choice(["older", "oldest", *UNUSABLE])
-        is_young = self.world.elapsed_ms < HORIZON_KNOBS.returns_ms(HORIZON_KNOBS.reconnect_ms_max)
-        if kind == "another incarnation" and is_young:
-            kind = "another zone"  # It would stage a restart, after which rooms wait on purpose.
         self._log(f"{watcher.client.name} returns with a cursor: {kind}")
         for room in ROOMS:
             own = states[room].cursor

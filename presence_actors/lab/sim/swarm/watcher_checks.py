@@ -511,8 +511,9 @@ def _catches_up_ms(scene: Scene, watcher: Device) -> int:
         return knobs.unreachable_ms_max
     # After a restart of all replicas, rooms are `starting` while other clients may reconnect.
     returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
-    is_early = (watcher.up_since_ms or 0) <= scene.periods.blackout_ms + returns_ms
-    is_starting = plan.has_joint_deaths and is_early
+    is_starting = (
+        plan.disks and (watcher.up_since_ms or 0) <= scene.periods.blackout_ms + returns_ms
+    )
     return returns_ms if is_starting and scene.periods.blackout_ms >= 0 else 0
 
 
