@@ -279,6 +279,8 @@ class Room extends Emitter {
   /** Overrides `#view` while no gateway confirms the local state. */
   #staleView
   #publishedView = COMPLETE
+  /** The refs of the entries for which only an earlier gateway has vouched. */
+  #unconfirmed = new Set()
   entries = new Map()
   /** The handles that have handlers, and the one that was returned last. */
   _listening = new Set()
@@ -307,7 +309,10 @@ class Room extends Emitter {
 
   get view() {
     const hasView = this.#wasSynced || this.#counted || this.#viewReceived
-    return this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
+    const view = this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
+    if (!this.#unconfirmed.size) return view
+    const unreachable = [...new Set([...(view.unreachable ?? []), ...this.#unconfirmed])].sort()
+    return { ...view, quality: view.quality === "starting" ? "starting" : "partial", unreachable }
   }
 
   get count() {
@@ -402,14 +407,26 @@ class Room extends Emitter {
   }
 
   /** Apply a diff. Request a snapshot if the checksum does not match. */
-  _diff({ joins = [], updates = [], leaves = [], resumed, cursor, check }) {
+  _diff({ joins = [], updates = [], leaves = [], resumed, cursor, check, confirmed }) {
     // Until the room is synced, an ordinary diff has no base.
     if (!this.synced && !resumed) return
     this.cursor = cursor ?? this.cursor
+    const changesView = confirmed || this.#unconfirmed.size
+    if (confirmed) this.#confirmOnly(confirmed)
+    // In a silence, `confirmed` follows.
+    else if (resumed && cursor && !(this.#viewReceived && this.#view.silent?.length)) this.#unconfirmed.clear()
     this.#change(leaves, [...joins, ...updates], resumed)
-    if (!check) return
-    const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
-    if (sum.toString(16) !== check) this._resubscribe(this.keys)
+    if (check) {
+      const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
+      if (sum.toString(16) === check) this.#unconfirmed.clear()
+      else this._resubscribe(this.keys)
+    }
+    if (changesView) this._publishView()
+  }
+
+  #confirmOnly(refs) {
+    this.#unconfirmed = new Set(this.entries.keys())
+    for (const ref of refs) this.#unconfirmed.delete(ref)
   }
 
   /** Apply a count. A slow reader gets counts too, but of the whole room instead of its range. */
@@ -436,6 +453,7 @@ class Room extends Emitter {
   _view(view) {
     this.#viewReceived = true
     this.#view = view
+    if (view.quality === "starting" && !this.synced) this.#confirmOnly([])
     this._clearStale()
   }
 
@@ -461,11 +479,13 @@ class Room extends Emitter {
     const events = []
     for (const { ref, reason = "" } of leaves) {
       const entry = this.entries.get(ref)
+      this.#unconfirmed.delete(ref)
       if (this.entries.delete(ref)) events.push(["leave", { user: entry.key, entry, reason }])
     }
     for (const entry of entries) {
       const previous = this.entries.get(entry.ref)
       this.entries.set(entry.ref, entry)
+      this.#unconfirmed.delete(entry.ref)
       if (!previous) events.push(["join", { user: entry.key, entry }])
       else if (!isSame(previous, entry)) {
         events.push(["update", { user: entry.key, entry, previous }])
@@ -1142,7 +1162,7 @@ class Client extends Emitter {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
-          caps: ["doubt", "statuses", "own"],
+          caps: ["doubt", "statuses", "confirmed", "own"],
           intent: this.#intentForHello(),
           activities: this.activities._forHello(),
         }

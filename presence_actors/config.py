@@ -52,6 +52,9 @@ _PORT_LAST: Final = 65_535
 _DERIVED: Final = cast("int", msgspec.UNSET)
 _COUNT_DEFAULT: Final = 2
 _HORIZON_MS: Final = 3_600_000
+_LEASE_MS: Final = 20_000
+#: A lease must outlast a change of replicas, and the notice of its own end.
+_SILENCES_PER_LEASE: Final = 3
 #: The backoff of the JavaScript client, and the default of the Python one. Gateways have no say.
 _CLIENT_JITTER_MS: Final = 10_000
 _CLIENT_BACKOFF_MS_MAX: Final = 60_000
@@ -98,6 +101,12 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: A silent gateway's entries are removed after this time, even without evidence of its death.
     #: By default half the horizon, or as much as the other settings leave of it.
     unreachable_ms_max: int = _DERIVED
+    #: How long a gateway has clients without reaching half of its zone's machines. By default 20 s,
+    #: or `unreachable_ms_max` if that is given, but then at least a minute.
+    lease_ms: int = _DERIVED
+    #: How long a session outlasts its grace period while a server is silent, if that is to be less
+    #: than `unreachable_ms_max`.
+    grace_silence_ms: int = FOREVER_MS
     #: The shortest and longest interval between gossip rounds of a shard.
     #: An idle round sends a promise.
     gossip_interval_ms: int = 20
@@ -140,7 +149,22 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     reconnect_ms_max: int = 60_000
 
     def __post_init__(self) -> None:
-        """Derive `unreachable_ms_max`, also in a copy of the defaults that leaves it no room."""
+        """Derive two settings, also in a copy of the defaults that leaves them no room."""
+        self._derive_lease()
+        self._derive_unreachable()
+
+    def _derive_lease(self) -> None:
+        lease_ms, after_ms = self.lease_ms, cast("object", self.unreachable_after_ms)
+        if lease_ms is _DERIVED and isinstance(self.unreachable_ms_max, int):
+            lease_ms = max(_UNITS["min"], self.unreachable_ms_max)
+        elif lease_ms in (_DERIVED, _LEASE_MS):
+            lease_ms = _LEASE_MS
+        else:
+            return
+        least_ms = _SILENCES_PER_LEASE * after_ms if isinstance(after_ms, int) else 0
+        msgspec.structs.force_setattr(self, "lease_ms", max(lease_ms, least_ms))
+
+    def _derive_unreachable(self) -> None:
         given = self.unreachable_ms_max
         if given is not _DERIVED and given != _HORIZON_MS // 2:
             return
@@ -169,6 +193,9 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         self._require("unreachable_after_ms", 4 * self.gossip_idle_ms, "4 x gossip_idle_ms")
         self._require("unreachable_after_ms", self.peer_silence_ms, "peer_silence_ms")
         self._require("unreachable_ms_max", self.grace_gateway_ms, "grace_gateway_ms")
+        self._require(
+            "lease_ms", _SILENCES_PER_LEASE * self.unreachable_after_ms, "3 x unreachable_after_ms"
+        )
         self._require("gossip_idle_ms", self.gossip_interval_ms, "gossip_interval_ms")
         self._require("forgotten_ms", 31 * _UNITS["d"], "31 days, to outlive permits")
         self._require("last_seen_ms", self.horizon_ms, "horizon_ms")
@@ -206,11 +233,6 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     def lost_grace_ms(self) -> int:
         """How long a dead gateway's clients have to return. They may need a lease to notice."""
         return max(self.grace_gateway_ms, self.client_lease_ms + self.grace_connection_ms)
-
-    @property
-    def lease_ms(self) -> int:
-        """How long a gateway has clients without reaching its supervisor or most of its zone."""
-        return max(_UNITS["min"], self.unreachable_ms_max)
 
     @property
     def relapse_ms(self) -> int:

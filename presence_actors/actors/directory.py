@@ -16,7 +16,7 @@ import msgspec
 from presence_actors.actors.portable import Portable
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.shared.doubt_lease import LeaseReport, Testimony
@@ -248,10 +248,13 @@ class Directory(Portable, frozen=True):
 
     def replaced(self, roster: Roster | None) -> dict[NodeId, str]:
         """Return the incarnations on a roster that have a successor or no seat, by machine."""
-        running = {} if roster is None else roster.running
-        seats = set(self.seat_names())
-        current = {name_of(node): node for node in running if name_of(node) in seats}
-        return {node: at for node, at in running.items() if node not in current.values()}
+        return {} if roster is None else roster.replaced({*self.seat_names()})
+
+    def machine_of(self, seat: NodeName) -> str | None:
+        """Return where a seat's newest incarnation ran, unless it is known to have ended."""
+        running = self.files.running | (self.roster.running if self.roster else {})
+        entries: tuple[WorkerEntry | GatewayEntry, ...] = (*self.workers, *self.gateways)
+        return next((running.get(one.node) for one in entries if one.name == seat), None)
 
     def with_version(self, version: int) -> Self:
         """Return a copy with a different version."""
@@ -335,10 +338,12 @@ class Description(Portable, frozen=True):
     rack: str = ""
     #: Its `Knobs.lease_ms`; 0 if it takes no part in leases, like an earlier release.
     lease_ms: int = 0
+    #: Gateways: the replaced ones that have lapsed for good, by this one's count.
+    lapsed: tuple[NodeId, ...] = ()
 
 
 class LeaseAnswer(Portable, frozen=True):
-    """A gateway's or a worker's answer in a round of leases (`core.shared.doubt_lease`)."""
+    """A worker's word on whom it hears, or a gateway's answer to a supervisor of release 0.2.0."""
 
     machine: str
     report: LeaseReport | None = None

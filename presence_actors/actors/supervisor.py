@@ -1,13 +1,13 @@
 """The supervisor actor: keeps an actor at every seat and distributes the directory.
 
 It is needed only when the cluster changes: running actors keep serving without it. It restarts from
-its constructor arguments alone. These are the wanted settings, so a command orders a change by
-creating a successor. The successor ends its predecessor, and carries out the steps of `Reconciler`.
+its constructor arguments and its last directory. The arguments are the wanted settings, so a command
+orders a change by creating a successor. The successor ends its predecessor, and carries out the
+steps of `Reconciler`. `lab.sim.cluster.supervisors` makes the same calls in the same order.
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
 settled cluster it keeps one call open at each actor. The call returns when the actor's description
-changes, and fails when the actor dies. Only the leases of gateways need regular calls, and a local
-Ray has none.
+changes, and fails when the actor dies.
 """
 
 import asyncio
@@ -15,12 +15,13 @@ import contextlib
 import logging
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ray.exceptions import ActorDiedError, RayActorError, RayError
+import msgspec
+from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayError
 
 from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler
 from presence_actors.actors.control.supervision import Supervision
@@ -45,7 +46,6 @@ from presence_actors.actors.seats.process import end_process, exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
-from presence_actors.core.shared.doubt_lease import LEASE_ROUND_MS
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.files import start_logging
@@ -100,12 +100,12 @@ class SupervisorActor:
         #: {replaced worker: the attempts to fetch its file}.
         self._fetches: Counter[NodeId] = Counter()
         self._folders = _Folders(settings)
+        self._record = _Record(settings)
         self._round_done = asyncio.Event()
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
         loop = asyncio.get_running_loop()
-        leases = _keep_leases(self._supervision, self._ask, self._has_work)
-        self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines(), leases))]
+        self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines()))]
         for task in self._tasks:
             exit_on_failure(task)
 
@@ -216,7 +216,8 @@ class SupervisorActor:
         while True:
             answered = await asyncio.gather(*map(self._check_actor, supervision.actors))
             await self._recover()
-            # Before the directory names them, and so before they have clients.
+            for machine in supervision.end_lapsed():
+                _log.warning("MachineRemoved machine=%s", machine)
             moves = reconciler.take_urgent_moves(self._clock.now())
             await asyncio.gather(*(self._end(move.actor) for move in moves))
             for move in moves:
@@ -246,6 +247,8 @@ class SupervisorActor:
                 for name in actor_factory.supervisors_among(names)[:-1]:
                     await _in_thread(actor_factory.end_actor, name, zone)
                 self._supervision.adopt(await _in_thread(actor_factory.actor_names, zone))
+                if is_restarted():
+                    self._supervision.recover(await self._record.read())
                 return
             await asyncio.sleep(_CHECK_SECONDS)
 
@@ -270,14 +273,14 @@ class SupervisorActor:
             await asyncio.sleep(_SETTLED_SECONDS if is_alone else _MACHINES_SECONDS)
 
     async def _clear_machines(self, directory: Directory, machines: Mapping[str, Any]) -> None:
-        """Take replaced processes off the rosters once their machines are back, or shut down."""
-        gateways, workers = map(directory.replaced, (directory.roster, directory.files))
+        """Take missing processes off the rosters once their machines are back, or shut down."""
+        gateways, workers = missing = Supervision.missing(directory, machines)
         if not (gateways or workers):
             self._folders.is_searching = False
             return
         staying = {address: one for address, one in machines.items() if one.ends_at is None}
         claims = await self._folders.search(staying, {*gateways, *workers})
-        found = self._supervision.trace(directory, claims)
+        found = self._supervision.trace(missing, claims, self._clock.now().wall)
         if self._settings.data_folder is None:
             self._supervision.note_ended(workers)
         else:
@@ -293,13 +296,7 @@ class SupervisorActor:
 
     async def _fetch_file(self, worker: NodeId, machine: str) -> None:
         """Pass the file that a replaced worker has left on a machine to its successor."""
-        running = [one for one in self._supervision.describe() if one.role == "worker"]
-        heir = min(running, key=lambda one: one.name != name_of(worker), default=None)
-        if (
-            heir is None
-            or heir.name in self._supervision.wish.resting
-            or self._supervision.silent_ms(heir.actor, self._clock.now().instant) is not None
-        ):
+        if (heir := self._supervision.heir_of(worker)) is None:
             return
         if (heir.name, heir.host) == (name_of(worker), machine):
             self._supervision.note_ended([worker])  # It has started with that file.
@@ -408,15 +405,17 @@ class SupervisorActor:
             return False
         try:
             if name not in self._handles and not await self._find_or_create(name):
-                self._supervision.remove(name)
+                if name not in actors_of(self._settings.config):
+                    self._supervision.remove(name)
                 return False
             for description in await self._describe(name):
                 self._supervision.learn(description)
             self._never_run.discard(name)
-        except ActorDiedError as error:
-            # Ray will not restart this actor: it was killed with `no_restart` or failed to start.
+        except (ActorDiedError, ActorUnschedulableError) as error:
+            # Ray will not restart this actor: it was killed, failed to start or has lost its node.
             del self._handles[name]
-            if error.actor_init_failed and name not in self._supervision.adopted:
+            has_failed = isinstance(error, ActorDiedError) and error.actor_init_failed
+            if has_failed and name not in self._supervision.adopted:
                 reason = str(error).strip().rpartition("\n")[2].strip()
                 _log.error("ActorFailed name=%s reason=%r", name, reason)
                 for seat in seats:
@@ -451,19 +450,31 @@ class SupervisorActor:
                 call.cancel()
 
     async def _find_or_create(self, name: str) -> bool:
-        """Get an actor's handle. Return False if the actor is gone and is not wanted."""
-        settings = self._settings
-        if name in actors_of(settings.config):
-            machine = self._reconciler.machine_for(self._supervision.actors[name][0])
-            first = name in self._never_run
+        """Get an actor's handle. Return False if it is gone, and is not wanted or has to wait."""
+        settings, first = self._settings, name in self._never_run
+        with contextlib.suppress(ValueError):
             self._handles[name] = await _in_thread(
-                lambda: _create_node(name, settings, first=first, machine=machine)
+                actor_factory.find_actor, name, settings.config.zone
             )
             return True
-        with contextlib.suppress(ValueError):
-            zone = settings.config.zone
-            self._handles[name] = await _in_thread(actor_factory.find_actor, name, zone)
+        if name in actors_of(settings.config) and (machine := await self._place(name)):
+            create = partial(_create_node, name, settings, first=first, machine=machine)
+            self._handles[name] = await _in_thread(create)
         return name in self._handles
+
+    async def _place(self, name: str) -> str | None:
+        machines = await _in_thread(actor_factory.machines, self._settings.config)
+        answers = []
+        if lost := self._reconciler.lost_machine(name, machines):
+            workers = [one for one in self._supervision.describe() if one.role == "worker"]
+            calls = (
+                self._ask(seat_of(one.name), "answer_lease", one.node, None) for one in workers
+            )
+            answers = [*filter(None, await asyncio.gather(*calls))]
+        machine = self._reconciler.place(name, machines, answers)
+        if lost and machine:
+            _log.info("ActorMoved name=%s machine=%s", name, machine)
+        return machine
 
     def _actors_at(self, seats: list[Seat]) -> list[str]:
         """Return the existing actors that host these seats, each once."""
@@ -487,8 +498,9 @@ class SupervisorActor:
     async def _send_directory(self, name: str) -> bool:
         try:
             directory = self._supervision.directory
+            await self._record.write(directory)
             version = await self._call(self._handles[name], "set_directory", directory)
-        except (TimeoutError, RayActorError, KeyError):
+        except (TimeoutError, RayError, KeyError):
             return False
         for seat in self._supervision.actors.get(name, ()):
             self._supervision.note_version(seat.node_name, version)
@@ -512,26 +524,41 @@ class SupervisorActor:
             )
 
 
-async def _keep_leases(
-    supervision: Supervision, ask: Callable[..., Awaitable[Any]], has_work: asyncio.Event
-) -> None:
-    """Renew the leases of the gateways that answer, and end those that have run out."""
-    while True:
-        await asyncio.sleep(LEASE_ROUND_MS / 1_000)
-        if not (nodes := [one.node for one in supervision.describe() if one.lease_ms]):
-            continue
-        with contextlib.suppress(TimeoutError, RayError):
-            # Waits while the head is away. Behind a partition, a successor may be ending leases.
-            await asyncio.to_thread(actor_factory.machine_addresses)
-            echoes = supervision.keeper.renewals
-            calls = (
-                ask(seat_of(name_of(one)), "answer_lease", one, echoes.get(one)) for one in nodes
-            )
-            answers = [*filter(None, await asyncio.gather(*calls))]
-            for machine in supervision.settle_leases(answers, SystemClock().now().instant):
-                _log.warning("MachineRemoved machine=%s", machine)
-            if supervision.behind():
-                has_work.set()
+class _Record:
+    """Keeps the directory at Ray's head, before any actor gets it.
+
+    A supervisor that restarts behind a cut would otherwise take the machines that it reaches for
+    the whole zone. And one that is cut off from the head, and so is replaced, publishes nothing.
+    """
+
+    _KEY: Final = "directory"
+
+    def __init__(self, settings: Settings) -> None:
+        self._zone = settings.config.zone
+        #: Tells the record of this supervisor from that of a predecessor or an earlier cluster.
+        self._author = f"{settings.generation}/{settings.order.number}\n".encode()
+        self._version = 0
+        self._writing: asyncio.Future[None] | None = None
+
+    async def read(self) -> Directory:
+        """Return the directory that an earlier incarnation has written, or an empty one."""
+        found = await _in_thread(actor_factory.stored, self._KEY, self._zone) or b""
+        if not found.startswith(self._author):
+            return Directory()
+        return Directory.from_bytes(found.removeprefix(self._author))
+
+    async def write(self, directory: Directory) -> None:
+        """Return once the head has this directory or a newer one, or raise `TimeoutError`."""
+        async with asyncio.timeout(_CLOSE_SECONDS):
+            while self._version < directory.version:
+                # A call waits for as long as the head is away, so there is one at a time.
+                if self._writing is None or self._writing.done():
+                    self._writing = asyncio.ensure_future(asyncio.to_thread(self._put, directory))
+                await asyncio.shield(self._writing)
+
+    def _put(self, directory: Directory) -> None:
+        actor_factory.store(self._KEY, self._zone, self._author + msgspec.msgpack.encode(directory))
+        self._version = directory.version
 
 
 class _Folders:
@@ -595,9 +622,7 @@ async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  
         return await asyncio.to_thread(function, *arguments)
 
 
-def _create_node(
-    name: str, settings: Settings, *, first: bool, machine: str | None
-) -> "ActorHandle[Any]":
+def _create_node(name: str, settings: Settings, *, first: bool, machine: str) -> "ActorHandle[Any]":
     # Imported lazily: every command that finds a supervisor loads this module, and needs no server.
     from presence_actors.actors.node import NodeActor  # noqa: PLC0415
 

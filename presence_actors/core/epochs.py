@@ -32,7 +32,9 @@ __all__ = [
     "ATTACHMENTS_MAX",
     "attachment_of",
     "entry_epoch",
+    "given_up_epoch",
     "intent_epoch",
+    "is_given_up",
     "is_same_resume",
     "made_at",
     "ordered_after",
@@ -43,6 +45,7 @@ __all__ = [
 
 # --- entries --------------------------------------------------------------------------------------
 
+_MOVE_MAX: Final = (1 << 32) - 1
 _REFUTATION_BITS: Final = 8
 #: Attachments of one gateway incarnation to one shard. Beyond: the gateway restarts.
 ATTACHMENTS_MAX: Final = (1 << (32 - _REFUTATION_BITS)) - 1
@@ -70,6 +73,19 @@ def refuting_epoch(epoch: int, *, superseded_by: int) -> int:
     True
     """
     return max(epoch, superseded_by) + 1
+
+
+def given_up_epoch(epoch: int) -> int:
+    """Return the last epoch of a resume, for an entry whose gateway has lost its lease.
+
+    That gateway may go on writing the entry behind a cut. Only the client is to bring it back.
+    """
+    return pack_epoch(epoch_resume(epoch), _MOVE_MAX)
+
+
+def is_given_up(row: Row) -> bool:
+    """Return whether a row is a tombstone that no holder can refute."""
+    return not row.live and row.epoch == given_up_epoch(row.epoch)
 
 
 def is_same_resume(epoch: int, other: int) -> bool:

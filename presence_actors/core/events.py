@@ -112,7 +112,7 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 class LeaseRenewed(msgspec.Struct, frozen=True, tag=True):
-    """The supervisor has had the `LeaseReport` that this incarnation made at this time."""
+    """Has no effect, since only workers renew a lease. Drivers of release 0.2.0 may send it."""
 
     gateway: NodeId
     at: Instant

@@ -86,7 +86,7 @@ _TEXTS: Final[dict[str, str]] = {
     Cause.LEASE_EXPIRED: "lease expired without a heartbeat; the grace period began",
     Cause.DRAINED: "the gateway drained and sent the client elsewhere; the grace period began",
     Cause.CLOSED: "the gateway closed the connection ({}); the grace period began",
-    Cause.AWAITED: "grace period over while clients are turned away; the session is unreachable",
+    Cause.AWAITED: "grace period over during a silence or an overload; the session is unreachable",
     Cause.GRACE_OVER: "grace period over; the session ended",
     Cause.HTTP_LEASE_EXPIRED: "no HTTP request within the lease; the session ended",
     Cause.LINGERING: "the page was left; the session waits for a reload",

@@ -48,6 +48,8 @@ __all__ = [
     "ID_CHARACTERS_MAX",
     "ISSUER_AHEAD_MS_MAX",
     "ITEMS_UNACKNOWLEDGED_MAX",
+    "KEPT_SESSIONS_MAX",
+    "KEPT_SESSIONS_PER_USER_MAX",
     "LAG_BRIEF_MS",
     "LAG_MEMORY_MS",
     "LAG_MS_MAX",
@@ -209,6 +211,10 @@ HTTP_LEASE_MS_MIN: Final = 5_000
 HTTP_LEASE_MS_MAX: Final = 3_600_000
 #: HTTP sessions of one user at one gateway. Beyond: `too_many`.
 HTTP_SESSIONS_PER_USER_MAX: Final = 100
+#: Sessions that a gateway keeps past their time, in all and of one user. They count against no
+#: other limit. Beyond: the one that has been kept longest times out.
+KEPT_SESSIONS_MAX: Final = 50_000
+KEPT_SESSIONS_PER_USER_MAX: Final = 16
 #: Users of one shard with a notification in flight. Beyond: further users wait, and their
 #: notifications carry the status at the time of sending.
 NOTIFICATIONS_IN_FLIGHT_MAX: Final = 500

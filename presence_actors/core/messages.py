@@ -63,6 +63,7 @@ __all__ = [
     "PeerMessage",
     "Position",
     "Reach",
+    "Refusal",
     "Roster",
     "Said",
     "Segment",
@@ -132,12 +133,21 @@ class Lease(msgspec.Struct, frozen=True):
     holders: tuple[NodeId, ...]
 
 
+class Refusal(msgspec.Struct, frozen=True, array_like=True):
+    """A worker's word that it has not vouched for a gateway for the length of its lease."""
+
+    #: `Terms.digest`, by the worker's roster.
+    terms: _Number
+    #: Whether the gateway is replaced, so that the worker will never vouch for it again.
+    is_final: bool
+
+
 class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     """The incarnations of one zone's gateways that may be running, and so may hold sessions.
 
-    Silence never shows that a gateway is dead, and neither does a successor on another machine: Ray
-    also replaces the processes of a machine that is only cut off. The supervisor therefore keeps
-    each incarnation on the roster until it has evidence of its end, or its lease has run out.
+    Silence never shows that a gateway is dead, and neither does a successor on another machine: the
+    first machine may only be cut off. The supervisor therefore keeps each incarnation on the roster
+    until it has evidence of its end, or its lease has lapsed for good.
 
     >>> first, second = NodeId("a/g0/1"), NodeId("a/g0/2")
     >>> [Roster({first: "x"}).started(second, machine).is_dead(first) for machine in "xy"]
@@ -152,7 +162,7 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_at: WallMs = WallMs(0)
     #: The newest comes last.
     leases: tuple[Lease, ...] = ()
-    #: The gateways whose lease has run out, and that have no successor, as when a process hangs.
+    #: From a supervisor of release 0.2.0: the gateways that have lapsed, and have no successor.
     vacant: tuple[NodeName, ...] = ()
 
     def started(self, gateway: NodeId, machine: str) -> Roster:
@@ -173,6 +183,11 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
         """Record an operator's word that a machine is off, and will not return."""
         dead = [one for one, at in self.running.items() if at == machine]
         return replace(self, removed_at=wall).without(dead)
+
+    def replaced(self, seats: Collection[NodeName]) -> dict[NodeId, str]:
+        """Return the incarnations that have a successor or none of these seats, by machine."""
+        current = {name_of(one): one for one in self.running if name_of(one) in seats}
+        return {one: at for one, at in self.running.items() if current.get(name_of(one)) != one}
 
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether an incarnation has ended. One that is newer than the roster has not."""
@@ -299,6 +314,8 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: Whether the receiver's messages reach the sender late.
     hears_late: bool = False
     timing: Timing | None = None
+    #: {gateway: `Beat.lapsed` of its reported beat}, unless that is empty.
+    lapses: dict[NodeId, tuple[NodeId, ...]] = {}
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -354,6 +371,10 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: How long the clients that this gateway has turned away may still take to return.
     awaits_ms: _Number = 0
     timing: Timing | None = None
+    #: Whether the worker's answers come so late, if at all, that its link is of no use.
+    is_unanswered: bool = False
+    #: The gateways of the zone that have lapsed by this one's count, or only itself if it has.
+    lapsed: tuple[NodeId, ...] = ()
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -382,9 +403,10 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: The remainder of the longest `Beat.awaits_ms` of any gateway.
     awaits_ms: _Number = 0
     timing: Timing | None = None
-    #: What the worker's `Attendance` says of the gateway.
+    #: What the worker's `Attendance` says. With `is_removed`, it does not vouch for this beat.
     is_removed: bool = False
     is_unsteady: bool = False
+    refusals: dict[NodeId, Refusal] = {}
 
 
 class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -459,6 +481,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     hiding: dict[NodeName, WallMs] = {}
     #: Whether the replica stays unsynced until a file, a peer or an operator opens the shard.
     awaits_records: bool = False
+    #: Silent origins that hide nothing, because the gateways beside them have lapsed.
+    given_up: tuple[NodeId, ...] = ()
 
     def silences(self) -> list[tuple[str, WallMs]]:
         """Return the silent zones, and the silent servers outside them, with the last contacts."""

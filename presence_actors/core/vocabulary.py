@@ -21,6 +21,7 @@ from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 
 __all__ = [
+    "CONFIRMED_CAP",
     "DOUBT_CAP",
     "MESSAGES_CAP",
     "OTHER_USER",
@@ -75,6 +76,8 @@ __all__ = [
 
 #: In `Hello.caps`: the client applies `Doubt` to its statuses.
 DOUBT_CAP: Final = "doubt"
+#: In `Hello.caps`: the client shows the entries that its gateway has not confirmed as unreachable.
+CONFIRMED_CAP: Final = "confirmed"
 #: In `Hello.caps`: the client takes `Statuses`.
 STATUSES_CAP: Final = "statuses"
 #: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
@@ -503,7 +506,8 @@ class Diff(msgspec.Struct, frozen=True, tag="diff", kw_only=True, omit_defaults=
 
     With `resumed`, it is the change since the client's cursor: `updates` and `leaves` may then name
     entries that the client never had. `check` must equal the XOR of the refs in the client's local
-    state. Otherwise the client needs a snapshot.
+    state. Otherwise the client needs a snapshot. A silence delays `check`. Until then, the entries
+    that `confirmed` lacks come from an earlier gateway, and count as unreachable.
     """
 
     topic: str
@@ -513,6 +517,7 @@ class Diff(msgspec.Struct, frozen=True, tag="diff", kw_only=True, omit_defaults=
     resumed: bool = False
     cursor: str | None = None
     check: str | None = None
+    confirmed: list[str] | None = None
 
 
 class Count(msgspec.Struct, frozen=True, tag="count", kw_only=True, omit_defaults=True):

@@ -3,15 +3,23 @@
 This module does no I/O. The progress is kept in the directory, where a later supervisor finds it.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from presence_actors.actors.control.spreading import Move, next_move, urgent_moves
+from presence_actors.actors.control.spreading import (
+    Move,
+    is_lost_to_most,
+    next_move,
+    sound_machines,
+    urgent_moves,
+)
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import (
     Change,
     Description,
     Inspection,
+    LeaseAnswer,
     Machine,
     Seat,
     actors_of,
@@ -102,19 +110,62 @@ class Reconciler:
 
     def take_urgent_moves(self, now: Now) -> list[Move]:
         """Return the actors to stop and start again at once, and remember where they start."""
-        supervision, actors = self._supervision, self._supervision.actors
-        silent = [name for name in actors if supervision.silent_ms(name, now.instant) is not None]
+        supervision = self._supervision
         moves = urgent_moves(
-            supervision.describe(), self._live, supervision.directory, silent=silent, wall=now.wall
+            supervision.describe(), self._live, silent=supervision.silent, wall=now.wall
         )
         for move in moves:
-            self._machines |= {seat.node_name: move.machine for seat in actors[move.actor]}
+            self._bind(move.actor, move.machine)
             self._move = None
         return moves
 
     def machine_for(self, seat: Seat) -> str | None:
-        """Return where a seat's actor is to start: where it ran, since its file is there."""
-        return self._machines.get(seat.node_name) or self._layout.hosts.get(seat.node_name)
+        """Return where a seat's actor should start: where it ran, since its file is there."""
+        name, directory = seat.node_name, self._supervision.directory
+        return (
+            self._machines.get(name) or directory.machine_of(name) or self._layout.hosts.get(name)
+        )
+
+    def lost_machine(self, actor: str, machines: Mapping[str, Machine]) -> str | None:
+        """Return the machine on which an actor may still be running, if Ray has given that up."""
+        supervision = self._supervision
+        machine = supervision.directory.machine_of(supervision.actors[actor][-1].node_name)
+        return None if machine in machines else machine
+
+    def place(
+        self, actor: str, machines: Mapping[str, Machine], answers: Sequence[LeaseAnswer]
+    ) -> str | None:
+        """Return the machine on which to create an actor that Ray lacks, or None if it must wait.
+
+        Args:
+            actor: Its name.
+            machines: The live machines, as Ray has just listed them.
+            answers: The workers' testimony, if the actor has a `lost_machine`.
+        """
+        supervision, seat = self._supervision, self._supervision.actors[actor][0]
+        wanted = [address for address, one in machines.items() if one.is_wanted]
+        lost = self.lost_machine(actor, machines)
+        if not wanted or (
+            lost and not is_lost_to_most(lost, wanted, supervision.directory, answers)
+        ):
+            return None
+        home = self._layout.hosts.get(Seat(seat.zone, "worker", seat.index).node_name)
+        if (last := self.machine_for(seat)) is None:
+            # Round-robin, so that two replicas rarely share a machine.
+            machine = wanted[seat.index % len(wanted)]
+        else:
+            peers = (
+                seats[0] for seats in supervision.actors.values() if seats[0].role == seat.role
+            )
+            load = Counter(map(self.machine_for, peers))
+            sound = sound_machines(supervision.describe(), machines, supervision.silent) or wanted
+            known = (one for one in (last, home) if one is not None and one in wanted)
+            machine = next(known, min(sound, key=load.__getitem__))
+        self._bind(actor, machine)
+        return machine
+
+    def _bind(self, actor: str, machine: str) -> None:
+        self._machines |= {seat.node_name: machine for seat in self._supervision.actors[actor]}
 
     def plan(self, gateways: Sequence[Inspection], now: Instant) -> Step | None:
         """Return the next step for the supervisor, and update the wish and the directory's change.
@@ -167,7 +218,7 @@ class Reconciler:
             is_broken=is_broken,
             accepts=view is not None and view.draining is None and view.ready,
             is_draining=view is not None and view.draining == DRAIN_REASON,
-            clients=0 if view is None else max(view.connections, view.sessions),
+            clients=0 if view is None else max(view.connections, view.sessions - view.kept),
             http_sessions=inspection.http_sessions if inspection else None,
             has_shards=worker is not None and not is_free_to_stop(worker, layout, progress),
             is_resting=worker in layout.resting,

@@ -1,7 +1,8 @@
 """Decides which actor moves to another machine, so that the machines share the actors evenly.
 
-Ray restarts the actors of a lost machine on any other, and never moves them back. Two replicas of
-a shard may then share a machine. This module does no I/O.
+Ray restarts an actor only on its own machine. It cannot tell a lost machine from a head that is cut
+off, and would start twins of healthy nodes, which take their links and lack their files. So all
+moves are the supervisor's. This module does no I/O.
 """
 
 from collections import Counter
@@ -10,16 +11,27 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.directory import Description, Directory, Machine
-from presence_actors.core.ids import NodeName, name_of
+from presence_actors.actors.directory import Description, Directory, LeaseAnswer, Machine
+from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant, WallMs
 
-__all__ = ["AWAY_MS_MAX", "Homes", "Move", "next_move", "urgent_moves"]
+__all__ = [
+    "AWAY_MS_MAX",
+    "Homes",
+    "Move",
+    "is_lost_to_most",
+    "next_move",
+    "sound_machines",
+    "urgent_moves",
+]
 
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
 #: This long before Ray ends a machine that it drains, the remaining actors leave all at once.
 LAST_CALL_MS: Final = 12_000
+#: How long a machine must have gone unheard before its actors start elsewhere. After a long cut,
+#: Ray restarts on all machines that it had given up, and those are back within this time.
+UNHEARD_MS: Final = 20_000
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -36,9 +48,9 @@ class Homes:
     Most lost machines are soon back. Their workers then return, and no shard needs to move.
     """
 
-    def __init__(self, lease_ms: int = AWAY_MS_MAX) -> None:
+    def __init__(self, doubt_ms: int = AWAY_MS_MAX) -> None:
         #: A machine is not awaited for longer than the doubt about it lasts.
-        self._away_ms = min(lease_ms, AWAY_MS_MAX)
+        self._away_ms = min(doubt_ms, AWAY_MS_MAX)
         #: {worker: since when it runs away from its home}.
         self._away_since: dict[NodeName, Instant] = {}
 
@@ -77,8 +89,8 @@ def next_move(
         unwanted: The other live machines. Their actors move first.
     """
     if not machines or {one.host for one in described} - {*machines, *unwanted}:
-        return None  # Ray is still restarting an actor, on a machine that is not known yet.
-    if moves := _to_emptiest(described, machines, lambda one, _excess: one.host in unwanted):
+        return None  # An actor waits for a lost machine.
+    if moves := _to_emptiest(described, machines, lambda one: one.host in unwanted):
         return moves[0]
     for seats in _by_kind(described):
         home_of = {
@@ -91,47 +103,64 @@ def next_move(
     return None
 
 
+def is_lost_to_most(
+    machine: str, live: Collection[str], directory: Directory, answers: Sequence[LeaseAnswer]
+) -> bool:
+    """Return whether the supervisor reaches half of the machines, and none of them hears this one.
+
+    Args:
+        machine: A machine that Ray has given up.
+        live: The machines that are to have actors. A new one counts, although it has no worker yet.
+        directory: Tells where the seats run.
+        answers: The testimony of each worker that has answered.
+    """
+    running = directory.roster.running if directory.roster else {}
+    there = [gateway for gateway, at in running.items() if at == machine]
+    testimonies = [(one.machine, one.testimony) for one in answers if one.testimony]
+    if any(
+        its.unheard_ms.get(one, UNHEARD_MS) < UNHEARD_MS for _, its in testimonies for one in there
+    ):
+        return False
+    workers = {directory.machine_of(one.name) for one in directory.workers} - {None}
+    witnesses = {at for at, its in testimonies if its.runs_ms >= UNHEARD_MS}
+    reached = witnesses | ({*live} - workers)
+    return 2 * len(reached) >= len({*reached, *workers, *running.values()})
+
+
 def urgent_moves(
     described: Sequence[Description],
     machines: Mapping[str, Machine],
-    directory: Directory,
     *,
     silent: Collection[str],
     wall: WallMs,
 ) -> list[Move]:
     """Return the moves that wait neither for each other nor for a healthy cluster.
 
-    An actor that Ray has just restarted on a crowded or unwanted machine serves nobody yet. One
-    whose machine is about to end had better stop in order, which leaves no doubt.
+    An actor whose machine is about to end had better stop in order, which leaves no doubt.
 
     Args:
         described: The latest description of every seat.
         machines: The live machines, as Ray listed them a moment ago.
-        directory: Tells where each seat ran before.
         silent: The actors that do not answer. Ray may not have noticed that their machine is lost.
         wall: The current time.
     """
-    running = directory.files.running | (directory.roster.running if directory.roster else {})
-    before = {name_of(node): at for node, at in running.items()}
-    # Not yet on a roster. It may have a directory all the same, which was sent to its predecessor.
-    displaced = [
-        one for one in described if one.host not in (one.home, before.get(one.name, one.host))
-    ]
-    lost = {before[one.name] for one in displaced} | {
-        *directory.replaced(directory.roster).values()
-    }
-    lost |= {one.host for one in described if one.actor in silent}
+    answering = [one for one in described if one.actor not in silent]
+    targets = sound_machines(described, machines, silent)
 
-    def must_move(one: Description, excess: int) -> bool:
-        if one.actor in silent or (machine := machines.get(one.host)) is None:
-            return False
-        is_ending = 0 < (machine.ends_at or 0) <= wall + LAST_CALL_MS
-        return is_ending or (one in displaced and (excess > 1 or not machine.is_wanted))
+    def is_ending(one: Description) -> bool:
+        ends_at = machines[one.host].ends_at if one.host in machines else None
+        return 0 < (ends_at or 0) <= wall + LAST_CALL_MS
 
-    targets = [
-        address for address, one in machines.items() if one.is_wanted and address not in lost
-    ]
-    return _to_emptiest(described, targets, must_move) if targets else []
+    return _to_emptiest(answering, targets, is_ending) if targets else []
+
+
+def sound_machines(
+    described: Sequence[Description], machines: Mapping[str, Machine], silent: Collection[str]
+) -> list[str]:
+    """Return the wanted machines, without those whose actors are all silent."""
+    hosts = {one.host for one in described}
+    doubtful = hosts - {one.host for one in described if one.actor not in silent}
+    return [at for at, one in machines.items() if one.is_wanted and at not in doubtful]
 
 
 def _by_kind(described: Sequence[Description]) -> tuple[list[Description], list[Description]]:
@@ -144,15 +173,15 @@ def _by_kind(described: Sequence[Description]) -> tuple[list[Description], list[
 def _to_emptiest(
     described: Sequence[Description],
     machines: Collection[str],
-    must_move: Callable[[Description, int], bool],
+    must_move: Callable[[Description], bool],
 ) -> list[Move]:
-    """Return a move for each actor that must, given how much fuller its machine is."""
+    """Return a move for each actor that must."""
     moves = []
     for seats in _by_kind(described):
         load = Counter(one.host for one in seats)
         for one in seats:
             target = min(machines, key=load.__getitem__)
-            if must_move(one, load[one.host] - load[target]):
+            if must_move(one):
                 load.update({one.host: -1, target: 1})
                 moves.append(Move(one.actor, target))
     return moves

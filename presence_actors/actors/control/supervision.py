@@ -1,11 +1,12 @@
 """The supervisor's logic, without Ray: tracks the actors and maintains the directory.
 
-The supervisor persists nothing. After a restart it collects the actors' descriptions, and recovers
-the layout, the faults and the progress of a change from the newest directory that any actor has.
+A new supervisor collects the actors' descriptions, and recovers the layout, the faults and the
+progress of a change from the newest directory that any actor has. One that Ray restarts also has
+the last directory that it published. It so knows of the machines that it cannot reach.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -16,7 +17,6 @@ from presence_actors.actors.directory import (
     Directory,
     Fault,
     GatewayEntry,
-    LeaseAnswer,
     Role,
     Seat,
     WorkerEntry,
@@ -30,7 +30,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, ZoneReport
-from presence_actors.core.shared.doubt_lease import LeaseKeeper, with_leases
+from presence_actors.core.shared.doubt_lease import with_leases
 from presence_actors.core.shared.placement import (
     Progress,
     Wish,
@@ -50,6 +50,13 @@ RETRY_DELAY_MS = 5_000
 CLAIM_AGE_MS_MAX = 300_000
 
 _Key = TypeVar("_Key")
+
+
+class Missing(NamedTuple):
+    """The gateways that may still run, and the workers that have left a file, by machine."""
+
+    gateways: dict[NodeId, str]
+    workers: dict[NodeId, str]
 
 
 class Supervision:
@@ -75,7 +82,6 @@ class Supervision:
         #: {actor: since when it has not answered}.
         self._silent_since: dict[str, Instant] = {}
         self._homes = Homes(config.knobs.unreachable_ms_max)
-        self.keeper = LeaseKeeper()
         #: {machine: its rack}, also of machines that are away.
         self._racks: dict[str, str] = {}
         #: Set by `set_plan`. Until then the layout stays as it is.
@@ -145,6 +151,11 @@ class Supervision:
             self._silent_since.pop(name, None)
         else:
             self._silent_since.setdefault(name, instant)
+
+    @property
+    def silent(self) -> Collection[str]:
+        """The actors that have not answered the latest poll."""
+        return self._silent_since.keys()
 
     def silent_ms(self, name: str, instant: Instant) -> int | None:
         """Return how long an actor has been silent, or None if it answers."""
@@ -266,26 +277,45 @@ class Supervision:
         )
         self._set_rosters(roster, files)
 
+    @staticmethod
+    def missing(directory: Directory, live: Collection[str]) -> Missing:
+        """Return the incarnations that are replaced, or whose machines Ray has given up."""
+        roster = directory.roster or Roster()
+        lost = {node: at for node, at in roster.running.items() if at not in live}
+        return Missing(directory.replaced(roster) | lost, directory.replaced(directory.files))
+
+    def heir_of(self, worker: NodeId) -> Description | None:
+        """Return the worker that is to get the file of a replaced one, if it can take it now."""
+        running = self._of_role("worker")
+        heir = min(running, key=lambda one: one.name != name_of(worker), default=None)
+        if heir is None or heir.name in self.wish.resting or heir.actor in self._silent_since:
+            return None
+        return heir
+
     def trace(
-        self, directory: Directory, claims: Mapping[str, Sequence[Claim]]
+        self, missing: Missing, claims: Mapping[str, Sequence[Claim]], wall: WallMs
     ) -> dict[NodeId, str]:
-        """Return the replaced incarnations whose machines are back, each with the address now.
+        """Return the missing incarnations whose machines are back, each with the address now.
 
         Such a gateway is dead, and such a worker's file can be fetched. A machine that is back at
         another address stays the home of its workers, and keeps its vote on leases.
 
         Args:
-            directory: The directory from before the machines were listed.
+            missing: Those of the directory from before the machines were listed.
             claims: The claims in the data folder of each live machine.
+            wall: The current time.
         """
-        gateways, workers = map(directory.replaced, (directory.roster, directory.files))
+        gateways, workers = missing
         # A gateway cannot outlive its address, but the next machine there may have another folder.
         found = {node: at for node, at in gateways.items() if at in claims} | {
             node: at
             for node, at in workers.items()
             if at in claims and all(claim.address == at for claim in claims[at])
         }
-        successors = {one.name: started_wall(one.node) for one in directory.gateways}
+        successors = {
+            one.name: wall if one.node in gateways else started_wall(one.node)
+            for one in self._directory.gateways
+        }
         ended = [(here, one) for here in claims for one in claims[here] if one.has_ended]
         for node, at in (gateways | workers).items():
             # An incarnation without a start stands for whichever ran there, whenever.
@@ -366,6 +396,8 @@ class Supervision:
             return False
         layout = self._layout(listening, instant)
         roster = self._enlisted(before.roster or Roster(), "gateway")
+        vacant = (name for name in roster.vacant if name not in map(name_of, roster.running))
+        roster = msgspec.structs.replace(roster, vacant=tuple(vacant))
         ray_nodes = before.ray_nodes | {one.host: one.ray_node for one in self._of_role("gateway")}
         renewed = msgspec.structs.replace(
             before,
@@ -388,21 +420,26 @@ class Supervision:
         machines = {node: at for lease in roster.leases for node, at in lease.voters.items()}
         machines |= directory.files.running
         up = [one for one in self._of_role("gateway") if one.actor not in self._silent_since]
+        workers = {one.node for one in directory.workers}
+        informed = {
+            one.node for one in self.describe() if one.directory_version == directory.version
+        }
+        heeding = {self._described[name_of(one)].host for one in informed & workers}
+        serving = {*roster.running.values()}
         return with_leases(
             roster,
             {one.node: one.lease_ms for one in up if one.lease_ms},
             {one.node: machines[one.node] for one in directory.workers if one.node in machines},
-            informed={one.node for one in up if one.directory_version == directory.version},
+            informed=informed,
+            is_behind=lambda worker, at: at not in heeding and (worker in workers or at in serving),
         )
 
-    def settle_leases(self, answers: Sequence[LeaseAnswer], instant: Instant) -> list[str]:
-        """End the gateways whose leases have run out, and return their machines."""
-        before = self._directory.roster or Roster()
-        reports = [(one.report, one.machine) for one in answers if one.report]
-        testimonies = [(one.testimony, one.machine) for one in answers if one.testimony]
-        roster = self.keeper.settle(before, reports, testimonies, instant)
-        self._set_rosters(roster, self._directory.files)
-        return sorted({at for node, at in before.running.items() if node not in roster.running})
+    def end_lapsed(self) -> list[str]:
+        """Take the gateways that have lapsed for good off the roster, and return their machines."""
+        running = (self._directory.roster or Roster()).running
+        lapsed = {node for one in self.describe() for node in one.lapsed if node in running}
+        self.note_ended(sorted(lapsed))
+        return sorted({running[node] for node in lapsed})
 
     def _layout(self, listening: list[Description], instant: Instant) -> Layout:
         wish, hosts = self.wish, {actor.name: actor.host for actor in listening}

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import ray
 from ray.exceptions import RayError
+from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from presence_actors.actors.directory import SUPERVISOR, Machine, actors_of
@@ -32,7 +33,7 @@ _SHUT_DOWN: Final = 1
 
 
 def create_actor(
-    kind: type, name: str, settings: Settings, *, first: bool, machine: str | None = None
+    kind: type, name: str, settings: Settings, *, first: bool, machine: str
 ) -> "ActorHandle[Any]":
     """Return the actor with this name, creating it if necessary.
 
@@ -41,32 +42,30 @@ def create_actor(
         name: A name from `actors_of`.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
-        machine: The address of the machine to prefer.
+        machine: The address of the only machine on which Ray may start and restart it.
+
+    Raises:
+        ValueError: Ray has no such machine.
     """
-    seats = actors_of(settings.config)[name]
-    options = _options(name, settings)
-    nodes = _usable_nodes()
-    home = ""
-    if len(nodes) > 1 and (
-        wanted := [at for at in wanted_machines(settings.config) if at in nodes]
-    ):
-        # Place actors round-robin, so that two replicas rarely share a machine.
-        home = machine if machine in wanted else wanted[seats[0].index % len(wanted)]
-        options |= _preference(nodes[home], [*nodes.values()], settings.config)
+    options, nodes = _options(name, settings), _usable_nodes()
+    if machine not in nodes:
+        raise ValueError(machine)
+    # The actor ends with its node. The supervisor decides whether another may take its place.
+    there = NodeAffinitySchedulingStrategy(nodes[machine]["NodeID"], soft=False)
+    options |= {"scheduling_strategy": there}
+    seats, home = actors_of(settings.config)[name], machine if len(nodes) > 1 else ""
     return _create(kind, options, seats, settings, first=first, home=home)
 
 
-def _preference(
-    node: dict[str, Any], nodes: list[dict[str, Any]], config: ClusterConfig
-) -> dict[str, Any]:
-    """Return the options that keep an actor on a node, and let it move if that node is lost.
+def store(key: str, zone: str, value: bytes) -> None:
+    """Keep a value in Ray's control service, where it lasts as long as the actors' names do."""
+    _internal_kv_put(key, value, namespace=namespace_of(zone))
 
-    A label also brings the actor back after a reboot, which changes the node's id.
-    """
-    label = node["Labels"].get(_MACHINE_LABEL)
-    if label and sum(one["Labels"].get(_MACHINE_LABEL) == label for one in nodes) == 1:
-        return _selecting({_MACHINE_LABEL: label}, *_selectors(config))
-    return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node["NodeID"], soft=True)}
+
+def stored(key: str, zone: str) -> bytes | None:
+    """Return the value that `store` has kept."""
+    found: bytes | None = _internal_kv_get(key, namespace=namespace_of(zone))
+    return found
 
 
 def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
@@ -76,7 +75,7 @@ def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
         ValueError: A supervisor for this order exists, because another command was first.
     """
     number = settings.order.number
-    options = _options(supervisor_name(number), settings)
+    options = _options(supervisor_name(number), settings) | _selecting(*_selectors(settings.config))
     # Ray files methods under their class's name. A successor that looks this supervisor up would
     # replace its own methods with these, and with errors if its release lacks one of them.
     named = type(f"{kind.__name__}_{number}", (kind,), {"__module__": kind.__module__})
@@ -223,7 +222,7 @@ def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:
 
 
 def _selectors(config: ClusterConfig) -> list[dict[str, str]]:
-    """Return the selectors for Ray's own restarts, best first. None takes a node without CPUs."""
+    """Return the selectors for a supervisor's machine, best first. None takes a node without CPUs."""
     usable = _selector(lambda has: has.get("CPU"))
     if config.machine_label:
         key, _, value = config.machine_label.partition("=")
@@ -257,7 +256,6 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
         "max_restarts": -1,
         # Ray must not retry lost calls: callers have their own timeouts.
         "max_task_retries": 0,
-        **_selecting(*_selectors(settings.config)),
         **_RESOURCES,
         **_environment(settings),
     }

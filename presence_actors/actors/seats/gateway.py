@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from presence_actors.actors.directory import Inspection, LeaseAnswer, Seat
+from presence_actors.actors.directory import Description, Inspection, LeaseAnswer, Seat
 from presence_actors.actors.health import metrics
 from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
@@ -15,10 +15,8 @@ from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, Seat
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
-from presence_actors.core.events import LeaseRenewed
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
-from presence_actors.core.instants import Instant
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -111,12 +109,14 @@ class HostedGateway(HostedSeat):
         """Accept clients again."""
         self._driver.end_drain()
 
-    def answer_lease(self, node: str, echo: int | None) -> LeaseAnswer | None:
-        """Take the supervisor's renewal if it is for this incarnation, and ask for the next."""
+    def describe(self) -> Description:
+        """Return the description, with the gateways that the supervisor may take off the roster."""
+        return msgspec.structs.replace(super().describe(), lapsed=self._machine.lapsed_for_good)
+
+    def answer_lease(self, _node: str, _echo: int | None) -> LeaseAnswer | None:
+        """Answer a supervisor of release 0.2.0, after an upgrade was taken back."""
         if self._driver.host.stopped:
             return None
-        if echo is not None and node == self.process.node:
-            self._driver.host.post(LeaseRenewed(self.process.node, Instant(echo)))
         return LeaseAnswer(self.process.ray_node, self._machine.lease_report(SystemClock().now()))
 
     async def stop(self) -> None:

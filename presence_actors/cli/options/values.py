@@ -191,6 +191,8 @@ class GivenOptions:
             },
         )
         kept = {key: value for key, value in values_of(running).items() if key not in dropped}
+        if KNOB + "unreachable_ms_max" in {*self.values, *dropped} and _has_derived_lease(running):
+            kept.pop(KNOB + "lease_ms", None)
         return self._applied(kept, base)
 
     @contextlib.contextmanager
@@ -252,6 +254,14 @@ class GivenOptions:
                     "the proxy can be any user; give a key, or for development leave it out"
                 )
                 raise located(given.where, ConfigError(name, "", constraint))
+
+
+def _has_derived_lease(settings: "Settings") -> bool:
+    """Return whether the lease is to follow `unreachable_ms_max`, as it would in a new cluster."""
+    knobs = settings.config.knobs
+    followed = Knobs(unreachable_ms_max=knobs.unreachable_ms_max)
+    is_default = knobs.unreachable_ms_max == Knobs().unreachable_ms_max
+    return knobs.lease_ms == (Knobs() if is_default else followed).lease_ms
 
 
 def _is_local(public_url: str) -> bool:

@@ -11,7 +11,8 @@ The main rules (see the invariants in ARCHITECTURE.md):
 
 * Only its holder ends an entry for good. The replica writes a tombstone on the holder's behalf if
   the gateway is overdue, or omits the entry from its announcement. That tombstone has the row's
-  epoch and no holder, so a live holder can refute it with a greater epoch.
+  epoch and no holder, so a live holder can refute it with a greater epoch, unless it has
+  lost its lease.
 * A silent gateway's entries are unreachable. It is overdue `lost_grace_ms` after the evidence of
   its death, and otherwise after `unreachable_ms_max`. Clients that are turned away postpone it.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
@@ -29,7 +30,7 @@ from collections.abc import Sequence
 from crdt import KeyHasher, LWWMap, Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import ReplicaEffect
-from presence_actors.core.epochs import attachment_of
+from presence_actors.core.epochs import attachment_of, given_up_epoch
 from presence_actors.core.events import (
     ClusterChanged,
     DeadlineReached,
@@ -214,7 +215,7 @@ class ReplicaMachine:
                     self._on_operations(attachment, message)
                 else:
                     attachment.beat, attachment.heard_at = message.sent, now.instant
-                    attachment.late_ms = late_ms
+                    attachment.late_ms, attachment.lapsed = late_ms, message.lapsed
             case Attach():
                 if self.departure.is_closed or not self._on_attach(message, stream, late_ms):
                     return False
@@ -409,7 +410,8 @@ class ReplicaMachine:
     def _notify(self, notifications: Notifications) -> Instant | None:
         """Send the webhooks that are due, write their records, and return when more are due."""
         context, now = self._context, self._context.now
-        is_sender = self._gossip.is_zone_leader(now)
+        # Behind a cut every replica leads. Its webhooks would contradict those of the zone.
+        is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         context.effects += notifications.run_due(
             now, reach=context.reach, is_synced=context.is_ready, is_sender=is_sender
         )
@@ -426,7 +428,12 @@ class ReplicaMachine:
             reports, delays = self._liveness.reports(), self._liveness.delays()
             awaited_s = self._liveness.awaited_s(now) if self._liveness.silent else None
             messages = gossip.promises(
-                reports, now, ready=context.is_ready, delays=delays, awaited_s=awaited_s
+                reports,
+                now,
+                ready=context.is_ready,
+                delays=delays,
+                awaited_s=awaited_s,
+                lapses=self._liveness.lapses.copy(),
             )
         else:
             messages = gossip.deltas(now, ready=context.is_ready)
@@ -451,6 +458,7 @@ class ReplicaMachine:
     def _sweep(self) -> None:
         """Find silent gateways, end orphaned entries, and update readiness and reachability."""
         overdue = self._reachability.expire_gateways()
+        self._gossip.sidelined = self._liveness.sidelined
         if may_stamp := self._store.is_clock_usable(self._context.now):
             self._end_orphans(overdue)
         is_alone = self._readiness.is_alone(awaits_handover=self.awaits_handover)
@@ -465,6 +473,8 @@ class ReplicaMachine:
         is_leader = self._gossip.is_zone_leader(now)
         for gateway in overdue if self._context.is_ready else ():
             rows = orphans.of_gateway(gateway, now, is_leader=is_leader)
+            if gateway in self._liveness.lapsed:
+                rows = [row._replace(epoch=given_up_epoch(row.epoch)) for row in rows]
             self._end_slice(rows, LeaveReason.GATEWAY_LOST)
         self._writer.end_deferred()
         if retired and is_leader:

@@ -147,7 +147,12 @@ class Reachability:
         is_level = context.store.presence.vector.covers(origin, promise.seen[PRESENCE][origin])
         reports = (*promise.holders, *promise.relayed)
         self._liveness.note_reports(
-            reports, context.now, is_level=is_level, link_ms=late_ms, delays=promise.late_ms
+            reports,
+            context.now,
+            is_level=is_level,
+            link_ms=late_ms,
+            delays=promise.late_ms,
+            lapses=promise.lapses,
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
@@ -162,7 +167,7 @@ class Reachability:
     def is_calm(self, gateways_ms: int) -> bool:
         """Return whether a sweep would find nothing, given the longest silence of a gateway."""
         context, knobs = self._context, self._context.knobs
-        if not self._is_whole or gateways_ms >= knobs.gateway_lease_ms:
+        if not self._is_whole or gateways_ms >= knobs.gateway_lease_ms or self._liveness.has_lapses:
             return False
         silence_ms = context.now.instant - context.store.oldest_activity(self._gossip.known())
         return silence_ms < knobs.peer_silence_ms
@@ -282,13 +287,17 @@ class Orphans:
         after_ms, gateways = self._knobs.unreachable_after_ms, self._gateways
         expected = [peer for peer in (*peers, *unmet) if not self._is_resting(name_of(peer), now)]
         silent = self._store.silent_origins(expected, now, after_ms=after_ms)
+        origins: dict[NodeId, WallMs] = {
+            one: at or self._started
+            for one, at in silent.items()
+            if not self._died_with_its_gateways(one, peers, now)
+        }
         return Reach(
             ready=ready,
-            origins={
-                one: at or self._started
-                for one, at in silent.items()
-                if not self._died_with_its_gateways(one, peers, now)
-            },
+            origins=origins,
+            given_up=tuple(
+                one for one in silent if one not in origins and gateways.is_given_up(one)
+            ),
             holders=gateways.silent,
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
             members=tuple(self._store.members),

@@ -11,6 +11,9 @@ zone, since a single stamp from the future would keep a replica from writing unt
 The worker hosts the shards that the layout gives it. A replica stamps under the worker's id, unless
 its shard has been here before in this incarnation. It then lacks the earlier writes of that id, and
 so gets an id of its own, which peers take for a new incarnation (A3).
+
+After a stall of `horizon_ms`, the peers may have dropped the tombstones of entries that a replica
+still has. So the replicas start afresh in the same way, with only their records.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from crdt import KeyHasher
+from crdt import KeyHasher, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import (
     RestoreResult,
@@ -138,7 +141,7 @@ class WorkerMachine:
         self._streams = GatewayStreams(node, knobs)
         self._history = RowHistory(node)
         self._awaited = AwaitedClients()
-        self._attendance = Attendance(knobs, now.instant)
+        self._attendance = Attendance(node, knobs, now.instant)
         self._clocks = PeerClocks(node, knobs, now)
         #: Set while the replicas wait for those clocks, to the end of the wait.
         self._starts_by: Instant | None = None
@@ -153,14 +156,17 @@ class WorkerMachine:
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Handle one event and return its effects, with at most one `Send` per node."""
+        ran_at = self._now.instant
         self._now = now = self._clocks.correct(now)
+        if self._due is not None and now.instant - max(self._due, ran_at) >= self._knobs.horizon_ms:
+            self._start_afresh(now)
         batch = _Batch()
         match event:
             case MessagesReceived():
                 self._on_messages(event, batch)
             case ClusterChanged():
                 self._clocks.note_cluster(event.workers, event.gateways, event.roster)
-                self._attendance.note_cluster(event)
+                self._attendance.note_cluster(event, now.instant)
                 if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
                     self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)
                     self._tick_by(self._starts_by)
@@ -333,6 +339,21 @@ class WorkerMachine:
             if self._disk is not None:
                 self._disk.drop(replica, self._now)
 
+    def _start_afresh(self, now: Now) -> None:
+        """Replace each replica that has peers by a new one with its records."""
+        old = [one for one in self._replicas.values() if one.peers(now)]
+        for replica in old:
+            self._dropped[replica.shard], self._unstarted[replica.shard] = replica.node, False
+            if self._disk is not None:
+                self._disk.writer.forget(replica.shard)
+            self._start_replica(replica.shard, now)
+            new, durable = self._replicas[replica.shard], replica.maps()[DURABLE]
+            records, _, _ = durable.missing(VersionVector())
+            if replica.lacks_records or not new.load(records, durable.vector, now):
+                new.adopt([*records], now)
+            if not replica.lacks_records:
+                new.note_records_complete()
+
     def _cluster_with_zones(self) -> ClusterChanged:
         zones, layouts = dict(self._zones.others()), self._zones.layouts()
         rosters = {report.zone: report.roster for report in self._zones.reports_of_others()}
@@ -347,28 +368,32 @@ class WorkerMachine:
         if disk is not None and not disk.may_load:
             return
         for shard in list(self._unstarted):
-            before = self._dropped.get(shard)
-            replica = self._replicas[shard] = ReplicaMachine(
-                self._node if before is None else successor_of(before, start_wall_ms=now.wall),
-                shard,
-                replicas=self._replication,
-                knobs=self._knobs,
-                hasher=self._hasher,
-                first=self._unstarted.pop(shard),
-                now=now,
-                speaks=self._notifies,
-                has_disk=disk is not None,
-                history=self._history,
-                awaited=self._awaited,
-            )
-            if self._is_vouched_for and disk is not None and not disk.has_started:
-                disk.vouch_for(replica)
-            self._dispatch(shard, self._cluster_with_zones())
-            if disk is not None and disk.load(replica, now):
+            if self._start_replica(shard, now):
                 break
         if disk is not None and not self._unstarted:
             disk.note_started()
             self._tick_by(now.instant)
+
+    def _start_replica(self, shard: ShardId, now: Now) -> bool:
+        """Start one replica, and return whether it has loaded records from the file."""
+        disk, before = self._disk, self._dropped.get(shard)
+        replica = self._replicas[shard] = ReplicaMachine(
+            self._node if before is None else successor_of(before, start_wall_ms=now.wall),
+            shard,
+            replicas=self._replication,
+            knobs=self._knobs,
+            hasher=self._hasher,
+            first=self._unstarted.pop(shard),
+            now=now,
+            speaks=self._notifies,
+            has_disk=disk is not None,
+            history=self._history,
+            awaited=self._awaited,
+        )
+        if self._is_vouched_for and disk is not None and not disk.has_started:
+            disk.vouch_for(replica)
+        self._dispatch(shard, self._cluster_with_zones())
+        return disk is not None and disk.load(replica, now)
 
     def _dispatch(self, shard: ShardId, event: ReplicaEvent) -> None:
         """Pass an event to one replica, which is then due."""
@@ -512,7 +537,7 @@ class WorkerMachine:
 
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
         self._clocks.note(sender, beat.timing)
-        self._attendance.note_beat(sender, self._now.instant)
+        self._attendance.note_beat(sender, beat, self._now.instant)
         if self._unstarted:
             self._tick_by(self._starts_by and self._now.instant)
             return
@@ -549,8 +574,9 @@ class WorkerMachine:
             lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
             awaits_ms=self._awaited.left_ms(now.instant),
             timing=self._clocks.timing_for(name_of(gateway)),
-            is_removed=self._attendance.is_removed(gateway),
+            is_removed=beat is not None and not self._attendance.vouch(gateway, beat, now.instant),
             is_unsteady=self._attendance.is_unsteady(gateway, now.instant),
+            refusals=self._attendance.refusals(now.instant),
         )
 
 

@@ -13,6 +13,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.session.credentials import AGAIN_MS, again_jitter_ms
 from presence_actors.core.vocabulary import (
+    CONFIRMED_CAP,
     DOUBT_CAP,
     OWN_CAP,
     STATUSES_CAP,
@@ -206,7 +207,12 @@ class Handshake:
     def __init__(self, token: str | None, device: str, *, follows_intent: bool) -> None:
         self.token = token
         self._device = device
-        self._caps = [DOUBT_CAP, STATUSES_CAP, *([OWN_CAP] if follows_intent else [])]
+        self._caps = [
+            DOUBT_CAP,
+            STATUSES_CAP,
+            CONFIRMED_CAP,
+            *([OWN_CAP] if follows_intent else []),
+        ]
         self.session: SessionId | None = None
         self.user: UserId | None = None
         #: Grows with each attempt to resume.

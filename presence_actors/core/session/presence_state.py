@@ -8,6 +8,9 @@ The events of a topic add up: joins minus leaves equals `entries`.
 
 State that no gateway confirms is *stale*, and `as_of` in views and statuses gives its time. The
 application gets an event for this only if the interruption lasts.
+
+A new gateway may never have had some of the entries, and so cannot name them as unreachable. Those
+that it has not confirmed, in a silence or while a room is starting, are added to the view here.
 """
 
 from __future__ import annotations
@@ -77,6 +80,8 @@ class _RoomState:
     #: The id of the latest `sub`, until it is answered. Frames that arrive before the answer belong
     #: to an earlier subscription.
     pending_sub: int | None = None
+    #: The refs of the entries for which only an earlier gateway has vouched.
+    unconfirmed: set[str] = field(default_factory=set)
 
 
 class PresenceState:
@@ -188,7 +193,17 @@ class PresenceState:
 
     def view(self, topic: str) -> ViewFrame:
         """Return the view of a room. The default is complete."""
-        return self._stale_views.get(topic) or self._views.get(topic) or _complete(topic)
+        view = self._stale_views.get(topic) or self._views.get(topic) or _complete(topic)
+        return self._with_unconfirmed(view)
+
+    def _with_unconfirmed(self, view: ViewFrame) -> ViewFrame:
+        if (room := self._rooms.get(view.scope)) is None or not room.unconfirmed:
+            return view
+        return msgspec.structs.replace(
+            view,
+            quality=Quality.PARTIAL if view.quality == Quality.COMPLETE else view.quality,
+            unreachable=sorted(room.unconfirmed.union(view.unreachable)),
+        )
 
     def has_space(self, topics: list[str], users: list[str]) -> bool:
         """Return whether adding these subscriptions stays within the limit of a connection."""
@@ -352,15 +367,29 @@ class PresenceState:
         if room is None or not (room.is_synced or diff.resumed):
             return []
         events: list[Presence] = []
+        had_unconfirmed = bool(room.unconfirmed)
         for leave in diff.leaves:
             events.extend(_removed(diff.topic, room, leave.ref, leave.reason))
         for entry in (*diff.joins, *diff.updates):
             events.extend(_upserted(diff.topic, room, entry))
         if diff.cursor is not None:
             room.cursor = diff.cursor
+        if diff.confirmed is not None:
+            room.unconfirmed = room.entries.keys() - diff.confirmed
+        elif had_unconfirmed and self._confirms_all(diff):
+            room.unconfirmed.clear()
         if diff.resumed:
             events.extend(self._mark_synced(diff.topic, room))
+        elif had_unconfirmed or room.unconfirmed:
+            events.extend(self._publish_view(diff.topic, self.view(diff.topic)))
         return events
+
+    def _confirms_all(self, diff: Diff) -> bool:
+        """Return whether a diff has the right checksum, or resumes a room without a silence."""
+        if diff.check is not None:
+            return not self.fails_checksum(diff)
+        view = self._views.get(diff.topic) if diff.topic in self._views_received else None
+        return diff.resumed and diff.cursor is not None and not (view and view.silent)
 
     def take_count(self, count: Count) -> list[Presence]:
         """Return the event for a count, and mark the room's entries as not synced."""
@@ -396,11 +425,13 @@ class PresenceState:
 
     def take_view(self, frame: ViewFrame) -> list[Presence]:
         """Store a view, and return an event if it differs from the last one."""
-        if self._room_for_frame(frame.scope) is None:
+        if (room := self._room_for_frame(frame.scope)) is None:
             return []  # It was in flight when the subscription ended or changed.
         self._views_received.add(frame.scope)
         self._views[frame.scope] = frame
-        return self._publish_view(frame.scope, frame)
+        if frame.quality == Quality.STARTING and not room.is_synced:
+            room.unconfirmed = {*room.entries}
+        return self._publish_view(frame.scope, self._with_unconfirmed(frame))
 
     def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:
         room.is_synced, room.count = True, None
@@ -423,6 +454,7 @@ def _complete(topic: str) -> ViewFrame:
 def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
     before = room.entries.get(entry.ref)
     room.entries[entry.ref] = entry
+    room.unconfirmed.discard(entry.ref)
     if before is None:
         return [JoinHappened(topic=topic, entry=entry)]
     # Another gateway dates the same profile by a newer token, and a reconnect must go unnoticed.
@@ -433,6 +465,7 @@ def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
 
 def _removed(topic: str, room: _RoomState, ref: str, reason: str) -> list[Presence]:
     entry = room.entries.pop(ref, None)
+    room.unconfirmed.discard(ref)
     return [] if entry is None else [LeaveHappened(topic=topic, entry=entry, reason=reason)]
 
 

@@ -4,6 +4,10 @@
 each beat, answer and promise has a `Timing`, which echoes the receiver's own monotonic clock. The
 receiver learns from it how long the round trip took, and the message is no older than that.
 
+*A monotonic clock can stand still,* as in a paused virtual machine. Echoes then come from its
+future, and would pass for punctual however late they are. So a seat adds the time that it has lost
+to the clock that it shows that peer.
+
 *One wrong clock is outvoted.* Replicas refuse stamps from the future, so a clock that is off by
 more than `drift_ms_max` would act like a partition. Each seat therefore keeps its wall time near
 that of most machines of its zone. It stores their times against its monotonic clock, and so
@@ -44,6 +48,8 @@ class _Reading:
     met: int
     heard: int = 0
     late_ms: int = 0
+    #: How long our own clock has stood still, by its echoes.
+    lost_ms: int = 0
 
     def at(self, now: int) -> Instant:
         """Return the least time that the peer's monotonic clock can show."""
@@ -117,25 +123,26 @@ class PeerClocks:
         echo = None if reading is None else Instant(max(0, reading.at(now.instant) - age_ms))
         life = 0 if reading is None else reading.life
         correction_ms = self.correction_ms if self._has_votes else None
-        return Timing(now.instant, now.wall, echo, life, correction_ms)
+        sent = now.instant if reading is None else Instant(now.instant + reading.lost_ms)
+        return Timing(sent, now.wall, echo, life, correction_ms)
 
     def late_ms(self, peer: NodeId) -> int:
         """Return how old a peer's last dated message was. An earlier release dates none."""
         reading = self._readings.get(name_of(peer))
         return 0 if reading is None else reading.late_ms
 
-    def note(self, sender: NodeId, timing: Timing | None) -> None:
-        """Record the clocks of a message's sender."""
+    def note(self, sender: NodeId, timing: Timing | None) -> int:
+        """Record the clocks of a message's sender. Return how much time ours has newly lost."""
         name, now = name_of(sender), self._own.instant
         reading = self._readings.get(name)
         if reading is not None and reading.node != sender:
             # A replaced incarnation may still run, but our messages go to its successor.
             if is_newer(reading.node, sender) and now - reading.heard < self._silence_ms:
-                return
+                return 0
             del self._readings[name]
             reading = None
         if timing is None:
-            return
+            return 0
         if reading is None:
             reading = self._readings[name] = _Reading(
                 sender, started_wall(sender), timing.sent, now, now
@@ -144,13 +151,16 @@ class PeerClocks:
             reading.sent, reading.arrived = timing.sent, now
         reading.heard = now
         echo = timing.echo if timing.life == self._life else None
+        lost_ms = 0 if echo is None else max(0, echo - now - reading.lost_ms)
+        reading.lost_ms += lost_ms
         # Without an echo, the first round trip is still under way.
-        reading.late_ms = max(0, now - (reading.met if echo is None else echo))
+        reading.late_ms = max(0, now - (reading.met if echo is None else echo - reading.lost_ms))
         if name in self._machines:
             late_ms = None if echo is None else reading.late_ms
             self._note_wall(self._machines[name], timing.wall - now, late_ms)
         if not self._has_votes and reading.late_ms <= self._slack_ms:
             self._take_word(name, timing)
+        return lost_ms
 
     def _take_word(self, peer: NodeName, timing: Timing) -> None:
         own, slack_ms = self._own, self._slack_ms

@@ -1,45 +1,62 @@
-"""Ends the doubt about a lost machine without an operator.
+"""Ends the doubt about a lost machine, without an operator and without the supervisor.
 
 Silence cannot tell a dead gateway from one that serves behind a partition. So a gateway promises to
-stop: if it has reached neither the supervisor nor most machines of its zone for `Lease.ms`, it
-sends its clients away (`HeldLease`). Then the supervisor may take it off the roster, if most of
-the same machines confirm that they have not heard it either (`LeaseKeeper`).
+stop. Workers *vouch* for it as they answer its beats, and it sends its clients away unless half of
+the zone's machines have done so within `Lease.ms` (`HeldLease`). A worker that has not vouched for
+a little longer says so to the other gateways (`core.replica.gateways.attendance`). If more than
+half of the machines say so, the lease has *lapsed*, and that gateway has no clients (`Tally`).
 
-Two majorities share a machine, so both cannot happen at once. That needs three rules:
+A half and a majority share a machine, so both cannot hold at once. That needs these rules:
 
-* The gateway counts from when it *sent* what was answered, and the others from when that arrived.
-  Input that has waited out a stall therefore renews nothing.
-* The voters change as machines come and go. The roster keeps each set that a gateway may still go
-  by, and the supervisor needs a majority in all of them.
-* A gateway without a lease on the roster, such as one of an earlier release, is never removed.
+* The gateway counts from when it *sent* a beat, and a worker from when that arrived. Input that has
+  waited out a stall therefore renews nothing. Both clocks must keep running, at rates within 1 %.
+* A lapse is news, and not a decision: it travels with the beats of the gateways that have counted
+  it, and ends with them. So a gateway that returns needs nobody's permission to serve again.
+* Only a replaced gateway lapses for good, since no worker that knows its successor vouches for it.
+  The supervisor then takes it off the roster.
+* The voters change as machines come and go. A gateway needs half of each set that may still be
+  counted against it, and a lapse needs a majority of each set that it may go by (`with_leases`).
+* A gateway without a lease on the roster never lapses, and neither does one of a small zone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+import zlib
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from presence_actors.core.ids import NodeId, name_of
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant
-from presence_actors.core.messages import Lease, Roster
+from presence_actors.core.messages import Lease, Refusal, Roster
 
-__all__ = ["LEASE_ROUND_MS", "HeldLease", "LeaseKeeper", "LeaseReport", "Testimony", "with_leases"]
+__all__ = [
+    "MACHINES_MIN",
+    "HeldLease",
+    "LeaseReport",
+    "Tally",
+    "Terms",
+    "Testimony",
+    "terms_by_gateway",
+    "with_leases",
+]
 
-#: How often a supervisor calls `LeaseKeeper.settle`.
-LEASE_ROUND_MS: Final = 5_000
-#: For a round, and for the gateway's last frames. Clocks get a further hundredth for their drift.
-_MARGIN_MS: Final = 2 * LEASE_ROUND_MS
-_MACHINES_MIN: Final = 3
+#: A smaller zone cannot spare a machine and keep a majority.
+MACHINES_MIN: Final = 3
+#: For the gateway's last frames. Clocks get a further hundredth of the lease for their drift.
+_MARGIN_MS: Final = 1_000
+
+#: A worker's seat and its machine. A restart in place changes neither.
+_Voter = tuple[NodeName, str]
 
 
 class LeaseReport(msgspec.Struct, frozen=True):
-    """A gateway's answer to its supervisor."""
+    """A gateway's answer to a supervisor of release 0.2.0, which keeps the leases itself."""
 
     gateway: NodeId
-    #: The gateway's monotonic time, which the next `LeaseRenewed` echoes.
     at: Instant
     has_lapsed: bool
 
@@ -52,139 +69,192 @@ class Testimony(msgspec.Struct, frozen=True):
     unheard_ms: dict[NodeId, int]
 
 
-def _majority_of(lease: Lease) -> int | None:
-    """Return how many machines decide, or None if the zone is too small to spare one."""
-    machines = len({*lease.voters.values()})
-    return machines // 2 + 1 if machines >= _MACHINES_MIN else None
+def _voters_of(lease: Lease) -> list[_Voter]:
+    return sorted((name_of(worker), machine) for worker, machine in lease.voters.items())
+
+
+def _machines_of(roster: Roster) -> dict[NodeId, str]:
+    return {worker: at for lease in roster.leases for worker, at in lease.voters.items()}
+
+
+class Terms:
+    """All leases that list one gateway."""
+
+    def __init__(self, leases: Sequence[Lease]) -> None:
+        self._leases = [(one.ms, _voters_of(one), len({*one.voters.values()})) for one in leases]
+        longest_ms = max((one.ms for one in leases), default=0)
+        #: How long a worker must not have vouched before it says so.
+        self.wait_ms = longest_ms + longest_ms // 100 + _MARGIN_MS
+        #: Equal in all processes whose rosters agree on these terms.
+        self.digest = zlib.crc32(msgspec.msgpack.encode(self._leases))
+        self.can_lapse = bool(leases) and all(size >= MACHINES_MIN for *_, size in self._leases)
+
+    def hold(self, vouched: Mapping[_Voter, Instant], until: int) -> bool:
+        """Return whether the beats that were vouched for, by their times, last until then."""
+        for ms, voters, size in self._leases:
+            machines = {one[1] for one in voters if one in vouched and vouched[one] + ms > until}
+            if size >= MACHINES_MIN and 2 * len(machines) < size:
+                return False
+        return True
+
+    def are_ended_by(self, witnesses: Collection[_Voter]) -> bool:
+        """Return whether the machines with any other voter are fewer than half."""
+        return self.can_lapse and all(
+            2 * len({one[1] for one in voters if one not in witnesses}) < size
+            for _, voters, size in self._leases
+        )
+
+
+def terms_by_gateway(roster: Roster) -> dict[NodeId, Terms]:
+    """Return the terms of each gateway that may be running and has a lease. Most share theirs."""
+    held: dict[NodeId, tuple[int, ...]] = {}
+    for index, lease in enumerate(roster.leases):
+        for gateway in filter(roster.running.__contains__, lease.holders):
+            held[gateway] = (*held.get(gateway, ()), index)
+    terms = {one: Terms([roster.leases[index] for index in one]) for one in {*held.values()}}
+    return {gateway: terms[one] for gateway, one in held.items()}
 
 
 class HeldLease:
-    """A gateway's right to have clients."""
+    """A gateway's right to have clients.
 
-    def __init__(self, gateway: NodeId, now: Instant) -> None:
+    The last `unreachable_after_ms` of a lease count from when the gateway sees them begin. After a
+    start or a stall it so has time for a round trip, and a zone that has stood still as a whole
+    sends nobody away. The promise gives a new connection longer than that to be seen.
+    """
+
+    def __init__(self, gateway: NodeId, knobs: Knobs) -> None:
         self._gateway = gateway
-        self._lease: Lease | None = None
-        self._is_removed = False
-        self._renewed_at = now
-        #: {machine: when the gateway sent the newest beat that a voter there has answered}.
-        self._reached: dict[str, Instant] = {}
+        self._notice_ms = knobs.unreachable_after_ms
+        #: None until the first directory, and while that has the gateway as dead.
+        self._terms: Terms | None = None
+        self._machines: dict[NodeId, str] = {}
+        #: When the gateway sent the newest beat for which each voter has vouched.
+        self._vouched: dict[_Voter, Instant] = {}
+        #: Set while the votes do not suffice.
+        self._ends_at: int | None = None
+        #: Whether any `check` has found enough votes, and whether the last one found the lease over.
+        self.was_held = self.has_ended = False
 
     def note_roster(self, roster: Roster | None) -> None:
-        """Go by the newest lease that lists this gateway."""
-        self._count_votes()
-        ours = [one for one in (roster.leases if roster else ()) if self._gateway in one.holders]
-        is_dead = roster is not None and roster.is_dead(self._gateway)
-        self._is_removed = is_dead and (self._is_removed or self._lease is not None)
-        self._lease, self._reached = ours[-1] if ours else None, {}
+        """Go by the leases that list this gateway. Until one does, nobody vouches for it."""
+        roster = roster or Roster()
+        ours = [one for one in roster.leases if self._gateway in one.holders]
+        is_removed = bool(roster.leases) and roster.is_dead(self._gateway)
+        self._terms = None if is_removed else Terms(ours or roster.leases)
+        self._machines = _machines_of(roster)
 
-    def note_answer(self, worker: NodeId, beat_sent: Instant) -> None:
-        """Record a round trip to a worker."""
-        if self._lease is not None and (machine := self._lease.voters.get(worker)) is not None:
-            self._reached[machine] = max(beat_sent, self._reached.get(machine, beat_sent))
+    def note_vouched(self, worker: NodeId, beat_sent: Instant) -> None:
+        """Record that a worker has vouched for a beat."""
+        if (machine := self._machines.get(worker)) is not None:
+            voter = name_of(worker), machine
+            self._vouched[voter] = max(beat_sent, self._vouched.get(voter, beat_sent))
 
-    def renew(self, at: Instant) -> None:
-        """Record that the supervisor or a majority has heard what the gateway sent at this time."""
-        self._renewed_at = max(self._renewed_at, at)
+    def note_lost_time(self) -> None:
+        """Drop all votes, because the clock that dates them has stood still."""
+        self._vouched.clear()
 
-    def has_lapsed(self, now: Instant) -> bool:
-        """Return whether the gateway may have been taken for dead."""
-        if self._lease is None or _majority_of(self._lease) is None:
-            self.renew(now)
-            return self._is_removed
-        self._count_votes()
-        return now - self._renewed_at >= self._lease.ms
+    def check(self, now: Instant) -> None:
+        """Find out whether the others may take the gateway to have no clients."""
+        if self._terms is not None and self._terms.hold(self._vouched, now + self._notice_ms):
+            self._ends_at, self.was_held = None, True
+        elif self._ends_at is None:
+            self._ends_at = now + self._notice_ms
+        self.has_ended = self._ends_at is not None and now >= self._ends_at
 
-    def _count_votes(self) -> None:
-        majority = None if self._lease is None else _majority_of(self._lease)
-        if majority is not None and len(self._reached) >= majority:
-            self.renew(sorted(self._reached.values())[-majority])
+
+class Tally:
+    """A gateway's count of what the workers say of the leases of the others."""
+
+    def __init__(self, knobs: Knobs) -> None:
+        self._knobs = knobs
+        self._roster = Roster()
+        self._terms: dict[NodeId, Terms] = {}
+        self._machines: dict[NodeId, str] = {}
+        #: {worker: when we sent the newest beat that it has answered, and its refusals}, if any.
+        self._refusals: dict[NodeId, tuple[Instant, dict[NodeId, Refusal]]] = {}
+        #: {gateway that has lapsed for good: when our roster last had it}.
+        self.final: dict[NodeId, Instant] = {}
+        #: The result of the last `count`.
+        self.lapsed: tuple[NodeId, ...] = ()
+
+    def note_roster(self, roster: Roster | None) -> None:
+        """Set the leases."""
+        self._roster = roster or Roster()
+        self._terms, self._machines = terms_by_gateway(self._roster), _machines_of(self._roster)
+
+    def note(self, worker: NodeId, beat_sent: Instant, refusals: dict[NodeId, Refusal]) -> None:
+        """Record a worker's newest answer."""
+        if refusals:
+            self._refusals[worker] = beat_sent, refusals
+        else:
+            self._refusals.pop(worker, None)
+
+    def count(self, now: Instant) -> None:
+        """Update `lapsed`. A final lapse stays a while, for those who get the roster later."""
+        if not (self._refusals or self.lapsed):
+            return
+        oldest = now - self._knobs.unreachable_after_ms
+        self._refusals = {one: its for one, its in self._refusals.items() if its[0] > oldest}
+        witnesses: dict[NodeId, dict[_Voter, bool]] = {}
+        for worker, (_, refusals) in self._refusals.items():
+            voter = name_of(worker), self._machines.get(worker, "")
+            for gateway, refusal in refusals.items():
+                if gateway in self._terms and refusal.terms == self._terms[gateway].digest:
+                    witnesses.setdefault(gateway, {})[voter] = refusal.is_final
+        lapsed = [one for one in witnesses if self._terms[one].are_ended_by(witnesses[one])]
+        for gateway in lapsed:
+            lasting = {voter for voter, is_final in witnesses[gateway].items() if is_final}
+            if self._terms[gateway].are_ended_by(lasting):
+                self.final[gateway] = now
+        self.final = {
+            gateway: now if gateway in self._roster.running else at
+            for gateway, at in self.final.items()
+            if now - at < self._knobs.relapse_ms
+        }
+        self.lapsed = tuple(sorted({*lapsed, *self.final}))
 
 
 def with_leases(
     roster: Roster,
     gateways: Mapping[NodeId, int],
     voters: dict[NodeId, str],
+    *,
     informed: Collection[NodeId],
+    is_behind: Callable[[NodeId, str], bool],
 ) -> Roster:
     """Return a roster that offers gateways a lease with the present voters.
+
+    A gateway keeps an earlier lease until it knows of the next, and so do half of that lease's
+    machines. A new gateway begins with all leases. Otherwise a supervisor on the smaller side of a
+    cut could give its gateways voters of their own, while the larger side counts them as lapsed.
 
     Args:
         roster: The roster of the newest directory, with any gateways that have started since.
         gateways: Those that answer the supervisor and know of leases, each with its `lease_ms`.
         voters: The newest incarnation of each worker, with its machine.
-        informed: The gateways that have the newest directory, and so go by no earlier lease.
+        informed: The gateways that have the newest directory.
+        is_behind: Says whether a voter on a machine may be running with an older directory.
     """
+    present = {(name_of(worker), at): worker for worker, at in voters.items()}
     newest = {gateway: lease for lease in roster.leases for gateway in lease.holders}
+    new = sorted(one for one in gateways if one not in newest)
+    leases: list[Lease] = []
+    for lease in roster.leases:
+        its = {present.get((name_of(one), at), one): at for one, at in lease.voters.items()}
+        behind = {at for worker, at in its.items() if is_behind(worker, at)}
+        is_counted = 2 * len(behind) > len({*its.values()})
+        released = () if is_counted else informed
+        kept = (one for one in lease.holders if one not in released or newest[one] is lease)
+        if holders := tuple(one for one in (*kept, *new) if one in roster.running):
+            leases.append(Lease(lease.ms, its, holders))
+    newest = {gateway: lease for lease in leases for gateway in lease.holders}
     offers: dict[int, list[NodeId]] = {}
     for gateway, ms in sorted(gateways.items()):
         held = newest.get(gateway)
         if gateway in roster.running and (held is None or (held.ms, held.voters) != (ms, voters)):
             offers.setdefault(ms, []).append(gateway)
-
-    def may_hold(gateway: NodeId, lease: Lease) -> bool:
-        return gateway in roster.running and (gateway not in informed or newest[gateway] is lease)
-
-    leases = [
-        replace(lease, holders=holders)
-        for lease in roster.leases
-        if (holders := tuple(one for one in lease.holders if may_hold(one, lease)))
-    ]
-    for ms, new in offers.items():
+    for ms, takers in offers.items():
         is_same = bool(leases) and (leases[-1].ms, leases[-1].voters) == (ms, voters)
-        leases.append(Lease(ms, voters, (*(leases.pop().holders if is_same else ()), *new)))
+        leases.append(Lease(ms, voters, (*(leases.pop().holders if is_same else ()), *takers)))
     return replace(roster, leases=tuple(leases))
-
-
-class LeaseKeeper:
-    """The supervisor's part. A new one waits a whole lease, for what its predecessor renewed.
-
-    A supervisor must check that it reaches Ray's head before it sends `renewals`. Otherwise it
-    could renew leases behind a partition, while its successor ends them.
-    """
-
-    def __init__(self) -> None:
-        self._heard_at: dict[NodeId, Instant] = {}
-        #: {gateway: the time to echo in its next `LeaseRenewed`}.
-        self.renewals: dict[NodeId, Instant] = {}
-
-    def settle(
-        self,
-        roster: Roster,
-        reports: Iterable[tuple[LeaseReport, str]],
-        testimonies: Collection[tuple[Testimony, str]],
-        now: Instant,
-    ) -> Roster:
-        """Return the roster without the gateways that have stopped, and with those that are back.
-
-        Each answer comes with its machine, as `Roster.running` and `Lease.voters` name it.
-        """
-        self.renewals = {}
-        for report, machine in reports:
-            if report.has_lapsed and report.gateway not in roster.running:
-                roster = replace(roster, running={**roster.running, report.gateway: machine})
-            if report.gateway in roster.running:
-                self._heard_at[report.gateway], self.renewals[report.gateway] = now, report.at
-        self._heard_at = {one: self._heard_at.get(one, now) for one in roster.running}
-
-        def has_stopped(gateway: NodeId) -> bool:
-            leases = [one for one in roster.leases if gateway in one.holders]
-            unheard_ms = now - self._heard_at[gateway]
-            return bool(leases) and all(
-                _has_run_out(one, gateway, unheard_ms, testimonies) for one in leases
-            )
-
-        stopped = [*filter(has_stopped, roster.running)]
-        roster = roster.without(stopped)
-        vacant = {*roster.vacant, *map(name_of, stopped)} - {*map(name_of, roster.running)}
-        return replace(roster, vacant=tuple(sorted(vacant)))
-
-
-def _has_run_out(
-    lease: Lease, gateway: NodeId, unheard_ms: int, testimonies: Iterable[tuple[Testimony, str]]
-) -> bool:
-    wait_ms = lease.ms + lease.ms // 100 + _MARGIN_MS
-    if unheard_ms < wait_ms or (majority := _majority_of(lease)) is None:
-        return False
-    witnesses = {at for one, at in testimonies if one.runs_ms >= wait_ms}
-    hearing = {at for one, at in testimonies if one.unheard_ms.get(gateway, wait_ms) < wait_ms}
-    return len((witnesses - hearing) & {*lease.voters.values()}) >= majority

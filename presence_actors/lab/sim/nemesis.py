@@ -365,7 +365,7 @@ class Nemesis:
             return lambda: None
         injected.hits += 1
         self._world.disks.replace(mover, File())
-        left = self._world.supervisors.machine_of(mover)
+        left = self._world.hosts.places[mover]
 
         def end() -> None:
             self._world.start(mover, beside=other)

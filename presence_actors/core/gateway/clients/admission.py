@@ -40,6 +40,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
+    CONFIRMED_CAP,
     DOUBT_CAP,
     MESSAGES_CAP,
     OTHER_USER,
@@ -131,6 +132,8 @@ class Admission:
         self._welcome(connection.id, session)
         connection.takes_lists = STATUSES_CAP in hello.caps
         connection.takes_own = OWN_CAP in hello.caps
+        if CONFIRMED_CAP in hello.caps:
+            gateway.subscriptions.confirming.add(connection.id)
         if DOUBT_CAP in hello.caps:
             self._connections.doubts.note_capable(connection.id)
         self._connections.close_kicked(session.topic)

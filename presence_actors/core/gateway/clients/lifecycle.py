@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from crdt import Row
 from presence_actors.core.effects import CloseClient, Deliver
 from presence_actors.core.events import DrainRequested
 from presence_actors.core.explanation import Cause
@@ -30,6 +31,7 @@ from presence_actors.core.vocabulary import CloseCode, ErrorCode, Goaway, Identi
 __all__ = ["LAPSED", "Connections"]
 
 LAPSED: Final = "this gateway is cut off from its zone; connect to another one"
+_AWAY: Final = "this gateway was away for too long"
 
 #: Clients that are due within one step share one frame, which is encoded once.
 _STEP_MS: Final = 50
@@ -113,6 +115,7 @@ class Connections:
         self.slow_readers.forget(connection_id)
         self.stream_cursors.forget(connection_id)
         self.doubts.forget(connection_id)
+        gateway.subscriptions.confirming.discard(connection_id)
         if connection is None:
             return
         gateway.quotas.closed(connection.account)
@@ -163,6 +166,19 @@ class Connections:
             self.close(connection.id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True)
         return is_revoked
 
+    def close_given_up(self, tombstone: Row) -> None:
+        """End a session that the zone has given up. A client that is still here must resume it."""
+        session = self._gateway.registry.note_given_up(tombstone)
+        if session is not None and session.connection is not None:
+            self.close(session.connection, CloseCode.IDLE, _AWAY)
+
+    def end_all(self) -> None:
+        """End all sessions after a stall of the horizon. Their ends elsewhere may be forgotten."""
+        for connection_id in list(self.by_id):
+            self.close(connection_id, CloseCode.IDLE, _AWAY)
+        for session in list(self._gateway.sessions):
+            self._gateway.registry.end(session, LeaveReason.TIMEOUT)
+
     def close_kicked(self, topic: Topic) -> None:
         """End the sessions of this user that have an end request, and close their connections."""
         view = self._gateway.subscriptions.get(topic)
@@ -198,10 +214,13 @@ class Connections:
         self.send_away_due()
 
     def note_lease(self, *, has_lapsed: bool) -> None:
-        """Send all clients away when the gateway loses its lease."""
+        """Send all clients away when the gateway loses its lease, and await them afterwards."""
         had_lapsed, self.has_lapsed = self.has_lapsed, has_lapsed
         if has_lapsed and not had_lapsed:
             self.send_away(list(self.by_id))
+        if (had_lapsed or has_lapsed) and self._gateway.sessions:
+            # All other gateways may have refused them too.
+            self._gateway.upstreams.await_own_clients()
 
     def send_away_due(self) -> None:
         """Send away the clients that are due in the current drain."""

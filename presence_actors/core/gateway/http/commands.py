@@ -49,7 +49,7 @@ from presence_actors.core.entries import EntryStatus, Meta, entry_ref
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.access.quotas import account_of
-from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.clients.lifecycle import LAPSED, Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
@@ -77,6 +77,7 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, Own
 
 __all__ = ["Commands"]
 
+_READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
 _ABANDONED: Final = "the command has waited so long that its caller may have given up"
 _TOO_OLD: Final = (
     f"the command was made more than {REPEAT_MS_MAX // 60_000} minutes ago, and cannot be "
@@ -126,6 +127,9 @@ class Commands:
             self._refuse(
                 event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} commands are already pending"
             )
+            return
+        if self._gateway.upstreams.lease.has_ended and not isinstance(event.act, _READS):
+            self._refuse(event, ErrorCode.UNAVAILABLE, LAPSED)
             return
         if self._is_abandoned(event):
             self._refuse(event, ErrorCode.UNAVAILABLE, _ABANDONED)
@@ -203,9 +207,7 @@ class Commands:
         if isinstance(command, Publish):
             # A renewal counts, or the stall would let the session's lease expire.
             return self._held(event.namespace, command) is None
-        return not isinstance(
-            command, CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
-        )
+        return not isinstance(command, _READS)
 
     def _held(self, namespace: str, command: Publish | Withdraw) -> Session | None:
         """Return the session of a command, if this gateway is its holder."""

@@ -115,7 +115,8 @@ class Intents:
     ) -> None:
         """Date an intent in server time and send it to a replica, unless it is superseded.
 
-        A `restated` intent only fills a gap, except for an `invisible` that says when it was made.
+        A `restated` intent that says when it was made counts as of then, since a cut or a crash may
+        have kept it from this replica. It ends no `invisible`. Any other only fills a gap.
         """
         knobs = self._context.knobs
         current = self._current(topic, user)
@@ -126,6 +127,8 @@ class Intents:
             is_hidden = self.status(topic, user) == IntentStatus.INVISIBLE
             if is_hidden and current and made_at(current) + knobs.drift_ms_max >= wall:
                 return  # A repetition would take another turn, and so undo a later intent.
+        elif restated and current and self._is_missed(intent, current, wall):
+            restated, wall = False, min(wall, intent.made or wall)
         elif made >= now.instant:
             self._dates = {one: at for one, at in self._dates.items() if at >= wall}
             wall = self._dates[topic] = max(wall, self._dates.get(topic, 0) + 1)
@@ -144,6 +147,12 @@ class Intents:
         row = ordered_after(new, current, drift_ms_max=knobs.drift_ms_max)
         if row is not None:
             self._upstreams.of(topic).queue.write_durable(row)
+
+    def _is_missed(self, intent: Intent, current: Row, by_age: int) -> bool:
+        """Return whether a restated intent is later than the current one, by more than clocks differ."""
+        value = decode_intent(current.value)
+        lead_ms = min(by_age, intent.made or 0) - (value.amended or made_at(current))
+        return value.status != IntentStatus.INVISIBLE and lead_ms > self._context.knobs.drift_ms_max
 
     def _ago(self, age_ms: int) -> WallMs:
         return WallMs(self._upstreams.clock.wall() - age_ms)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import re
+from collections import OrderedDict
 from collections.abc import Collection, Iterator, Mapping
 from types import MappingProxyType
 from typing import Final, Never, TypeVar
@@ -217,6 +218,7 @@ class Session:
         "linger_ms",
         "namespace",
         "overdue",
+        "expired_at",
         "posted",
         "restated",
         "resume",
@@ -263,6 +265,8 @@ class Session:
         self.last_frame_at = Instant(0)
         #: When the connection was lost, if the session is kept past its grace period.
         self.overdue: Now | None = None
+        #: When its grace period or its HTTP lease ran out, if it has.
+        self.expired_at: Instant | None = None
         #: How long the rooms wait for the client, from a lingering `bye` until a resume; else 0.
         self.linger_ms = 0
         #: What the client last showed, while it has no connection. An app server shows nothing.
@@ -449,6 +453,8 @@ class SessionTable:
         self._sessions: dict[SessionKey, Session] = {}
         #: The same sessions, by the topic of their user.
         self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
+        #: The expired sessions that are kept as unreachable, oldest first.
+        self.kept: OrderedDict[Session, None] = OrderedDict()
         #: The table of deadlines: a column for each kind, a row for each session.
         self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {
             kind: LeaseTable(self.timer) for kind in Deadline
@@ -484,8 +490,8 @@ class SessionTable:
         return [*map(self._sessions.__getitem__, self._deadlines[deadline].keys())]
 
     def count_http(self, topic: Topic) -> int:
-        """Return the number of a user's HTTP sessions at this gateway."""
-        return sum(session.is_http for session in self.of_user(topic))
+        """Return the number of a user's HTTP sessions at this gateway that have a lease."""
+        return sum(one.is_http and one.expired_at is None for one in self.of_user(topic))
 
     def http_sessions(self, now: Now) -> HttpSessionsView | None:
         """Summarise the sessions in `POSTING`, if there are any."""
@@ -506,7 +512,8 @@ class SessionTable:
         if state not in TRANSITIONS[session.state]:
             raise self._broken(session, f"cannot become {state.name}")
         old, new = EXPIRES_BY.get(session.state), EXPIRES_BY.get(state)
-        session.state = state
+        session.state, session.expired_at = state, None
+        self.kept.pop(session, None)
         if old is not None and old is not new:
             self.cancel(session, old)
         if until is not None:
@@ -543,7 +550,8 @@ class SessionTable:
         """Yield the due deadlines, up to `DUE_AT_ONCE` of each kind."""
         for deadline, column in self._deadlines.items():
             for key in column.take_expired(now, at_most=DUE_AT_ONCE):
-                yield self._sessions[key], deadline
+                if key in self._sessions:  # An earlier one may have taken its place in `kept`.
+                    yield self._sessions[key], deadline
 
     def check(self) -> None:
         """Raise `InvariantBroken` unless every session is legal between two events."""
@@ -557,6 +565,8 @@ class SessionTable:
                     raise self._broken(session, f"breaks the rule: {rule}")
         if deadlines:
             raise InvariantBroken(f"{self._node}: ended sessions have deadlines: {deadlines}")
+        if any(one.overdue is None or one.expired_at is None for one in self.kept):
+            raise InvariantBroken(f"{self._node}: a session is kept that is not overdue")
         if sum(map(len, self._by_user.values())) != len(self):
             raise InvariantBroken(f"{self._node}: the index by user is out of date")
 
@@ -593,8 +603,8 @@ def _rules(session: Session, deadlines: list[Deadline]) -> list[tuple[bool, str]
             "all and only unannounced sessions wait for the user's intent",
         ),
         (
-            session.overdue is None or Deadline.GRACE in deadlines,
-            "only sessions with a grace period are overdue",
+            session.overdue is None or state in EXPIRES_BY,
+            "only sessions without a connection are overdue",
         ),
         (state is State.CONNECTED or not session.is_parked, "a parked session has a connection"),
         (is_pending or not session.leaving, "only unannounced sessions withhold leaves"),

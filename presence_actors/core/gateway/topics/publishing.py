@@ -13,10 +13,11 @@ from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.room_frames import (
     COUNT_INTERVAL_MS,
     MaskedTick,
+    changes_for_waiting,
+    confirmations,
     diffs_by_cursor,
     filter_diff,
     first_counts,
-    leaves_for_waiting,
     view_frames,
     view_frames_for_counts,
 )
@@ -79,8 +80,12 @@ class Publisher:
             is_early = view.topic in self._topics.early
             self._topics.early.discard(view.topic)
             return self._topics.audiences.publish(view, is_early=is_early)
-        if not view.subscribers.masks:
-            return self._tick_room(view)
+        frames = self._tick_masked(view) if view.subscribers.masks else [*self._tick_room(view)]
+        if view.resumed.unconfirmed and view.published.view and view.published.view.silent:
+            frames += confirmations(view, self._topics.confirming)
+        return frames
+
+    def _tick_masked(self, view: RoomView) -> list[Deliver]:
         may_count, floor = view.topic not in self._counting, self._topics.cursor_floor()
         now = self._context.now
         tick = MaskedTick(view, self._reporter, now.instant, floor, may_count=may_count)
@@ -111,6 +116,12 @@ class Publisher:
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self._reporter.view_frame(view)
             if frame != view.published.view:
+                pending = view.subscribers.pending if frame.quality == Quality.STARTING else {}
+                live = live + [
+                    one
+                    for one, its in pending.items()
+                    if its.takes_joins and its.cursor and its.warned
+                ]
                 yield from view_frames(view, live, frame, before=view.published.view)
                 yield from view_frames_for_counts(view, frame, before=view.published.view)
             view.published.view = frame
@@ -119,7 +130,10 @@ class Publisher:
         if view.subscribers.pending:
             yield from self._first_frames(view, view.published.view)
         if view.subscribers.pending and self._topics.is_authoritative(view):
-            yield from leaves_for_waiting(view, diff)
+            yield from changes_for_waiting(view, diff)
+        elif diff is not None:
+            for waiting in view.subscribers.pending.values():
+                waiting.has_leaves = False
 
     def _counts(self, view: RoomView) -> Iterator[Deliver]:
         """Yield a changed count for counts-only subscribers, at most once per second."""

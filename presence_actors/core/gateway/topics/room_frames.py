@@ -55,11 +55,12 @@ __all__ = [
     "COUNT_INTERVAL_MS",
     "MaskedTick",
     "ResumedTopics",
+    "changes_for_waiting",
+    "confirmations",
     "diffs_by_cursor",
     "filter_diff",
     "first_counts",
     "is_warned",
-    "leaves_for_waiting",
     "mask_subscriber",
     "new_mask",
     "view_frames",
@@ -220,6 +221,10 @@ def diffs_by_cursor(
         for group, theirs in view.resumed.by_cursor(in_range):
             received = view.resumed.already_received(theirs)
             missing = part if not received else _without(part, received)
+            if users := {entry.key for entry in part.joins if entry.ref in received}:
+                # They have these entries already, but do not know that we do.
+                seeing = (one for one in group if users - _hidden_from(view, one).keys())
+                view.resumed.unconfirmed.update(dict.fromkeys(seeing))
             if missing.joins or missing.updates or missing.leaves:
                 yield group, view.resumed.advance(group, theirs, ours), missing
 
@@ -273,21 +278,50 @@ def first_counts(view: RoomView, fresh: dict[ConnectionId, PendingSubscriber]) -
         view.subscribers.counts_only[connection] = None
 
 
-def leaves_for_waiting(view: RoomView, diff: Diff | None) -> Iterator[Deliver]:
-    """Yield the leaves for resumed subscribers that get no snapshot while the room is starting.
+def changes_for_waiting(view: RoomView, diff: Diff | None) -> Iterator[Deliver]:
+    """Yield the changes for resumed subscribers that get no snapshot while the room is starting.
 
-    Otherwise they would keep showing a user who has signed off or turned invisible.
+    All get the leaves. Otherwise they would keep showing a user who has signed off or turned
+    invisible. Joins would make a client's earlier entries look current, unless it `takes_joins`.
     """
-    waiting = [(c, its) for c, its in view.subscribers.pending.items() if its.cursor and its.warned]
-    new, old = ([c for c, its in waiting if its.has_leaves is has] for has in (False, True))
-    for _, pending in waiting:
-        pending.has_leaves = True
-    for group, leaves in (
-        (new, view.all_leaves() if new else []),
-        (old, diff.leaves if diff else []),
-    ):
-        frame = Diff(topic=view.name, leaves=leaves, resumed=True)
-        yield from (Deliver(*part) for part in diffs_by_range(view, group, frame))
+    groups: dict[tuple[bool, bool], list[ConnectionId]] = {}
+    for connection, its in view.subscribers.pending.items():
+        if its.cursor and its.warned:
+            groups.setdefault((its.has_leaves, its.takes_joins), []).append(connection)
+            its.has_leaves = True
+    news = diff or Diff(topic=view.name)
+    for (has_leaves, takes_joins), group in groups.items():
+        leaves = news.leaves if has_leaves else view.all_leaves()
+        frames = [Diff(topic=view.name, leaves=leaves, resumed=True)]
+        if takes_joins and has_leaves:
+            frames = [replace(news, resumed=True)]
+        elif takes_joins:
+            frames += [
+                Diff(topic=view.name, updates=one.state, resumed=True)
+                for one in view.snapshot(None)
+            ]
+        for frame in frames:
+            yield from (Deliver(*part) for part in diffs_by_range(view, group, frame))
+
+
+def confirmations(view: RoomView, capable: Collection[ConnectionId]) -> Iterator[Deliver]:
+    """Yield the refs that each resumed subscriber may see, which a silence keeps from its checksum."""
+    owed, view.resumed.unconfirmed = view.resumed.unconfirmed, {}
+    masks = view.subscribers.masks
+    for in_range, keys in view.subscribers.by_range([one for one in owed if one in capable]):
+        groups = [
+            [one for one in in_range if one not in masks],
+            *([one] for one in in_range if one in masks),
+        ]
+        for group in filter(None, groups):
+            visible = view.visible_entries(_hidden_from(view, group[0]))
+            refs = sorted(entry.ref for entry in visible if keys is None or entry.key in keys)
+            yield Deliver(group, Diff(topic=view.name, confirmed=refs))
+
+
+def _hidden_from(view: RoomView, connection: ConnectionId) -> Hidden:
+    mask = view.subscribers.masks.get(connection)
+    return {} if mask is None else mask.hidden
 
 
 def checksum_frames(view: RoomView) -> Iterator[Deliver]:
@@ -394,7 +428,8 @@ class MaskedTick:
         self._lifted = [one for one, mask in self._masks.items() if not mask.hidden]
         for connection, mask in self._masks.items():
             if mask.applied is not mask.hidden:
-                if connection in view.subscribers.live:
+                pending = view.subscribers.pending.get(connection)
+                if connection in view.subscribers.live or (pending and pending.has_joins):
                     self._changed[connection] = mask.applied
                 mask.applied = mask.hidden
         self._before = self._entries_of_changed()
@@ -484,7 +519,7 @@ class MaskedTick:
             visible = self._view.visible_entries(mask.hidden)
             refs = (entry.ref for entry in visible if keys is None or entry.key in keys)
             yield replace(own, check=checksum_of(refs))
-        elif own.resumed or own.joins or own.updates or own.leaves:
+        elif (own.resumed and own.cursor is not None) or own.joins or own.updates or own.leaves:
             yield own
 
     # Frames that depend on the mask. Each is sent only if it differs from the last one.

@@ -26,7 +26,16 @@ __all__ = ["Mask", "PendingSubscriber", "ResumedSubscribers", "TopicSubscribers"
 class PendingSubscriber:
     """A subscriber that has not had its first frame."""
 
-    __slots__ = ("counts", "cursor", "has_leaves", "is_new", "once", "until", "warned")
+    __slots__ = (
+        "counts",
+        "cursor",
+        "has_leaves",
+        "is_new",
+        "once",
+        "takes_joins",
+        "until",
+        "warned",
+    )
 
     def __init__(
         self,
@@ -50,6 +59,13 @@ class PendingSubscriber:
         self.warned = False
         #: Whether the client was sent the leaves so far, while it waits for its snapshot.
         self.has_leaves = False
+        #: Whether it then gets the entries too, because it can tell them from its earlier ones.
+        self.takes_joins = False
+
+    @property
+    def has_joins(self) -> bool:
+        """Whether the client follows the room's changes while it waits."""
+        return self.takes_joins and self.has_leaves
 
 
 class Mask:
@@ -168,6 +184,7 @@ class ResumedSubscribers:
         "_outlasts_ms",
         "_settled",
         "_unknown_leaves",
+        "unconfirmed",
     )
 
     def __init__(self, name: str, outlasts_ms: int) -> None:
@@ -185,10 +202,13 @@ class ResumedSubscribers:
         self._latest: dict[str, Row] = {}
         #: Subscribers that this gateway has just caught up with.
         self._settled: list[ConnectionId] = []
+        #: Those that are ahead, and are to be told in a silence which entries this gateway has.
+        self.unconfirmed: dict[ConnectionId, None] = {}
 
     def drop(self, connection: ConnectionId) -> None:
         """Remove a subscriber."""
         self._ahead.pop(connection, None)
+        self.unconfirmed.pop(connection, None)
         self._ended = self._ended if self._ahead else {}
         if connection in self._settled:
             self._settled.remove(connection)
@@ -225,6 +245,7 @@ class ResumedSubscribers:
         before = self._ahead.get(connection)
         covered = theirs.merge(covered if before is None else before[2].merge(covered))
         self._ahead[connection] = (until, theirs, covered)
+        self.unconfirmed[connection] = None
 
     def by_cursor(
         self, connections: Iterable[ConnectionId]
@@ -322,6 +343,7 @@ class ResumedSubscribers:
                 covers[theirs] = covered
             if covered:
                 del self._ahead[connection]
+                self.unconfirmed.pop(connection, None)
                 self._settled.append(connection)
         self._ended = self._ended if self._ahead else {}
 

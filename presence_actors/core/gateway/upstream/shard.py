@@ -138,11 +138,11 @@ class Upstream:
         if self.worker is None:
             return []
         zone = zone_of(self.worker)
-        return replaced_origins(self.progress.vectors[PRESENCE], before) + [
-            Origin(origin)
-            for origin, since in self.health.reach.origins.items()
-            if since <= before and zone_of(origin) == zone
+        reach, vector = self.health.reach, self.progress.vectors[PRESENCE]
+        silent = [
+            one for one, since in reach.origins.items() if since <= before and zone_of(one) == zone
         ]
+        return [*replaced_origins(vector, before), *map(Origin, (*silent, *reach.given_up))]
 
     def take_outdated(self) -> list[Topic]:
         """Return the topics in which `doubt_of` our own entries may have changed."""

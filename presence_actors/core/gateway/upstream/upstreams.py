@@ -44,10 +44,18 @@ from presence_actors.core.ids import (
     started_wall,
 )
 from presence_actors.core.instants import JITTER_MS, Instant, WallMs
-from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
+from presence_actors.core.messages import (
+    Attach,
+    Beat,
+    BeatAck,
+    Changed,
+    PeerMessage,
+    Roster,
+    Segment,
+)
 from presence_actors.core.shared.clocks import PeerClocks
 from presence_actors.core.shared.contact import Finding, PeerState, ShardState
-from presence_actors.core.shared.doubt_lease import HeldLease
+from presence_actors.core.shared.doubt_lease import HeldLease, Tally
 from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.pulse import Pulse
@@ -117,7 +125,8 @@ class Upstreams:
         self._pulse = Pulse(context.node, context.knobs)
         self.clock = ClusterClock(context)
         self.clocks = PeerClocks(context.node, context.knobs, now)
-        self.lease = HeldLease(context.node, now.instant)
+        self.lease = HeldLease(context.node, context.knobs)
+        self.tally = Tally(context.knobs)
         #: The clients that this gateway has turned away, and those that any gateway has.
         self._turned_away, self.awaited = AwaitedClients(), AwaitedClients()
         #: The silent servers of all shards, since a room's entries depend on their users' shards.
@@ -238,8 +247,8 @@ class Upstreams:
         hosts = {worker.name: worker.host for worker in event.workers}
         self.clocks.note_cluster(event.workers, event.gateways, event.roster)
         self.lease.note_roster(event.roster)
-        for dead in event.roster.ended.values() if event.roster else ():
-            self.restart_grace.note_start(WallMs(started_wall(dead)))
+        self.tally.note_roster(event.roster)
+        self.restart_grace.note_roster(event.roster or Roster())
         ranks = self._rank_workers(event)
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         self._layout = layout.version
@@ -298,6 +307,18 @@ class Upstreams:
         self._turned_away.note(within_ms, now.instant)
         self.awaited.note(within_ms, now.instant)
 
+    def await_own_clients(self) -> None:
+        """Await clients as `note_turned_away` does, but keep no other gateway waiting."""
+        knobs = self._context.knobs
+        within_ms = knobs.reconnect_ms_max + knobs.grace_connection_ms
+        self.awaited.note(within_ms, self._context.now.instant)
+
+    def news_at(self) -> int:
+        """Return a time at which all servers were still in contact, unless there is a `silence`."""
+        used = (one for one in self._workers.values() if one.stream is not None)
+        lost = (one.health.news_at for one in self.by_shard if not one.health.is_current)
+        return min([*(one.answered - one.lag_ms for one in used), *lost])
+
     def note_beat_ack(self, message: BeatAck) -> None:
         """Record a worker's answer to a beat."""
         name = name_of(message.worker)
@@ -332,14 +353,16 @@ class Upstreams:
 
     def _note_round_trip(self, state: _WorkerState, ack: BeatAck) -> None:
         self.clock.note(ack)
-        self.clocks.note(ack.worker, ack.timing)
+        if self.clocks.note(ack.worker, ack.timing) >= self._context.knobs.stall_ms:
+            self.lease.note_lost_time()
         # A beat of our predecessor may have the time of another machine.
         if self._started <= ack.beat_sent <= self._context.now.instant:
             if ack.beat_sent > state.answered:
                 state.answered = ack.beat_sent
                 state.round_trip_ms = self._context.now.instant - ack.beat_sent
+                self.tally.note(ack.worker, ack.beat_sent, ack.refusals)
             if not ack.is_removed:
-                self.lease.note_answer(ack.worker, ack.beat_sent)
+                self.lease.note_vouched(ack.worker, ack.beat_sent)
 
     def receive(
         self, sender: NodeId, segment: Segment
@@ -406,6 +429,7 @@ class Upstreams:
             if recheck
             else now.next_multiple(beat_ms, after_ms=JITTER_MS)
         )
+        self.tally.count(now.instant)
         beats: dict[NodeName, list[PeerMessage]] = {}
         for name, state in self._workers.items():
             relays = self._relay_requests(state)
@@ -424,6 +448,8 @@ class Upstreams:
             relays,
             self._turned_away.left_ms(now.instant),
             self.clocks.timing_for(name, age_ms=max(0, self._overdue_ms(name)) if is_late else 0),
+            self._overdue_ms(name) > self._context.knobs.gateway_beat_ms // 2,
+            (self._context.node,) if self.lease.has_ended else self.tally.lapsed,
         )
 
     def _move_shards(self, silent: set[NodeName]) -> bool:
@@ -519,6 +545,8 @@ class Upstreams:
             health = upstream.health
             if health.cut_off or (self.silence.since and not health.is_current):
                 silences += [(name, health.last_contact_wall) for name in upstream.candidates]
+            elif not health.in_restart_grace and self.restart_grace.has_lost_entries(health.began):
+                silences += [(name, health.began) for name in upstream.candidates]
         self.silence.note(silences, self._context.now, may_end=may_end)
 
     def take_outdated(self) -> Iterator[Topic]:

@@ -75,6 +75,7 @@ class AttachedGateway:
         #: `Beat.sent` of the last beat, when that or the announcement arrived, and how late.
         self.beat = self.late_ms = 0
         self.heard_at = last_message_at
+        self.lapsed: tuple[NodeId, ...] = ()
         #: The wall time of the last message. None until the lease expires.
         self.silent_since: WallMs | None = None
         #: The keys of the gateway's live entries, and whether its announcement is complete.

@@ -1,8 +1,13 @@
 """Keeps a worker's record of when each gateway of its zone has sent beats.
 
-It is the worker's testimony for `core.shared.doubt_lease`. It also shows which gateway is
-*unsteady*: it keeps stalling or crashing. A gateway cannot know that itself, since a crash takes
-its memory, and since it cannot tell its own trouble from one that all share.
+By it the worker vouches for gateways, or says that it has not (`core.shared.doubt_lease`). A
+gateway that is heard, but gets the answers late or never, would keep the marks up for good. The
+worker does not vouch for it, unless most others are no better off: then the zone is busy, or the
+fault is the worker's own, and sending clients away would help nobody.
+
+The record also shows which gateway is *unsteady*: it keeps stalling or crashing. A gateway cannot
+know that itself, since a crash takes its memory, and since it cannot tell its own trouble from one
+that all share.
 """
 
 from __future__ import annotations
@@ -14,8 +19,8 @@ from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
 from presence_actors.core.instants import Instant
-from presence_actors.core.messages import Roster
-from presence_actors.core.shared.doubt_lease import Testimony
+from presence_actors.core.messages import Beat, Refusal, Roster
+from presence_actors.core.shared.doubt_lease import Terms, Testimony, terms_by_gateway
 
 __all__ = ["Attendance"]
 
@@ -38,24 +43,70 @@ class _Outages:
 class Attendance:
     """The last beat of each incarnation, and the recent outages of each seat."""
 
-    def __init__(self, knobs: Knobs, now: Instant) -> None:
-        self._knobs, self._started = knobs, now
+    def __init__(self, node: NodeId, knobs: Knobs, now: Instant) -> None:
+        self._node, self._knobs, self._started = node, knobs, now
         self._roster: Roster | None = None
         self._heard_at: dict[NodeId, Instant] = {}
         self._outages: dict[NodeName, _Outages] = {}
+        self._terms: dict[NodeId, Terms] = {}
+        self._replaced: dict[NodeId, str] = {}
+        #: When each gateway's last beat came that was not `is_unanswered`.
+        self._timely_at: dict[NodeId, Instant] = {}
+        #: When we, or for all we know our predecessor, last vouched for each holder of a lease.
+        self._vouched_at: dict[NodeId, int] = {}
+        #: The last result of `refusals`, and its time.
+        self._refusals: dict[NodeId, Refusal] = {}
+        self._looked_at = now
 
-    def note_cluster(self, event: ClusterChanged) -> None:
-        """Forget the gateways that have ended."""
-        self._roster = event.roster
+    def note_cluster(self, event: ClusterChanged, now: Instant) -> None:
+        """Take the leases, and forget the gateways that have ended."""
+        self._roster, roster = event.roster, event.roster or Roster()
         self._outages = {name: one for name, one in self._outages.items() if name in event.gateways}
-        self._heard_at = {g: at for g, at in self._heard_at.items() if not self.is_removed(g)}
+        self._terms, self._replaced = terms_by_gateway(roster), roster.replaced(event.gateways)
+        self._heard_at = {g: at for g, at in self._heard_at.items() if not roster.is_dead(g)}
+        self._timely_at = {g: at for g, at in self._timely_at.items() if g in roster.running}
+        self._vouched_at = {g: self._vouched_at.get(g, now) for g in self._terms}
 
-    def is_removed(self, gateway: NodeId) -> bool:
-        """Return whether the roster has a gateway as dead, so that we must not renew its lease."""
-        return self._roster is not None and self._roster.is_dead(gateway)
+    def vouch(self, gateway: NodeId, beat: Beat, now: Instant) -> bool:
+        """Return whether our answer to a beat may renew a lease, and record that."""
+        if gateway not in self._terms:
+            return self._roster is not None and not self._roster.leases
+        if gateway in self._replaced or (beat.is_unanswered and self._is_alone_late(gateway, now)):
+            return False
+        self._vouched_at[gateway] = now
+        if gateway in self._refusals:
+            self._refusals = {g: one for g, one in self._refusals.items() if g != gateway}
+        return True
 
-    def note_beat(self, gateway: NodeId, now: Instant) -> None:
+    def _is_alone_late(self, gateway: NodeId, now: Instant) -> bool:
+        """Return whether we are in timely contact with half of the third machines."""
+        roster = self._roster or Roster()
+        ends = {roster.running[gateway], *(one.voters.get(self._node) for one in roster.leases)}
+        oldest = now - self._knobs.unreachable_after_ms
+        timely = {roster.running.get(g) for g, at in self._timely_at.items() if at > oldest}
+        others = {*roster.running.values()} - ends
+        return 2 * len(others & timely) >= len(others)
+
+    def refusals(self, now: Instant) -> dict[NodeId, Refusal]:
+        """Return the gateways for which we have not vouched for the length of their leases."""
+        gap_ms = now - self._looked_at
+        if 2 * gap_ms < self._knobs.gateway_beat_ms:
+            return self._refusals
+        if gap_ms >= self._knobs.unreachable_after_ms:
+            # We have stalled, and their beats may be waiting. So that time does not count.
+            self._vouched_at = {g: min(now, at + gap_ms) for g, at in self._vouched_at.items()}
+        self._looked_at = now
+        self._refusals = {
+            gateway: Refusal(terms.digest, gateway in self._replaced)
+            for gateway, terms in self._terms.items()
+            if terms.can_lapse and now - self._vouched_at[gateway] >= terms.wait_ms
+        }
+        return self._refusals
+
+    def note_beat(self, gateway: NodeId, beat: Beat, now: Instant) -> None:
         """Record a beat. A new incarnation ends an outage, and so does a beat after a gap."""
+        if not beat.is_unanswered:
+            self._timely_at[gateway] = now
         if (its := self._outages.get(name_of(gateway))) is None:
             its = self._outages[name_of(gateway)] = _Outages(gateway, now)
         if now - its.heard_at >= self._knobs.unreachable_after_ms or is_newer(gateway, its.node):

@@ -6,6 +6,9 @@ notes by its own clock when that last grew, so an echo keeps no gateway alive (v
 and Hayden, 1998). A gateway that its zone's `Roster` lists is expected even if never heard.
 
 A counter is as old as the round trips of all links on its way (`core.shared.clocks`).
+
+Each beat also names the gateways that have lapsed (`core.shared.doubt_lease`). Such a gateway
+counts as dead while the newest beat of another one that is not silent names it.
 """
 
 from __future__ import annotations
@@ -67,6 +70,13 @@ class GatewayLiveness:
         self._rosters: dict[ZoneId, Roster | None] = {zone: None}
         #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
         self.silent: dict[NodeId, WallMs] = {}
+        #: {gateway: `Beat.lapsed` of its newest beat}, unless that is empty.
+        self.lapses: dict[NodeId, tuple[NodeId, ...]] = {}
+        #: As of the last `sweep`: the lapsed gateways, the workers that were lost with them, and
+        #: whether all gateways of our zone that we hear have lost their own leases.
+        self.lapsed: set[NodeId] = set()
+        self.sidelined: set[NodeName] = set()
+        self.is_left_behind = False
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the rosters. A gateway that is new on one has the usual time to be heard."""
@@ -89,14 +99,24 @@ class GatewayLiveness:
         if (contact := self._contacts.get(attachment.gateway)) is None:
             contact = self._contacts[attachment.gateway] = _Contact(at - 1)
         if at > contact.at and (attachment.whole or contact.state is PeerState.HEARD):
-            self._note_heard(contact, at, late_ms, now)
+            self._note_heard(attachment.gateway, at, late_ms, now)
+            if attachment.beat:  # An announcement says nothing of leases.
+                self._note_lapses(attachment.gateway, attachment.lapsed)
             if is_synced or not attachment.topics:
                 contact.beat = max(contact.beat + 1, attachment.beat)
 
-    def _note_heard(self, contact: _Contact, at: int, late_ms: int, now: Now) -> None:
+    def _note_heard(self, gateway: NodeId, at: int, late_ms: int, now: Now) -> None:
+        contact = self._contacts[gateway]
         contact.at, contact.late_ms = at, late_ms
-        if contact.silent_since is not None and now.instant - at < self._after_ms:
+        is_back = contact.silent_since is not None and now.instant - at < self._after_ms
+        if is_back and gateway not in self.lapsed:
             contact.note(Finding.IN_TIME, now)
+
+    def _note_lapses(self, gateway: NodeId, lapsed: tuple[NodeId, ...]) -> None:
+        if lapsed:
+            self.lapses[gateway] = tuple(one for one in lapsed if zone_of(one) == zone_of(gateway))
+        else:
+            self.lapses.pop(gateway, None)
 
     def note_reports(
         self,
@@ -106,6 +126,7 @@ class GatewayLiveness:
         is_level: bool,
         link_ms: int = 0,
         delays: Mapping[NodeId, int] | None = None,
+        lapses: Mapping[NodeId, tuple[NodeId, ...]] | None = None,
     ) -> None:
         """Merge a peer's reports. They count as contact only if we have the peer's rows as well.
 
@@ -133,7 +154,9 @@ class GatewayLiveness:
                 ) - late_ms
                 if is_level and beat >= contact.beat and (at, beat) > (contact.at, contact.beat):
                     contact.beat = beat
-                    self._note_heard(contact, at, late_ms, now)
+                    self._note_heard(report.gateway, at, late_ms, now)
+                    if lapses or self.lapses:
+                        self._note_lapses(report.gateway, (lapses or {}).get(report.gateway, ()))
             elif (
                 beat is not None
                 and beat >= contact.beat
@@ -178,21 +201,46 @@ class GatewayLiveness:
         return now.instant - oldest
 
     def is_dead(self, gateway: NodeId) -> bool:
+        """Return whether a gateway can have no clients, because it has ended or lapsed."""
+        return gateway in self.lapsed or self._has_ended(gateway)
+
+    def _has_ended(self, gateway: NodeId) -> bool:
         """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""
         if (roster := self._rosters.get(zone_of(gateway))) is not None:
             return roster.is_dead(gateway)
         return any(is_newer(other, gateway) for other in self._contacts)
 
     def is_given_up(self, worker: NodeId) -> bool:
-        """Return whether the gateway beside a worker has lost its lease, and is not replaced."""
-        roster = self._rosters.get(zone_of(worker))
-        return roster is not None and name_of(worker).replace("/w", "/g") in roster.vacant
+        """Return whether the gateway beside a worker has lost its lease."""
+        roster, name = self._rosters.get(zone_of(worker)), name_of(worker)
+        is_vacant = roster is not None and name.replace("/w", "/g") in roster.vacant
+        return is_vacant or any(_worker_beside(one) == name for one in self.lapsed)
+
+    @property
+    def has_lapses(self) -> bool:
+        """Whether a sweep has a lapse to find, or to end."""
+        return bool(self.lapses or self.lapsed or self.is_left_behind)
+
+    def _count_lapses(self, now: Now) -> None:
+        heard = {g for g, one in self._contacts.items() if now.instant - one.at < self._after_ms}
+        self.lapses = {g: named for g, named in self.lapses.items() if g in heard}
+        before = self.lapsed
+        self.lapsed = {one for g, named in self.lapses.items() for one in named if one != g}
+        for gateway in (before - self.lapsed) & heard:
+            self._contacts[gateway].note(Finding.IN_TIME, now)
+        serving = {g for g in heard - self.lapsed if g not in self.lapses.get(g, ())}
+        self.sidelined = {*map(_worker_beside, self.lapsed)} - {*map(_worker_beside, serving)}
+        self.is_left_behind = self._zone in {*map(zone_of, heard)} - {*map(zone_of, serving)}
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""
         self.silent, overdue, knobs = {}, [], self._knobs
+        if self.has_lapses:
+            self._count_lapses(now)
         due = {
-            g: one for g, one in self._contacts.items() if now.instant - one.at >= self._after_ms
+            g: one
+            for g, one in self._contacts.items()
+            if now.instant - one.at >= self._after_ms or g in self.lapsed
         }
         dead = [*filter(self.is_dead, due)]
         for gateway, contact in sorted(due.items()):
@@ -207,8 +255,8 @@ class GatewayLiveness:
                 may_end = is_overdue or not self._awaited.left_ms(now.instant)
                 is_overdue = may_end and now.instant - contact.since >= knobs.lost_grace_ms
             # No evidence will come from a zone without a roster.
-            is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
-            if is_over and not has_entries(gateway):
+            is_over = is_overdue and self._rosters[zone_of(gateway)] is None
+            if (is_over or self._has_ended(gateway)) and not has_entries(gateway):
                 del self._contacts[gateway]
                 if len(self._dropped) >= GATEWAYS_TRACKED_MAX:
                     self._dropped.clear()
@@ -238,3 +286,7 @@ class GatewayLiveness:
         """Return a report on each gateway, sorted, for the other replicas."""
         contacts = sorted(self._contacts.items())
         return [GatewayReport(gateway, one.silent_since, one.beat) for gateway, one in contacts]
+
+
+def _worker_beside(gateway: NodeId) -> NodeName:
+    return NodeName(name_of(gateway).replace("/g", "/w"))

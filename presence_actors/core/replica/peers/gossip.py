@@ -125,6 +125,8 @@ class Gossip:
         self._reserved_until: dict[ZoneId, int] = {}
         #: The replicas of our zone that are leaving or resting, which may include this one.
         self.retiring: Collection[NodeName] = ()
+        #: The same for those that the zone does without, because their gateways have lapsed.
+        self.sidelined: Collection[NodeName] = ()
         #: The durable vector of our file, or None without a disk.
         self.saved: VersionVector | None = None
         #: Set while the shard may have records that are in no file which this replica has seen.
@@ -299,13 +301,14 @@ class Gossip:
 
     def is_zone_leader(self, now: Now) -> bool:
         """Return whether we act for our zone, as the smallest name among its connected replicas."""
-        return not any(
-            self._precedes_us(name) and self._is_connected(peer, now) for name, peer in self._local
-        )
+        others = [name for name, peer in self._local if self._is_connected(peer, now)]
+        return not any(map(self._precedes_us, others))
 
     def _precedes_us(self, name: NodeName) -> bool:
-        ours = name_of(self._node)
-        return (name in self.retiring, name) < (ours in self.retiring, ours)
+        return self._rank(name) < self._rank(name_of(self._node))
+
+    def _rank(self, name: NodeName) -> tuple[bool, bool, NodeName]:
+        return name in self.sidelined, name in self.retiring, name
 
     def synced(self, names: Collection[NodeName], now: Now) -> list[Peer]:
         """Return the local peers among `names` that are synced and connected."""
@@ -415,6 +418,7 @@ class Gossip:
         ready: bool,
         delays: dict[NodeId, int] | None = None,
         awaited_s: dict[NodeId, int] | None = None,
+        lapses: dict[NodeId, tuple[NodeId, ...]] | None = None,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
@@ -454,6 +458,7 @@ class Gossip:
                 late_ms=delays or {},
                 awaited_s=awaited_s or {},
                 hears_late=peer.is_late,
+                lapses=lapses or {},
             )
             if not peer.is_local:
                 promise = self._for_other_zone(promise, name, now)

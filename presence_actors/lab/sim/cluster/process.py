@@ -92,6 +92,12 @@ class Ticker:
     #: Set during `tick`. Messages between the seats then count as no input.
     is_ticking: bool = False
     active_ms: int = 0
+    #: How long the monotonic clock of its machines has stood still. The schedule has the true time.
+    lost_ms: int = 0
+
+    def own(self, now: Now) -> Now:
+        """Return a time as the machines of this process read it."""
+        return Now(Instant(now.instant - self.lost_ms), now.wall) if self.lost_ms else now
 
     def note_input(self, seat: Process, now: Instant, cost_ms: int) -> None:
         """Record that a machine has handled an event outside a tick."""
@@ -138,7 +144,7 @@ class Ticker:
 
     def _next_tick(self) -> Instant | None:
         due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
-        return self.schedule.next_tick(min(due, default=None))
+        return self.schedule.next_tick(Instant(min(due) + self.lost_ms) if due else None)
 
 
 @dataclass(slots=True, eq=False)
@@ -174,7 +180,7 @@ class Process:
     def is_due(self, now: Instant) -> bool:
         """Return whether the machine needs a tick."""
         deadline = self.machine.deadline()
-        return deadline is not None and deadline <= now
+        return deadline is not None and deadline + self.ticker.lost_ms <= now
 
 
 def seats_of(name: NodeName, config: ClusterConfig) -> list[NodeName]:

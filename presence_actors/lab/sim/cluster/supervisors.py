@@ -1,351 +1,411 @@
-"""Simulates the supervisors, which publish the directory, and scale and restart their zones.
+"""Drives the real supervisor of each zone, `Supervision` and `Reconciler`, in virtual time.
 
-A rollout uses the real planners, `core.rollout` and `core.shared.placement`.
+`Supervisor` makes the calls of `actors.supervisor` in the same order, and decides nothing. `Hosts`
+stands in for Ray.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import count
 from random import Random
 from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler
+from presence_actors.actors.control.supervision import STARTUP_WAIT_MS, Supervision
+from presence_actors.actors.directory import (
+    Description,
+    Directory,
+    Inspection,
+    LeaseAnswer,
+    Machine,
+    Seat,
+    actors_of,
+    cluster_changed,
+    is_same_cluster,
+)
+from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core import rollout
 from presence_actors.core.events import (
-    ClusterChanged,
     DrainCancelled,
     DrainRequested,
     FlushRequested,
     GatewayEvent,
     WorkerEvent,
 )
-from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
-from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
-from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.rollout import Actor, Placement, Running
-from presence_actors.core.shared import placement
-from presence_actors.core.shared.placement import Progress, Wish, dealt
+from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.instants import Instant, Now
+from presence_actors.core.messages import Layout
 from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.links.connection import LinkInfo
 
-__all__ = ["Rollout", "Supervisors"]
-
-
-class Supervisors:
-    """Stands in for the supervisors of all zones.
-
-    Args:
-        machines: {process that runs from the start: its machine}.
-        config: The size at the start.
-        deals: Whether shards are dealt evenly, or only hashed as in release 0.1.0.
-    """
-
-    def __init__(
-        self, machines: Mapping[NodeName, str], config: ClusterConfig, *, deals: bool
-    ) -> None:
-        self._config, self.deals = config, deals
-        #: {process that has ever run: its machine}.
-        self._machines = dict(machines)
-        #: {worker: its previous incarnation's reports on other zones}.
-        self.reports: dict[NodeName, list[ZoneReport]] = {}
-        self.retired: list[ZoneId] = []
-        #: Each zone's layout. Only a `Rollout` changes it.
-        self.layouts: dict[ZoneId, Layout] = {}
-        #: The processes that a rollout has taken out of the directory.
-        self.removed: set[NodeName] = set()
-        self.rosters: dict[ZoneId, Roster] = {}
-        #: If not, no gateway ever stops behind a partition, as in a zone of two machines.
-        self.grants_leases = True
-        self._versions = count(1)
-
-    def machine_of(self, name: NodeName) -> str:
-        """Return the machine on which a process last ran."""
-        return self._machines[name]
-
-    def has_run(self, name: NodeName) -> bool:
-        """Return whether the process has ever run."""
-        return name in self._machines
-
-    def start(self, name: NodeName, machine: str) -> None:
-        """Place a process on a machine."""
-        self._machines[name] = machine
-
-    def note_started(self, gateway: NodeId, machine: str) -> None:
-        """Put a gateway on its zone's roster."""
-        zone = zone_of(gateway)
-        self.rosters[zone] = self.rosters.get(zone, Roster()).started(gateway, machine)
-
-    def note_elsewhere(self, node: NodeId) -> None:
-        """Record that an incarnation does not share a machine with its successor."""
-        roster = self.rosters[zone_of(node)]
-        if node in roster.running:
-            self.rosters[zone_of(node)] = replace(roster, running={**roster.running, node: ""})
-
-    def note_ended(self, gateways: Iterable[NodeId]) -> None:
-        """Record evidence that these gateways have ended."""
-        for gateway in gateways:
-            self.rosters[zone_of(gateway)] = self.rosters[zone_of(gateway)].without([gateway])
-
-    def directory(
-        self, zone: ZoneId, names: Iterable[NodeName], url_of: Callable[[NodeName], str]
-    ) -> ClusterChanged:
-        """Return the directory update for a process of a zone.
-
-        Args:
-            zone: The zone.
-            names: All configured processes of all zones, started or not.
-            url_of: Returns the URL of a gateway.
-        """
-        in_zone = [
-            name for name in sorted(names) if zone_of(name) == zone and name not in self.removed
-        ]
-        workers = [name for name in in_zone if "/w" in name]
-        if zone not in self.layouts:
-            hosts = {name: self._machines.get(name, "") for name in workers}
-            first = Layout(hosts, self._config.replicas)
-            self.layouts[zone] = dealt(first, shards=self._config.shards) if self.deals else first
-        layout = self.layouts[zone]
-        # As on Ray, a late worker has no host until the layout changes, and so knows to catch up.
-        hosts = layout.hosts | {
-            n: at for n, at in self._machines.items() if layout.hosts.get(n, at)
-        }
-        return ClusterChanged(
-            workers=[
-                Worker(name, hosts.get(name, ""), (name, 1) if self.has_run(name) else None)
-                for name in workers
-            ],
-            gateways={name: url_of(name) for name in in_zone if "/g" in name},
-            version=next(self._versions),
-            retired=list(self.retired),
-            reports=[report for name in in_zone for report in self.reports.get(name, [])],
-            layout=layout,
-            roster=self.rosters.get(zone, Roster()),
-        )
-
+__all__ = ["Hosts", "Supervisor"]
 
 _ROUND_MS: Final = 500
 _DELIVERY_MS_MAX: Final = 100
 #: The time that a process gets to save its changes before it is stopped.
 _FLUSH_MS: Final = 100
-_DRAIN: Final = "this gateway is about to stop"
+_NO_DIRECTORY: Final = Directory()
+_OPEN_LINK: Final = LinkInfo(
+    name="",
+    node=None,
+    role="worker",
+    open=True,
+    direction="out",
+    rtt_ms=None,
+    queued_bytes=0,
+    bytes_in=0,
+    bytes_out=0,
+    frames_in=0,
+    frames_out=0,
+    dropped=0,
+    since=None,
+    trouble=None,
+)
 
 
 class _World(Protocol):
-    """The part of `World` that a rollout uses."""
+    """The part of `World` that a supervisor uses."""
 
     config: ClusterConfig
     processes: dict[NodeName, Process]
-    disks: Disks
-    supervisors: Supervisors
+    network: Network
+    hosts: Hosts
 
     @property
-    def elapsed_ms(self) -> int: ...
+    def now(self) -> Now: ...
     def after(self, span_ms: int, action: Callable[[], None]) -> None: ...
+    def seats(self, name: NodeName) -> list[NodeName]: ...
     def start(self, name: NodeName) -> None: ...
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None: ...
+    def hears_supervisor(self, name: NodeName) -> bool: ...
     def answers_supervisor(self, process: Process) -> bool: ...
+    def disks_of(self, process: Process) -> Disks: ...
     def url_of(self, name: NodeName) -> str: ...
-    def directory(self, zone: ZoneId) -> ClusterChanged: ...
     def tell(self, name: NodeName, event: GatewayEvent | WorkerEvent) -> None: ...
 
 
-class Rollout:
-    """Brings one zone to the wanted size and release, and keeps its replicas spread.
+class Hosts:
+    """A Ray that lists no machines, so that only the scenario restarts and moves processes.
 
-    The supervisor runs beside the zone's first worker. It neither hears nor informs a process that
-    is paused or partitioned from that worker, and its directory reaches each process at another
-    time.
-
-    A start may take longer than `unreachable_after_ms`.
+    An actor goes by the name of its first seat. Files follow their workers.
     """
 
-    def __init__(self, world: _World, zone: ZoneId, random: Random) -> None:
-        self._world, self._zone, self._random = world, zone, random
-        config, self._supervisors = world.config, world.supervisors
-        self._workers, self._gateways = config.workers, config.gateways
-        self._replicas = config.replicas
-        #: The actors that exist, including those that are down or still starting.
-        self._actors = self._wanted()
-        self._outdated: list[Actor] = []
-        self.layout = self._supervisors.layouts[zone]
-        self._wish = Wish([*self.layout.hosts], config.replicas, config.shards)
-        #: {actor: when it last answered}.
-        self._answered_ms: dict[Actor, int] = {}
-        #: The seats that have the current directory.
-        self._informed: set[NodeName] = set()
+    def __init__(self, world: _World, random: Random) -> None:
+        self._world, self._random = world, random
+        #: {seat that has ever run: the machine of its newest incarnation}.
+        self.places: dict[NodeName, str] = {}
+        #: The seats that have no actor, and those whose actor has yet to start.
+        self.removed: set[NodeName] = set()
+        self._starting: set[NodeName] = set()
+        #: Whether processes follow the table of a layout. Those of release 0.1.0 do not.
+        self.deals = True
+
+    def has_head(self, _zone: str) -> bool:
+        """Return whether the machine of a zone's supervisor runs."""
+        return True
+
+    def machines(self, _zone: str) -> dict[str, Machine]:
+        """Return the live machines of a zone."""
+        return {}
+
+    def has_actor(self, name: NodeName) -> bool:
+        """Return whether an actor exists, even if its process does not run."""
+        return name in self._starting or (
+            name in self._world.processes and name not in self.removed
+        )
+
+    def has_link(self, one: NodeName, other: NodeName) -> bool:
+        """Return whether two seats reach each other."""
+        cut = self._world.network.is_cut
+        return self._world.processes[other].alive and not (cut(one, other) or cut(other, one))
+
+    def create(self, name: NodeName, _machine: str | None) -> None:
+        """Start an actor, which may take longer than peers wait for a silent replica."""
+        world = self._world
+
+        def start() -> None:
+            if name in self._starting and world.hosts is self:
+                self._starting.remove(name)
+                self.removed.difference_update(world.seats(name))
+                world.start(name)
+
+        self._starting.add(name)
+        world.after(self._random.randint(1, 3 * world.config.knobs.unreachable_after_ms), start)
+
+    def end(self, name: NodeName) -> None:
+        """End an actor for good."""
+        self._starting.discard(name)
+        self.removed.update(self._world.seats(name))
+        if (process := self._world.processes.get(name)) is not None:
+            self._world.disks_of(process).close(process)
+            self._world.kill(name, restart_after_ms=None)
+
+    def carry_file(self, _worker: NodeName, _source: str, _target: str) -> bool:
+        """Move the file of a worker that has ended. Return False if that must be tried again."""
+        return True
+
+
+class Supervisor:
+    """The supervisor of one zone. Its directory reaches each process at another time."""
+
+    def __init__(self, world: _World, zone: str, random: Random) -> None:
+        self._world, self._hosts, self._zone, self._random = world, world.hosts, zone, random
+        self._settings = Settings(
+            config=replace(world.config, zone=zone, public_url=""),
+            link_secret=Secret(b""),
+            zone_secret=Secret(b""),
+            order=Order(over_ms=world.config.knobs.reconnect_jitter_ms),
+        )
+        # A scenario's late workers are later than the supervisor waits.
+        self._begin(Instant(world.now.instant - STARTUP_WAIT_MS), is_ordered=False)
+        #: {seat: its incarnation that last got a directory, and that directory}.
+        self._told: dict[NodeName, tuple[NodeId, Directory]] = {}
+        #: {actor that was created after the start: its generation}.
+        self._generations: dict[str, str] = {}
         #: The incarnations that were stopped on purpose.
         self.stopped: set[NodeId] = set()
         #: The step of the last round; None if the zone was as wanted.
         self.step: rollout.Step | None = None
-        world.after(0, self._round)
+        world.after(_ROUND_MS, self._round)
+
+    def _begin(self, started: Instant, *, is_ordered: bool) -> None:
+        self.supervision = Supervision(self._settings.config, started=started)
+        self._reconciler = Reconciler(self._settings, self.supervision, is_ordered=is_ordered)
+
+    @property
+    def layout(self) -> Layout:
+        """Where the shards are."""
+        return self.supervision.directory.layout or Layout({}, self._settings.config.replicas)
+
+    # What operators and scenarios do.
 
     def scale(self, *, workers: int = 0, gateways: int = 0, replicas: int = 0) -> None:
         """Change the wanted size. With nodes, `workers` is their number. Zero keeps a number."""
-        self._workers = workers or self._workers
-        self._gateways = self._workers if self._world.config.nodes else gateways or self._gateways
-        self._replicas = min(replicas or self._replicas, self._workers)
-        self.step = rollout.Wait("the wish is new")
+        config = self._settings.config
+        workers = workers or config.workers
+        config = replace(
+            config,
+            nodes=config.nodes and workers,
+            workers=workers,
+            gateways=workers if config.nodes else gateways or config.gateways,
+            replicas=min(replicas or config.replicas, workers),
+        )
+        self._order(replace(self._settings, config=config))
 
     def restart(self) -> None:
         """Have every actor that exists replaced."""
-        self._outdated, self.step = self._actors.copy(), rollout.Wait("the wish is new")
+        self._order(replace(self._settings, generation=f"{self._settings.generation}+"))
 
-    @property
-    def _is_over(self) -> bool:
-        """Whether the world has replaced the cluster."""
-        return self._world.supervisors is not self._supervisors
+    def _order(self, settings: Settings) -> None:
+        self._settings, self.step = settings, rollout.Wait("the wish is new")
+        self.start_over(is_ordered=True)
 
-    def _wanted(self) -> list[Actor]:
-        workers = [NodeName(f"{self._zone}/w{index}") for index in range(self._workers)]
-        gateways = [NodeName(f"{self._zone}/g{index}") for index in range(self._gateways)]
-        if self._world.config.nodes:
-            return [Actor(one, one, other) for one, other in zip(workers, gateways, strict=True)]
-        return [Actor(one, one) for one in workers] + [Actor(one, None, one) for one in gateways]
+    def start_over(self, *, is_ordered: bool = False) -> None:
+        """Become a new supervisor, which has only the actors' names and the directory."""
+        actors, directory = self.supervision.actors, self.supervision.directory
+        self._begin(self._world.now.instant, is_ordered=is_ordered)
+        self.supervision.adopt(
+            one for one in actors if self._hosts.has_actor(actors[one][0].node_name)
+        )
+        self.supervision.recover(directory)
+
+    def clear_machine(self, machine: str) -> None:
+        """Take the replaced processes of a machine off the rosters."""
+        directory = self.supervision.directory
+        replaced = directory.replaced(directory.roster) | directory.replaced(directory.files)
+        self.supervision.note_ended([node for node, at in replaced.items() if at == machine])
+        self.hurry()
+
+    def hurry(self) -> None:
+        """Poll and publish at once, as far as `World.hears_supervisor` allows."""
+        hears = self._world.hears_supervisor
+        for actor, seats in self.supervision.actors.items():
+            process = self._process_at(seats[0])
+            if process is not None and hears(process.name):
+                self._learn(actor, seats)
+        now = self._world.now
+        self.supervision.renew_directory(instant=now.instant, wall=now.wall)
+        for seat in self.supervision.behind():
+            if (process := self._process_at(seat)) is not None and hears(process.name):
+                self._tell(process, self.supervision.directory)
+
+    # A round.
 
     def _round(self) -> None:
-        if self._is_over:
+        if self._world.hosts is not self._hosts:
+            return  # The world has replaced the cluster.
+        self._world.after(_ROUND_MS, self._round)
+        if not self._hosts.has_head(self._zone):
             return
-        world, wanted = self._world, self._wanted()
-        answering = [actor for actor in self._actors if self._answers(actor.seats[0])]
-        self._answered_ms.update(dict.fromkeys(answering, world.elapsed_ms))
-        progress = {
-            actor.worker: report
-            for actor in answering
-            if actor.worker is not None and (report := self._progress_of(actor.worker)) is not None
-        }
-        resting = [
-            actor.worker
-            for actor in self._actors
-            if actor.worker in self._wish.resting and self._still_rests(actor, progress)
-        ]
-        self._wish = self._wish._replace(resting=tuple(filter(None, resting)))
-        running = [self._running(one, progress, is_up=one in answering) for one in self._actors]
-        placed = Placement(frozenset(self._wish.workers), self._wish.replicas)
-        self.step = rollout.next_step(wanted, self._replicas, running, placed)
+        supervision, reconciler, now = self.supervision, self._reconciler, self._world.now
+        if machines := self._hosts.machines(self._zone):
+            self._clear_machines(machines)
+            reconciler.note_machines(machines)
+        for actor, seats in supervision.actors.items():
+            self._poll(actor, seats, machines)
+        supervision.end_lapsed()
+        self.step = (
+            reconciler.plan(self._inspections(), now.instant) if reconciler.is_changing else None
+        )
+        supervision.renew_directory(instant=now.instant, wall=now.wall)
+        self._publish()
         self._carry_out(self.step)
-        layout = placement.next_layout(
-            self.layout,
-            self._wish,
-            hosts={name: self._supervisors.machine_of(name) for name in progress},
-            progress=progress,
-            lost=[seat for actor in self._actors if self._is_lost(actor) for seat in actor.seats],
-            may_deal=self._supervisors.deals,
-        )
-        if self._supervisors.layouts.get(self._zone) != layout:
-            self.layout = self._supervisors.layouts[self._zone] = layout
-            self._informed.clear()
-        for seat in [seat for actor in answering for seat in actor.seats]:
-            if seat not in self._informed:
-                self._informed.add(seat)
-                world.after(self._random.randint(1, _DELIVERY_MS_MAX), partial(self._inform, seat))
-        world.after(_ROUND_MS, self._round)
 
-    def _inform(self, seat: NodeName) -> None:
-        self._world.tell(seat, self._world.directory(self._zone))
+    def _process_at(self, seat: Seat) -> Process | None:
+        process = self._world.processes.get(seat.node_name)
+        return process if process and process.alive and process.node not in self.stopped else None
 
-    # What the supervisor knows.
+    def _answering(self, seat: Seat) -> Process | None:
+        process = self._process_at(seat)
+        return process if process and self._world.answers_supervisor(process) else None
 
-    def _answers(self, seat: NodeName) -> bool:
-        process = self._world.processes.get(seat)
-        return process is not None and self._world.answers_supervisor(process)
+    def _all_answering(self, role: str) -> list[Process]:
+        seats = (seat for seats in self.supervision.actors.values() for seat in seats)
+        return [*filter(None, (self._answering(seat) for seat in seats if seat.role == role))]
 
-    def _progress_of(self, name: NodeName) -> Progress | None:
-        machine = self._world.processes[name].machine
-        return machine.progress() if isinstance(machine, WorkerMachine) else None
+    def _poll(self, actor: str, seats: list[Seat], machines: Mapping[str, Machine]) -> None:
+        if self._answering(seats[0]):
+            self._learn(actor, seats)
+            return
+        now, hosts = self._world.now, self._hosts
+        self.supervision.note_answer(actor, now.instant, has_answered=False)
+        if hosts.has_actor(seats[0].node_name):
+            return
+        if actor not in actors_of(self._settings.config):
+            self.supervision.remove(actor)
+            return
+        answers = [
+            LeaseAnswer(hosts.places[one.name], testimony=one.worker.testimony(one.ticker.own(now)))
+            for one in self._all_answering("worker")
+        ]
+        machine = self._reconciler.place(actor, machines, answers)
+        if machine or not machines:
+            self._generations[actor] = self._settings.generation
+            hosts.create(seats[0].node_name, machine)
 
-    def _still_rests(self, actor: Actor, progress: dict[NodeName, Progress]) -> bool:
-        report = progress.get(actor.seats[0])
-        return actor in self._outdated or report is None or bool(report.syncing)
+    def _learn(self, actor: str, seats: list[Seat]) -> None:
+        self.supervision.note_answer(actor, self._world.now.instant, has_answered=True)
+        for seat in seats:
+            one, is_worker = self._world.processes[seat.node_name], seat.role == "worker"
+            description = Description(
+                name=one.name,
+                node=one.node,
+                role=seat.role,
+                host=self._hosts.places[one.name],
+                process_id=0,
+                directory_version=self._directory_at(one).version,
+                link_address=(one.name, 1),
+                url=None if is_worker else self._world.url_of(one.name),
+                trouble=None,
+                zones=tuple(one.worker.zone_reports) if is_worker else (),
+                actor=actor,
+                progress=one.worker.progress() if is_worker else None,
+                generation=self._generations.get(actor, ""),
+                reads_tables=self._hosts.deals,
+                lease_ms=self._world.config.knobs.lease_ms,
+                lapsed=() if is_worker else one.gateway.lapsed_for_good,
+            )
+            self.supervision.learn(description)
 
-    def _is_lost(self, actor: Actor) -> bool:
-        """Return whether an unwanted actor has been silent for too long to wait for it."""
-        now_ms, limit_ms = self._world.elapsed_ms, self._world.config.knobs.unreachable_ms_max // 2
-        is_silent = now_ms - self._answered_ms.setdefault(actor, now_ms) >= limit_ms
-        return is_silent and actor not in self._wanted()
+    def _inspections(self) -> list[Inspection]:
+        described = {one.name: one for one in self.supervision.describe()}
+        workers = [name for name, one in described.items() if one.role == "worker"]
+        return [
+            Inspection(
+                described[one.name],
+                one.gateway.inspect(),
+                [
+                    replace(_OPEN_LINK, name=name)
+                    for name in workers
+                    if self._hosts.has_link(one.name, name)
+                ],
+                [],
+            )
+            for one in self._all_answering("gateway")
+        ]
 
-    def _running(self, actor: Actor, progress: dict[NodeName, Progress], *, is_up: bool) -> Running:
-        worker, layout = actor.worker, self.layout
-        gateway = self._world.processes[actor.seats[-1]].machine if is_up else None
-        view = gateway.inspect() if isinstance(gateway, GatewayMachine) else None
-        task = (
-            None if worker is None else placement.awaited(layout, self._wish, progress).get(worker)
-        )
-        if view is not None and not view.is_whole and view.draining is None:
-            task = "is not ready"
-        task = task if is_up else "does not answer"
-        return Running(
-            actor,
-            is_outdated=actor in self._outdated,
-            is_up=is_up,
-            ailment=task and f"{actor.name} {task}",
-            is_broken=self._is_lost(actor) and worker not in placement.workers_of(layout),
-            accepts=view is not None and view.draining is None,
-            is_draining=view is not None and view.draining == _DRAIN,
-            clients=0 if view is None else max(view.connections, view.sessions),
-            has_shards=worker is not None
-            and not placement.is_free_to_stop(worker, layout, progress),
-            is_resting=worker in self._wish.resting,
-            is_released=worker is not None
-            and placement.is_free_to_restart(worker, layout, progress, shards=self._wish.shards),
-        )
+    def _clear_machines(self, machines: Mapping[str, Machine]) -> None:
+        supervision, carry = self.supervision, self._hosts.carry_file
+        gateways, workers = missing = Supervision.missing(supervision.directory, machines)
+        if not (gateways or workers):
+            return
+        found = supervision.trace(missing, dict.fromkeys(machines, ()), self._world.now.wall)
+        for node, at in found.items():
+            heir = supervision.heir_of(node) if node in workers else None
+            if node in gateways or (
+                heir and (heir.host == at or carry(name_of(node), at, heir.host))
+            ):
+                supervision.note_ended([node])
 
-    # What it does.
+    def _directory_at(self, process: Process) -> Directory:
+        node, directory = self._told.get(process.name, (None, _NO_DIRECTORY))
+        return directory if node == process.node else _NO_DIRECTORY
+
+    def _publish(self) -> None:
+        behind = self.supervision.behind()
+        for seats in self.supervision.actors.values() if behind else ():
+            delay_ms = self._random.randint(1, _DELIVERY_MS_MAX - 2)
+            for process in filter(None, (self._answering(one) for one in seats if one in behind)):
+                self._world.after(
+                    delay_ms, partial(self._tell, process, self.supervision.directory)
+                )
+
+    def _tell(self, process: Process, directory: Directory) -> None:
+        before = self._directory_at(process)
+        if (
+            self._world.processes.get(process.name) is process
+            and directory.version > before.version
+        ):
+            self._told[process.name] = process.node, directory
+            if not is_same_cluster(changed := cluster_changed(directory), cluster_changed(before)):
+                self._world.tell(process.name, changed)
 
     def _carry_out(self, step: rollout.Step | None) -> None:
-        world, knobs = self._world, self._world.config.knobs
+        world = self._world
         match step:
-            case rollout.Start(actors=actors):
-                self._actors += actors
+            case rollout.Start(actors):
                 for actor in actors:
-                    # A start may take longer than peers wait for a silent replica.
-                    start_ms = self._random.randint(_FLUSH_MS, 3 * knobs.unreachable_after_ms)
-                    world.after(start_ms, partial(self._start, actor))
-            case rollout.MoveShards(to=to):
-                self._wish = self._wish._replace(workers=sorted(to.workers), replicas=to.replicas)
-            case rollout.Drain(actor=actor, to=gateways):
-                urls = [*map(world.url_of, gateways)]
-                world.tell(actor.seats[-1], DrainRequested(_DRAIN, knobs.reconnect_jitter_ms, urls))
-            case rollout.Undrain(actor=actor):
+                    self.supervision.add(actor.name)
+            case rollout.Drain(actor, to):
+                drain = DrainRequested(
+                    DRAIN_REASON, self._reconciler.spread_ms, [*map(world.url_of, to)]
+                )
+                world.tell(actor.seats[-1], drain)
+            case rollout.Undrain(actor):
                 world.tell(actor.seats[-1], DrainCancelled())
-            case rollout.Rest(actor=actor):
-                self._wish = self._wish._replace(resting=(actor.seats[0],))
-            case rollout.Stop(actors=actors):
+            case rollout.Stop(actors):
                 for actor in actors:
-                    self._stop(actor)
+                    self._stop(actor.name)
             case _:
                 pass
 
-    def _start(self, actor: Actor) -> None:
-        if actor in self._actors and not self._is_over:
-            self._supervisors.removed.difference_update(actor.seats)
-            self._world.start(actor.seats[0])
-            self._informed.clear()
+    def _stop(self, actor: str) -> None:
+        world, seats = self._world, self.supervision.actors[actor]
+        closed = {seat.role: one for seat in seats if (one := self._answering(seat))}
+        self.stopped.update(one.node for one in map(self._process_at, seats) if one)
+        if worker := closed.get("worker"):
+            world.tell(worker.name, FlushRequested())
+        if gateway := closed.get("gateway"):
+            self.supervision.note_ended([gateway.node])
+        self._publish()
+        name, target = seats[0].node_name, self._reconciler.machine_for(seats[0])
 
-    def _stop(self, actor: Actor) -> None:
-        world = self._world
-        self._outdated = [one for one in self._outdated if one != actor]
-        self._answered_ms.pop(actor, None)
-        self.stopped.update(world.processes[s].node for s in actor.seats if s in world.processes)
-        if actor.gateway is not None and actor.gateway in world.processes:
-            self._supervisors.note_ended([world.processes[actor.gateway].node])
-            self._informed.clear()
-        if actor in self._wanted():
-            self._carry_out(rollout.Start([actor]))
-        self._actors.remove(actor)
-        if actor.seats[0] in world.processes:
-            if actor.worker is not None:
-                world.tell(actor.worker, FlushRequested())
-            world.after(_FLUSH_MS - 1, partial(self._end, actor))
+        def end() -> None:
+            if world.hosts is not self._hosts:
+                return
+            self._hosts.end(name)
+            if actor in self.supervision.actors:
+                self.supervision.remove(actor)
+            source = self._hosts.places.get(name, "")
+            if worker and (
+                not target or target == source or self._hosts.carry_file(name, source, target)
+            ):
+                self.supervision.note_ended([worker.node])
 
-    def _end(self, actor: Actor) -> None:
-        world = self._world
-        world.disks.close(world.processes[actor.seats[0]])
-        world.kill(actor.seats[0], restart_after_ms=None)
-        if actor not in self._actors:
-            self._supervisors.removed.update(actor.seats)
-            self._informed.clear()
+        world.after(_FLUSH_MS, end)

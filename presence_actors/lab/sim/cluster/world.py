@@ -17,6 +17,7 @@ from __future__ import annotations
 import hashlib
 import heapq
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from itertools import count, product
 from random import Random
@@ -24,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.actors.directory import cluster_changed
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
 from presence_actors.core.effects import (
@@ -52,7 +54,6 @@ from presence_actors.core.events import (
     DiskEvent,
     DrainRequested,
     GatewayEvent,
-    LeaseRenewed,
     MessagesReceived,
     NoticeAnswered,
     OpenRequested,
@@ -78,10 +79,9 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
-from presence_actors.core.shared.doubt_lease import LEASE_ROUND_MS, LeaseKeeper, with_leases
 from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.core.vocabulary import Identity, ServerMessage
-from presence_actors.errors import RemoteProtocolError
+from presence_actors.errors import RemoteProtocolError, UsageError
 from presence_actors.lab.sim.cluster.client import LOST, Client
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Faults, Frame, Network
@@ -94,8 +94,7 @@ from presence_actors.lab.sim.cluster.process import (
     new_machine,
     seats_of,
 )
-from presence_actors.lab.sim.cluster.supervisors import Rollout, Supervisors
-from presence_actors.lab.sim.plan import is_worker
+from presence_actors.lab.sim.cluster.supervisors import Hosts, Supervisor
 from presence_actors.wire.native import decode_client, decode_server, encode_server
 from presence_actors.wire.native_broadcasts import message_frame
 from presence_actors.wire.validation import FrameRefused
@@ -196,15 +195,15 @@ class World:
         self._zombies = Zombies()
         self._has_disks = disks
         self.disks = Disks(self.after, self._post, Random(f"{seed}/disks"))
-        self.rollouts: dict[ZoneId, Rollout] = {}
+        #: The supervisors that `rollout` has returned.
+        self.rollouts: dict[ZoneId, Supervisor] = {}
         self.processes: dict[NodeName, Process] = {}
         self._trace = Trace()
         self._connections = count(1)
         #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
         self._serving: dict[ConnectionId, Process] = {}
-        self._keepers = {ZoneId(zone): LeaseKeeper() for zone in self.zones}
+        self._seed = seed
         self._bring_up(late, deals=deals)
-        self.after(LEASE_ROUND_MS, self._keep_leases)
 
     def _bring_up(self, late: Collection[NodeName], *, deals: bool = True) -> None:
         for zone in self.zones:
@@ -215,20 +214,24 @@ class World:
             for index in range(0 if self.config.nodes else self.config.gateways):
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
-        self.supervisors = Supervisors(
-            {name: self.home_of(name) for name in self.processes if name not in late},
-            self.config,
-            deals=deals,
-        )
-        for name in filter(self.supervisors.has_run, self.processes):
-            self._enlist(name, self.supervisors.machine_of(name))
-        for name in late:
-            self.processes[name].alive = False
-        for zone in self._keepers:
-            self._offer_leases(zone)
-        self._publish_directory()
+        self.hosts = self._new_hosts()
+        self.hosts.deals = deals
+        for name, process in self.processes.items():
+            if name in late:
+                process.alive = False
+            else:
+                self.hosts.places[name] = self.home_of(name)
+        self.supervisors = {
+            ZoneId(zone): Supervisor(self, zone, Random(f"{self._seed}/{zone}/supervisor"))
+            for zone in self.zones
+        }
+        for supervisor in self.supervisors.values():
+            supervisor.hurry()
         for zone in self.zones[1:]:
             self._introduce(NodeName(f"{self.zones[0]}/w0"), NodeName(f"{zone}/w0"))
+
+    def _new_hosts(self) -> Hosts:
+        return Hosts(self, Random(f"{self._seed}/hosts"))
 
     def replace_cluster(self, config: ClusterConfig, *, late: Collection[NodeName] = ()) -> None:
         """Kill all processes, and start a new cluster of any shape with the same disks."""
@@ -314,59 +317,15 @@ class World:
                     self.processes[seat], is_listed=self.is_listed
                 )
 
-    def _enlist(self, name: NodeName, machine: str) -> None:
-        if isinstance(self.processes[name].machine, GatewayMachine):
-            self.supervisors.note_started(self.processes[name].node, machine)
-
-    def _publish_directory(self, zone: ZoneId | None = None) -> None:
-        for name, process in list(self.processes.items()):
-            if zone in (None, zone_of(name)) and self.hears_supervisor(name):
-                self._post(process, self.directory(zone_of(name)))
-
     def hears_supervisor(self, name: NodeName) -> bool:  # noqa: ARG002  # for subclasses
-        """Return whether a new directory reaches a process. Here it passes any partition."""
+        """Return whether a process gets what a scenario changes by hand at once, past any cut."""
         return True
 
     def answers_supervisor(self, process: Process) -> bool:
         """Return whether a process answers calls from beside the first worker of its zone."""
         name, zone, cut = process.name, zone_of(process.name), self.network.is_cut
         home = NodeName(f"{zone}/w0")
-        is_stopped = zone in self.rollouts and process.node in self.rollouts[zone].stopped
-        is_cut = cut(home, name) or cut(name, home)
-        return process.alive and process.inbox is None and not (is_cut or is_stopped)
-
-    def _seats_in(self, zone: ZoneId) -> list[tuple[Process, str]]:
-        supervisors = self.supervisors
-        names = filter(supervisors.has_run, filter(self.is_listed, self.processes))
-        return [(self.processes[n], supervisors.machine_of(n)) for n in names if zone_of(n) == zone]
-
-    def _offer_leases(self, zone: ZoneId) -> None:
-        seats, rosters = self._seats_in(zone), self.supervisors.rosters
-        voters = {one.node: at for one, at in seats if is_worker(one.name)}
-        up = [one.node for one, _ in seats if self.answers_supervisor(one)]
-        if zone in rosters:
-            voters = voters if self.supervisors.grants_leases else {}
-            terms = dict.fromkeys(up, self.config.knobs.lease_ms)
-            rosters[zone] = with_leases(rosters[zone], terms, voters, informed=up)
-
-    def _keep_leases(self) -> None:
-        """Do a round of each supervisor's `LeaseKeeper`."""
-        for zone, before in list(self.supervisors.rosters.items()):
-            up = [(one, at) for one, at in self._seats_in(zone) if self.answers_supervisor(one)]
-            keeper, now = self._keepers[zone], self.now
-            for one, _ in up:
-                if one.node in keeper.renewals:
-                    self._post(one, LeaseRenewed(one.node, keeper.renewals[one.node]))
-            self.supervisors.rosters[zone] = keeper.settle(
-                before,
-                [(one.gateway.lease_report(now), at) for one, at in up if not is_worker(one.name)],
-                [(one.worker.testimony(now), at) for one, at in up if is_worker(one.name)],
-                now.instant,
-            )
-            self._offer_leases(zone)
-            if self.supervisors.rosters[zone] != before:
-                self._publish_directory(zone)
-        self.after(LEASE_ROUND_MS, self._keep_leases)
+        return process.alive and process.inbox is None and not (cut(home, name) or cut(name, home))
 
     def disks_of(self, process: Process) -> Disks:  # noqa: ARG002  # for subclasses
         """Return the disk of a process. Here a file follows its worker to any machine."""
@@ -374,7 +333,7 @@ class World:
 
     def directory(self, zone: ZoneId) -> ClusterChanged:
         """Return the current directory of a zone."""
-        return self.supervisors.directory(zone, self.processes, self.url_of)
+        return cluster_changed(self.supervisors[zone].supervision.directory)
 
     def _introduce(self, one: NodeName, other: NodeName) -> None:
         """Open a link between two workers."""
@@ -383,23 +342,24 @@ class World:
 
     def retire(self, zone: str) -> None:
         """Retire a zone, as an operator of the other zones would."""
-        self.supervisors.retired.append(ZoneId(zone))
-        self._publish_directory()
+        for name, one in self.supervisors.items():
+            if name != zone:
+                one.supervision.retire(zone)
+                one.hurry()
 
     def restore(self, zone: str) -> None:
         """Undo `retire`, so that the zone is expected again."""
-        self.supervisors.retired.remove(ZoneId(zone))
-        self._publish_directory()
+        for one in self.supervisors.values():
+            one.supervision.restore(zone)
+            one.hurry()
 
-    def rollout(self, zone: str = "a") -> Rollout:
-        """Return the supervisor that scales and restarts a zone. The first call starts it."""
-        if zone not in self.rollouts:
-            self.rollouts[ZoneId(zone)] = Rollout(self, ZoneId(zone), Random(self.random.random()))
-        return self.rollouts[ZoneId(zone)]
+    def rollout(self, zone: str = "a") -> Supervisor:
+        """Return the supervisor that scales and restarts a zone."""
+        return self.rollouts.setdefault(ZoneId(zone), self.supervisors[ZoneId(zone)])
 
     def is_listed(self, name: NodeName) -> bool:
         """Return whether the cluster has a seat of this name."""
-        return name in self.processes and name not in self.supervisors.removed
+        return name in self.processes and name not in self.hosts.removed
 
     def tell(self, name: NodeName, event: GatewayEvent | WorkerEvent) -> None:
         """Pass an event to a process, such as one of its supervisor."""
@@ -437,26 +397,22 @@ class World:
         It runs on the previous incarnation's machine, or on the machine of the worker `beside`.
         Only the first is evidence that its predecessor is dead; see `clear_machine`.
         """
-        before, supervisors = self.processes.get(name), self.supervisors
-        if name in supervisors.removed or (before is not None and before.alive):
+        before, places = self.processes.get(name), self.hosts.places
+        if name in self.hosts.removed or (before is not None and before.alive):
             return
-        first, host = not supervisors.has_run(name), beside or self.seats(name)[-1]
-        machine = supervisors.machine_of(host) if supervisors.has_run(host) else host
-        self._restart(name, machine, first=first)
+        host = beside or self.seats(name)[-1]
+        self._restart(name, places.get(host, host), first=name not in places)
 
     def clear_machine(self, machine: str) -> None:
-        """Tell the supervisors that a machine is back, without the gateways that were replaced."""
-        kept = [process.node for process in self.processes.values()]
-        for zone, roster in list(self.supervisors.rosters.items()):
-            if dead := [g for g, at in roster.running.items() if at == machine and g not in kept]:
-                self.supervisors.note_ended(dead)
-                self._publish_directory(zone)
+        """Tell the supervisor that a machine is back, without the processes that were replaced."""
+        self.supervisors[zone_of(machine)].clear_machine(machine)
 
     def remove_machine(self, machine: str) -> None:
         """Declare a machine, such as that of `a/w1`, gone for good, as an operator would."""
-        zone, rosters = zone_of(machine), self.supervisors.rosters
-        rosters[zone] = rosters[zone].without_machine(machine, self.now.wall)
-        self._publish_directory(zone)
+        supervisor = self.supervisors[zone_of(machine)]
+        with suppress(UsageError):  # Nothing is left of it.
+            supervisor.supervision.remove_machine(machine, self.now.wall)
+        supervisor.hurry()
 
     def open_shards(self) -> None:
         """Let all shards that wait for their records serve without them, as an operator would."""
@@ -465,18 +421,10 @@ class World:
                 self.tell(name, OpenRequested())
 
     def _restart(self, name: NodeName, machine: str, *, first: bool) -> None:
-        for before in self.processes[name].ticker.seats if name in self.processes else ():
-            if isinstance(before.machine, WorkerMachine):
-                self.supervisors.reports[before.name] = before.machine.zone_reports
         self._start(name, first=first)
-        for seat in self.seats(name):
-            self.supervisors.start(seat, machine)
-            self._enlist(seat, machine)
-        self._offer_leases(zone_of(name))
-        for seat in self.seats(name):
-            self._post(self.processes[seat], self.directory(zone_of(name)))
+        self.hosts.places |= dict.fromkeys(self.seats(name), machine)
+        self.supervisors[zone_of(name)].hurry()
         self.relink(*self.seats(name))
-        self._publish_directory(zone_of(name))
 
     def relink(self, *names: NodeName) -> None:
         """Reopen the links between these workers and all others, as after a partition."""
@@ -490,8 +438,10 @@ class World:
         self._end_zombie(name)
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
-            self.supervisors.note_elsewhere(process.node)
-        self._restart(name, self.supervisors.machine_of(name), first=False)
+        # On the same machine, a successor would be evidence that the old one has ended.
+        machine = self.hosts.places[name]
+        other = machine.removesuffix("'") if machine.endswith("'") else f"{machine}'"
+        self._restart(name, other, first=False)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
@@ -501,9 +451,9 @@ class World:
     def _end_zombie(self, name: NodeName) -> None:
         zombies = self._zombies.take(self.seats(name))
         self._end(zombies)
-        if gateways := [one.node for one in zombies if not is_worker(one.name)]:
-            self.supervisors.note_ended(gateways)
-            self._publish_directory(zone_of(name))
+        if zombies:
+            self.supervisors[zone_of(name)].supervision.note_ended([one.node for one in zombies])
+            self.supervisors[zone_of(name)].hurry()
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""
@@ -534,7 +484,7 @@ class World:
             process.inbox.append(event)
             return
         self.events_handled += 1
-        now, machine = self.now_at(process.name), process.machine
+        now, machine = process.ticker.own(self.now_at(process.name)), process.machine
         if isinstance(machine, WorkerMachine):
             if not isinstance(event, WorkerEvent):
                 raise TypeError(event)

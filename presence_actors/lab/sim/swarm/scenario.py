@@ -12,6 +12,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from presence_actors.config import FOREVER_MS
 from presence_actors.lab.sim.cluster.network import Cut, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis
@@ -40,13 +43,13 @@ class Swarm(Scenario):
 
     def __init__(self, plan: RunPlan) -> None:
         late = [name for one in plan.faults if one.kind is FaultKind.LATE for name in one.where]
-        world = World(
-            plan.config(), seed=plan.seed, zones=tuple(plan.zones), late=late, disks=plan.disks
-        )
+        config = plan.config()
+        if plan.lost or plan.dead:
+            # The core is checked whatever its size, so it must serve without the rest.
+            config = replace(config, knobs=replace(config.knobs, lease_ms=FOREVER_MS))
+        world = World(config, seed=plan.seed, zones=tuple(plan.zones), late=late, disks=plan.disks)
         world.input_ms *= 1 + plan.seed % 4  # Otherwise so few users would rarely cause a batch.
         super().__init__(plan, world)
-        # The core is checked whatever its size, so it must serve beside a lasting partition.
-        self.world.supervisors.grants_leases = not plan.lost
         self.nemesis = Nemesis(world, self.log)
         self.workload = Workload(world, plan, self.history)
         self.app = AppServer(world, plan, self.history)
