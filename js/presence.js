@@ -312,7 +312,9 @@ class Room extends Emitter {
     const view = this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
     if (!this.#unconfirmed.size) return view
     const unreachable = [...new Set([...(view.unreachable ?? []), ...this.#unconfirmed])].sort()
-    return { ...view, quality: view.quality === "starting" ? "starting" : "partial", unreachable }
+    // The room stays as it was until the snapshot or the checksum that follows a complete view.
+    const quality = [view.quality, this.#publishedView.quality, "partial"].find((one) => one !== "complete")
+    return { ...view, quality, unreachable }
   }
 
   get count() {

@@ -373,7 +373,7 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     timing: Timing | None = None
     #: Whether the worker's answers come so late, if at all, that its link is of no use.
     is_unanswered: bool = False
-    #: The gateways of the zone that have lapsed by this one's count, or only itself if it has.
+    #: The gateways of the zone that have lapsed by this one's count, and itself if it soon will.
     lapsed: tuple[NodeId, ...] = ()
 
 

@@ -182,7 +182,7 @@ def _move_worker(world: World, verb: str, name: int) -> bool:
         case "sleep" if not newest.asleep:
             newest.asleep = True
         case "wake" if newest.asleep:
-            newest.asleep = False
+            world.wake(newest)
         case _:
             return False
     world.replicas.sort(key=lambda replica: replica.incarnation)
@@ -256,8 +256,8 @@ class _Settler:
             world.replicas = [
                 r for r in world.replicas if r.incarnation == newest[r.incarnation[0]]
             ]
-        for replica in world.replicas:
-            replica.asleep = False
+        for replica in list(world.replicas):
+            world.wake(replica)
         world.wire.clear()
         passed: list[tuple[Hashable, int]] = []
         early = spans.unreachable_max + spans.client_lease + 4

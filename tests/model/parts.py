@@ -89,6 +89,10 @@ class Rules:
     move_ends: bool = True
     #: A replica ends the rows of a gateway that is silent for too long.
     end_silent: bool = True
+    #: A replica that has slept for the horizon starts afresh when it wakes.
+    start_afresh: bool = True
+    #: An assumption of the promise: a replaced incarnation ends within the horizon.
+    end_replaced: bool = True
     #: Covered rows are skipped before anything else.
     skip_covered: bool = True
     #: Only the last part advances the vector.
@@ -108,6 +112,9 @@ class Replica:
     incarnation: Incarnation
     origin: Incarnation
     since: int
+    #: For how many ticks it has been asleep, and replaced; each counts up to the horizon.
+    slept: int = field(default=0, kw_only=True)
+    outlived: int = field(default=0, kw_only=True)
     rows: dict[int, Row] = field(default_factory=dict)
     vector: Vector = field(default_factory=dict)
     #: {origin: the tick of its last activity}.

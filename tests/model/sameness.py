@@ -47,6 +47,8 @@ def canonical(world: World) -> Hashable:
                 max(replica.clock - zero, -TICK),
                 old(replica.since, unreachable),
                 replica.asleep,
+                replica.slept,
+                replica.outlived,
                 tuple((k, *end[:2], age(end[2])) for k, end in sorted(replica.ends.items())),
                 tuple(sorted(k for k, r in replica.last_live.items() if replica.rows.get(k) == r)),
             )

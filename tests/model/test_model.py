@@ -8,7 +8,7 @@ import pytest
 
 from tests.long_runs import fresh_seeds, variants
 from tests.model.explore import Exploration, Scope, explore, play, take, wander
-from tests.model.histories import HISTORIES, LACKING, OVERSLEPT, RESTORED, UNREFUTED
+from tests.model.histories import HISTORIES, LACKING, RESTORED
 from tests.model.parts import Rules, Spans
 
 pytestmark = pytest.mark.slow
@@ -157,18 +157,6 @@ def test_an_ended_row_reappears_only_if_its_home_backed_it(ago: int | None) -> N
     assert take(world, "round ")
     back = [] if ago in {0, 3} else ["session 0, which has ended, is back at w1"]
     assert world.broken == back
-
-
-@pytest.mark.xfail(strict=True, reason="a false tombstone expires before its holder sees it")
-def test_a_falsely_ended_session_returns_in_a_greater_epoch() -> None:
-    """Seed 175359954 of the random search breaks the check in this way."""
-    assert play(UNREFUTED.scope, ALL_RULES, UNREFUTED.steps) == []
-
-
-@pytest.mark.xfail(strict=True, reason="a worker wakes after the retention, and sends at once")
-def test_a_worker_that_slept_through_a_tombstone_brings_no_session_back() -> None:
-    """Seed 79264288 of the random search breaks the check in this way."""
-    assert play(OVERSLEPT.scope, ALL_RULES, OVERSLEPT.steps) == []
 
 
 def test_a_replica_with_only_a_false_tombstone_may_miss_a_session() -> None:

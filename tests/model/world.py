@@ -352,6 +352,21 @@ class World:
         self._look_for_losses(before)
         self._look_for_returns()
         self.now += 1
+        for replica in list(self.replicas):
+            replica.slept = min(self.spans.horizon, replica.slept + 1) * replica.asleep
+            if self.rules.end_replaced and self.newest(replica.incarnation[0]) is not replica:
+                replica.outlived += 1
+                if replica.outlived >= self.spans.horizon:
+                    self.replicas.remove(replica)
+
+    def wake(self, replica: Replica) -> None:
+        """Let a replica run again, or a new incarnation in its place."""
+        replica.asleep, (name, number) = False, replica.incarnation
+        if self.rules.start_afresh and replica.slept >= self.spans.horizon:
+            if self.newest(name) is replica:
+                self.start(name, number + 1, skew=replica.skew)
+            self.replicas.remove(replica)
+            self.replicas.sort(key=lambda one: one.incarnation)
 
     def _run_gateway(self, gateway: Gateway, *, reachable: bool) -> None:
         for key, tick in list(gateway.lost.items()):

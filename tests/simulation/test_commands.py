@@ -383,7 +383,7 @@ def test_a_draining_gateway_names_the_longest_lease_until_its_session_moves() ->
     world.run(100)
     assert awaited() == HttpSessionsView(2, "default", "alice", "door", since + 3_600_000)
     done(world, 1, posted())
-    world.run(LEASE_MS)
+    world.run(LEASE_MS + KNOBS.peer_silence_ms)
     assert awaited() is None
 
 

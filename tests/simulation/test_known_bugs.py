@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import Row
 from crdt.hlc import stamp_wall
@@ -164,7 +165,7 @@ def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
     g1/w1            --hello resume=1--> is there ----------------- is there
     ```
     """
-    world = small_world()
+    world = small_world(knobs=replace(KNOBS, grace_silence_ms=1))
     place(world, {0: 0, 1: 1})
     watchers = [watch(world, [index], users=["alice"], name=f"watcher{index}") for index in (0, 1)]
     alice = arrive(world, "alice", [0, 1])

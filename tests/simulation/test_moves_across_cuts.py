@@ -48,7 +48,7 @@ def _shown(watcher: Client, user: str) -> tuple[str, bool]:
 
 
 @pytest.mark.parametrize("cut", CUTS)
-def test_a_timeout_during_a_silence_has_as_of_until_the_user_is_back(cut: str) -> None:
+def test_a_user_who_moves_across_a_cut_is_unreachable_until_the_heal(cut: str) -> None:
     """The old gateway cannot know that the client has resumed behind the cut."""
     world = _world()
     watcher = watch(world, [0], users=["alice"])
@@ -60,11 +60,11 @@ def test_a_timeout_during_a_silence_has_as_of_until_the_user_is_back(cut: str) -
     world.run(ENDED_MS)
     assert alice.link is not None
     assert alice.link[0] == G[1]
-    assert _shown(watcher, "alice") == (UserStatus.OFFLINE, True)
+    assert _shown(watcher, "alice") == (UserStatus.UNREACHABLE, True)
     world.heal()
     world.run(1_000)
     assert _shown(watcher, "alice") == (UserStatus.ONLINE, False)
-    assert (UserStatus.OFFLINE, False) not in shown
+    assert UserStatus.OFFLINE not in dict(shown)
 
 
 @pytest.mark.parametrize("cut", CUTS)
@@ -81,7 +81,9 @@ def test_every_offline_has_as_of_during_a_silence_and_the_heal_removes_it(cut: s
     world.run(CUT_OFF_MS)
     signed_off.ask(Bye())
     world.run(ENDED_MS - CUT_OFF_MS)
-    assert [_shown(watcher, name) for name in names] == [(UserStatus.OFFLINE, True)] * 3
+    assert [_shown(watcher, name) for name in names] == [
+        (status, True) for status in ("offline", "unreachable", "offline")
+    ]
     world.heal()
     world.run(1_000)
     assert [_shown(watcher, name) for name in names] == [(UserStatus.OFFLINE, False)] * 3
@@ -94,7 +96,7 @@ def test_a_gateway_that_has_restarted_puts_no_timeout_in_doubt() -> None:
     alice = arrive(world, "alice", [0])
     world.kill(G[1], restart_after_ms=100)
     alice.vanish()
-    world.run(ENDED_MS)
+    world.run(ENDED_MS + KNOBS.unreachable_after_ms)
     assert _shown(watcher, "alice") == (UserStatus.OFFLINE, False)
 
 

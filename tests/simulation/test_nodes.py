@@ -170,7 +170,10 @@ def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() 
     w2 g2   cut off   alice
     ```
     """
-    world = World(ClusterConfig(nodes=3, replicas=3, shards=1), seed=1, check_every=200)
+    knobs = Knobs(grace_silence_ms=1, lease_ms=600_000)
+    world = World(
+        ClusterConfig(nodes=3, replicas=3, shards=1, knobs=knobs), seed=1, check_every=200
+    )
     world.run(1_000)
     alice, watcher = arrive(world, "alice", [0, 2]), watch(world, [0, 1])
     for one, other in combinations(range(3), 2):

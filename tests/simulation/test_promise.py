@@ -16,7 +16,7 @@ from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Interface, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import PROMISE, draw_outages
-from presence_actors.lab.sim.promise.scenario import PAUSED, Promise
+from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases, seeds
 from tests.project_files import ROOT
@@ -26,6 +26,7 @@ pytestmark = pytest.mark.simulation
 
 USERS = [f"user{number}" for number in range(12)]
 KNOBS = Knobs()
+LONG_LEASE = Knobs(lease_ms=1_800_000)
 
 
 def cluster(nodes: int = 4, *, zones: str = "a", knobs: Knobs = KNOBS) -> World:
@@ -96,7 +97,7 @@ def test_users_who_sign_off_behind_a_cut_have_a_mark_within_five_seconds(nodes: 
 
 @pytest.mark.slow
 def test_nobody_leaves_during_a_long_cut_of_one_of_four_nodes() -> None:
-    world = cluster()
+    world = cluster(knobs=LONG_LEASE)
     sign_in(world, [0])
     alice = watcher(world)
     cut_off(world, "a/w0")
@@ -140,7 +141,7 @@ def test_clients_of_a_machine_without_power_need_a_lease_to_notice_and_nobody_le
 @pytest.mark.parametrize("evidence", ["restart", "return", "removal"])
 def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str) -> None:
     """A successor on another machine is none."""
-    world = cluster()
+    world = cluster(knobs=LONG_LEASE)
     clients, alice = sign_in(world, [0]), watcher(world)
     for client in clients:
         client.vanish()
@@ -288,48 +289,19 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
 
 
-def check(verdict, known: str | None = None) -> None:
-    rule = verdict.violation and verdict.violation.invariant
-    assert rule in ((known,) if known else (None, PAUSED)), verdict.violation
-    if rule:
-        pytest.xfail(rule)
-
-
 # Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [10, 11, *long_cases(*REGRESSIONS)])
 def test_the_judge_finds_no_breach(seed: int) -> None:
     verdict = Run(Promise(draw_outages(seed))).execute()
-    check(verdict)
+    assert verdict.violation is None
     assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
 
 
-#: The product breaks the promise in these; see "Not promised" in docs/semantics.md.
-KNOWN = {
-    24: PAUSED,
-    1174: "false leave",
-    1257: "stale",
-    2067: "false leave",
-    3076: "false leave",
-    37240316: "false offline",
-}
-KNOWN |= dict.fromkeys((86, 251, 384, 1297, 1427), "needless doubt")
-# Ray replaces running nodes.
-KNOWN |= dict.fromkeys((2044, 2134, 2207), "needless doubt")
-# A successor behind a one-way cut is heard without a handshake, and displaces the old worker.
-KNOWN |= {3292: "needless doubt"}
-# A gateway without a replica of the user writes a block, which lacks her offline activity.
-KNOWN |= dict.fromkeys((3105, 146673630), "false offline")
-MENDED = [5, 12, 19, 41, 43, 46, 48, 90, 141, 263, 316, 449, 467, 494, 806, 814, 855]
-MENDED += [1068, 1129, 1194, 1286, 1487, 2051, 2167, 3240]
-#: These pass, although their causes remain: a wrong clock without a majority, and replaced nodes.
-SPARED = [2025, 2056]
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(51, *MENDED, *SPARED, *KNOWN, fresh=12))
+@pytest.mark.parametrize("seed", seeds(51, fresh=60))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
-    check(run_seed(seed, Options(PROMISE)), KNOWN.get(seed))
+    assert run_seed(seed, Options(PROMISE)).violation is None
 
 
 def test_a_restart_behind_a_cut_becomes_known_even_if_no_link_reopens():

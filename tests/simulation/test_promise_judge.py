@@ -15,6 +15,7 @@ from presence_actors.lab.sim.promise.judge import (
     Interface,
     Judge,
     Look,
+    Loss,
     Record,
     Screen,
     Stay,
@@ -87,14 +88,16 @@ def test_a_hidden_user_has_a_mark_whenever_an_absent_one_has() -> None:
 
 
 @pytest.mark.parametrize(("interface", "gone"), [(STOCK, ABSENT), (WEBHOOK, MAYBE_ABSENT)])
-def test_only_a_roam_across_a_cut_explains_the_leave_of_a_connected_user(interface, gone) -> None:
+def test_not_even_a_roam_across_a_cut_explains_the_leave_of_a_connected_user(
+    interface, gone
+) -> None:
     record = record_of(Stay("x", 0, 30 * S), Stay("y", 31 * S), faults=((20 * S, 90 * S),))
     looks = {0: PRESENT, 50: gone, 95: PRESENT}
     assert broken(record, interface, looks) == [("false leave", 50)]
     record.cuts = [Cut(["x"], ["z"], 20 * S, 90 * S)]
     assert broken(record, interface, looks) == [("false leave", 50)]
     record.cuts = [Cut(["x"], ["y"], 20 * S, 90 * S)]
-    assert broken(record, interface, looks) == []
+    assert broken(record, interface, looks) == [("false leave", 50)]
 
 
 @pytest.mark.parametrize("interface", [STOCK, WEBHOOK])
@@ -128,5 +131,63 @@ def test_a_healthy_gateway_is_ready_and_a_confirmed_block_hides() -> None:
     record = record_of(Stay("x", 0))
     record.troubles = {("x", READY): [(0, 10 * S)]}
     record.probes = [(8 * S, "x", False), (9 * S, "y", False)]
-    record.blocks = [Block("ann", "bob", 20 * S, [21 * S])]
+    record.blocks = [Block("ann", "bob", 20 * S, [(21 * S, "x")])]
     assert broken(record, NATIVE, {0: PRESENT, 27: ABSENT}) == [("unready", 9), ("revealed", 26)]
+
+
+def during_a_fault_of(machine: str, *stays: Stay) -> Record:
+    record = record_of(*stays, faults=((10 * S, 300 * S),))
+    record.troubles = {(machine, ALL): record.faults}
+    return record
+
+
+@pytest.mark.parametrize("how", ["invisible", "block"])
+@pytest.mark.parametrize(("sick", "breaches"), [("x", []), ("z", []), ("far", [("revealed", 25)])])
+def test_only_a_trouble_of_the_machines_involved_delays_hiding(how, sick, breaches) -> None:
+    record = during_a_fault_of(sick, Stay("x", 0))
+    record.devices.append(Device("ann", [Stay("y", 0)]))
+    if how == "block":
+        record.blocks = [Block("ann", "bob", 20 * S, [(20 * S, "x")])]
+    else:
+        record.hidings = [Hiding(record.devices[0], 20 * S)]
+    assert broken(record, NATIVE, {0: PRESENT, 200: ABSENT}) == breaches
+
+
+def test_a_room_with_a_mark_must_name_a_departed_user_as_unreachable() -> None:
+    record = record_of(Stay("x", 0, 20 * S, has_left=True), faults=((0, 200 * S),))
+    assert broken(record, NATIVE, {0: Look.LISTED, 100: ABSENT}) == [("stale", 25)]
+
+
+@pytest.mark.parametrize(("connects", "breaches"), [(0, [("false leave", 200)]), (15, [])])
+def test_the_goodbye_of_one_device_explains_no_leave_of_another_that_is_known(connects, breaches):
+    record = record_of(Stay("x", connects * S), faults=((10 * S, 300 * S),))
+    record.devices.append(Device("ann", [Stay("y", 0, 20 * S, has_left=True)]))
+    assert broken(record, STOCK, {0: PRESENT, 200: ABSENT, 301: PRESENT}) == breaches
+
+
+@pytest.mark.parametrize(("side", "breaches"), [("x", []), ("xz", [("needless doubt", 20)])])
+def test_a_cut_excuses_no_doubt_within_a_side(side, breaches) -> None:
+    record = during_a_fault_of("far", Stay("x", 0))
+    record.cuts = [Cut({*side}, {*"wxyz"} - {*side}, 10 * S, 300 * S)]
+    assert broken(record, NATIVE, {0: PRESENT, 20: MAYBE_PRESENT, 301: PRESENT}) == breaches
+
+
+@pytest.mark.parametrize(
+    ("interface", "look", "second"),
+    [(NATIVE, MAYBE_ABSENT, 55), (WEBHOOK, MAYBE_ABSENT, 55), (NATIVE, MAYBE_PRESENT, 130)],
+)
+def test_the_marks_of_a_lost_machine_end_in_time(interface, look, second) -> None:
+    record = during_a_fault_of("x", Stay("x", 0, 10 * S, has_died=True))
+    record.losses = [Loss("x", 10 * S, 300 * S)]
+
+    def late(sure_from: int) -> list:
+        found = broken(record, interface, {0: PRESENT, 13: look, sure_from: ABSENT})
+        return [one for one in found if one[0] == "slow certainty"]
+
+    assert (late(second), late(second + 1)) == ([], [("slow certainty", second)])
+
+
+def test_the_share_without_a_mark_counts_only_connected_users_in_faults() -> None:
+    record = during_a_fault_of("x", Stay("x", 0, 110 * S))
+    broken(record, NATIVE, {0: PRESENT, 30: MAYBE_PRESENT, 100: PRESENT})
+    assert Judge(record).shown_in_faults() == (30 * S, 100 * S)

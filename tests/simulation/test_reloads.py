@@ -13,6 +13,8 @@ from tests.simulation.test_users import webhooks  # noqa: F401  # a fixture
 
 pytestmark = pytest.mark.simulation
 
+#: A session ends once all servers have been heard since its grace period.
+NEWS_MS = 1_500
 GRACE_MS = Knobs().grace_connection_ms
 LINGER_MS = 1_800
 #: What a page says: by default, with `roomLingerMs`, and with the client of 0.2.0.
@@ -62,7 +64,7 @@ def test_a_closed_tab_leaves_its_rooms_when_it_has_lingered(scene, bye, stays_ms
     leave(world, page, bye)
     world.run(stays_ms - 10)
     assert in_room(watcher) == ["ann"]
-    world.run(200)
+    world.run(NEWS_MS if stays_ms == GRACE_MS else 200)
     assert in_room(watcher) == []
 
 
@@ -73,7 +75,7 @@ def test_the_user_of_a_closed_tab_is_offline_only_after_the_grace_period(scene, 
     leave(world, page, bye)
     world.run(GRACE_MS - 10)
     assert statuses(watcher) == {"online"}
-    world.run(200)
+    world.run(NEWS_MS)
     status = watcher.machine.status("ann")
     assert (status.status, status.reason) == ("offline", "left")
     assert abs(status.last_seen - closed_at) < 100

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
@@ -18,6 +20,7 @@ from presence_actors.lab.sim.promise.judge import Cut, Look
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import draw_outages
 from tests.long_runs import long_cases
+from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import ROOM, in_room, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
 
@@ -26,10 +29,10 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
 
-def machines(*, nodes: bool = True, zones: str = "a", **knobs: int) -> Machines:
-    """Return four machines under Ray, with a lease of a minute."""
-    shape = {"zones": [*zones], "workers": 4, "gateways": 4, "shards": 4, "replicas": 2}
-    shape |= {"nodes": nodes, "knobs": Knobs(unreachable_ms_max=60_000, **knobs)}
+def machines(count: int = 4, *, nodes: bool = True, zones: str = "a", **knobs: int) -> Machines:
+    """Return machines under Ray."""
+    shape = {"zones": [*zones], "workers": count, "gateways": count, "shards": 4, "replicas": 2}
+    shape |= {"nodes": nodes, "knobs": Knobs(**knobs)}
     world = Machines(replace(draw_outages(1), **shape), lambda _: None)
     world.run(6_000)
     return world
@@ -50,7 +53,7 @@ def lose_shard(world: World, topic: str) -> list[int]:
 @pytest.mark.parametrize("nodes", [True, *long_cases(False)], ids=["nodes", "apart"])
 @pytest.mark.parametrize("lagging", ["a/w3 sends", "a/w1 receives"])
 def test_late_is_silent(lagging: str, nodes: bool) -> None:
-    world, (machine, verb) = machines(nodes=nodes), lagging.split()
+    world, (machine, verb) = machines(nodes=nodes, lease_ms=60_000), lagging.split()
     clients, alice = sign_in(world, [3]), watcher(world)
     sides = [[machine], [one for one in MACHINES if one != machine]][
         :: 1 if verb == "sends" else -1
@@ -81,7 +84,7 @@ def test_zones_gossip_around_a_lagging_bridge() -> None:
 @pytest.mark.parametrize("late_ms", [12_000, *long_cases(2_000, 3_500, 4_500, 6_000)])
 def test_users_who_sign_in_at_a_gateway_that_only_hears_late_are_not_offline(late_ms: int) -> None:
     """Its beats arrive in time, while its new sessions wait for the answers of the workers."""
-    world = machines()
+    world = machines(lease_ms=120_000)
     alice = watcher(world)
     cut = Cut(MACHINES[:3], MACHINES[3:], world.elapsed_ms)
     world.lag(cut, late_ms, one_way=True, ramp_ms=3 * late_ms)
@@ -122,22 +125,33 @@ def test_users_who_waited_for_a_shard_are_not_offline_at_a_new_gateway(gap_ms, d
     assert looks(alice) == {Look.PRESENT}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "restarts",
-    [True, pytest.param(False, marks=pytest.mark.xfail(strict=True, reason="it sends old rows"))],
-)
-def test_a_node_that_slept_through_the_tombstones_brings_nobody_back(restarts: bool) -> None:
-    world = cluster(knobs=Knobs(horizon_ms=300_000))
+@pytest.mark.parametrize("disks", [True, *long_cases(False)])
+def test_a_node_that_slept_through_the_tombstones_brings_nobody_back(disks: bool) -> None:
+    world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=disks)
+    world.run(2_000)
     alice, clients = watcher(world, 0), sign_in(world, [1, 0])
     world.pause("a/w1")
-    world.run(90_000)
+    world.run(5_000)
     for client in clients:
         client.ask(Bye())
-    world.run(900_000)
-    assert looks(alice) == {Look.ABSENT}
-    world.kill("a/w1", restart_after_ms=100) if restarts else world.resume("a/w1")
-    assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 30_000)
+    world.run(2 * RETENTION_MS)
+    world.resume("a/w1")
+    assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 10_000)
+    assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 2)
+
+
+@pytest.mark.parametrize("disks", [True, False])
+def test_a_zone_that_sleeps_as_a_whole_keeps_its_records(disks: bool) -> None:
+    world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=disks)
+    world.run(2_000)
+    for client in sign_in(world, [0]):
+        client.ask(Intent(status="dnd"))
+        world.after(200, partial(client.ask, Bye()))
+    world.run(1_000)
+    world.stall(2 * RETENTION_MS)
+    world.run(5_000)
+    sign_in(world, [0])
+    assert {one.status for one in watcher(world).machine.statuses.values()} == {"dnd"}
 
 
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
@@ -186,7 +200,7 @@ def test_a_node_that_moves_to_a_healthy_machine_leaves_its_failures_behind() -> 
         world.run(2_000)
     assert unready(world)[3] == "unsteady"
     world.power_off("a/w3")
-    assert world.run_until(lambda: world.processes["a/g3"].alive, 31_000)
+    assert world.run_until(lambda: world.processes["a/g3"].alive, 35_000)
     world.run(5_000)
     assert unready(world) == [None] * 4
 
@@ -264,52 +278,6 @@ def test_a_session_that_resumes_at_a_healthy_gateway_is_reachable_in_its_room() 
     world.drop(client)
     world.run(3_000)
     assert not alice.machine.view(ROOM).unreachable
-
-
-# --- doubt has a lease
-
-
-@pytest.mark.parametrize("fault", ["power", "cut", "stall"])
-def test_the_doubt_about_a_machine_ends_once_it_can_have_no_clients(fault: str) -> None:
-    world = machines()
-    (client,), alice = sign_in(world, [3], USERS[:1]), watcher(world)
-    old, client.route = world.gateway(3), "a/g1"
-    if fault == "power":
-        world.power_off("a/w3")
-    elif fault == "cut":
-        world.begin_cut(Cut(MACHINES[3:], MACHINES[:3], 0))
-    else:
-        world.stand_still("a/w3", 90_000)
-    world.run(59_000)
-    assert (Look.ABSENT in looks(alice), old.has_lapsed) == (False, False)
-    world.run(25_000)
-    assert looks(alice) == {Look.PRESENT, Look.ABSENT}
-    assert (client.link[0], leaves(alice)) == ("a/g1", [])
-    if fault == "stall":
-        world.run(6_001)
-        assert old.unready == "lapsed"
-        assert world.run_until(lambda: old.ready, 15_000)
-
-
-@pytest.mark.parametrize(
-    ("nodes", "zones", "side", "stopped"),
-    [
-        (4, "a", ["a/w0"], []),
-        (2, "a", ["a/w1"], []),
-        (4, "a", MACHINES[2:], [2, 3]),
-        pytest.param(3, "ab", ["b/"], [], marks=pytest.mark.long),
-    ],
-    ids=["the head", "one of two", "two of four", "a zone"],
-)
-def test_without_head_and_majority_on_one_side_the_doubt_stays(nodes, zones, side, stopped) -> None:
-    world = cluster(nodes, zones=zones, knobs=Knobs(unreachable_ms_max=60_000))
-    alice = watcher(world, 0)
-    cut_off(world, *side)
-    world.run(85_000)
-    assert [index for index in range(nodes) if world.gateway(index).has_lapsed] == stopped
-    assert Look.ABSENT not in looks(alice)
-    world.heal()
-    assert world.run_until(lambda: unready(world) == [None] * nodes, 5_000)
 
 
 # --- ready means useful

@@ -54,7 +54,6 @@ def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, reason="two equally wrong clocks outvote the third")
 @pytest.mark.parametrize(("seed", "nodes"), [(27, True), (83, True), (200856792, False)])
 def test_a_node_with_the_right_time_accepts_no_stamp_from_the_future(seed, nodes) -> None:
     assert run_seed(seed, Options(nodes=nodes)).violation is None

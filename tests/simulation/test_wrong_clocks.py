@@ -79,13 +79,13 @@ def test_a_leave_stamped_by_a_very_slow_clock_reaches_the_peer_after_the_correct
     assert agree(world)
 
 
-def test_a_user_at_a_worker_with_a_fast_clock_is_gone_until_the_clock_is_corrected() -> None:
+def test_a_user_at_a_worker_with_a_fast_clock_stays_until_the_clock_is_corrected() -> None:
     """Peers refuse all rows from that worker, with the same effect as a partition.
 
     ```
     w1      clock far ahead: w0 refuses what it stamps ............ right again
     alice   g0 at w0 --X  g1 at w1 ................................................
-    bob     looks at g0, at w0 ........ > grace: alice left ...... alice joined
+    bob     looks at g0, at w0 ........ > grace: alice unreachable ...... reachable
     ```
     """
     world = small_world()
@@ -98,8 +98,9 @@ def test_a_user_at_a_worker_with_a_fast_clock_is_gone_until_the_clock_is_correct
     world.run(2 * KNOBS.grace_connection_ms)
     assert alice.link is not None
     assert alice.link[0] == G[1]
-    assert (in_room(bob), leaves(bob)) == ([], [("alice", "timeout")])
+    assert (in_room(bob), leaves(bob)) == (["alice"], [])
+    assert bob.machine.view(ROOM).unreachable
     world.set_clock(W[1], ahead_ms=0)
-    assert world.run_until(lambda: in_room(bob) == ["alice"], 2 * KNOBS.drift_ms_max)
+    assert world.run_until(lambda: not bob.machine.view(ROOM).unreachable, 2 * KNOBS.drift_ms_max)
     assert world.run_until(lambda: agree(world), KNOBS.unreachable_ms_max)
-    assert leaves(bob) == [("alice", "timeout")]
+    assert leaves(bob) == []

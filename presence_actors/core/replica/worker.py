@@ -156,10 +156,10 @@ class WorkerMachine:
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Handle one event and return its effects, with at most one `Send` per node."""
-        ran_at = self._now.instant
+        stall_ms = 0 if self._due is None else now.instant - max(self._due, self._now.instant)
         self._now = now = self._clocks.correct(now)
-        if self._due is not None and now.instant - max(self._due, ran_at) >= self._knobs.horizon_ms:
-            self._start_afresh(now)
+        if stall_ms >= self._knobs.unreachable_after_ms:
+            self._on_stall(stall_ms, now)
         batch = _Batch()
         match event:
             case MessagesReceived():
@@ -338,6 +338,11 @@ class WorkerMachine:
             self._dropped[shard] = replica.node
             if self._disk is not None:
                 self._disk.drop(replica, self._now)
+
+    def _on_stall(self, span_ms: int, now: Now) -> None:
+        self._attendance.note_stall(span_ms, now.instant)
+        if span_ms >= self._knobs.horizon_ms:
+            self._start_afresh(now)
 
     def _start_afresh(self, now: Now) -> None:
         """Replace each replica that has peers by a new one with its records."""
@@ -574,7 +579,7 @@ class WorkerMachine:
             lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
             awaits_ms=self._awaited.left_ms(now.instant),
             timing=self._clocks.timing_for(name_of(gateway)),
-            is_removed=beat is not None and not self._attendance.vouch(gateway, beat, now.instant),
+            is_removed=beat is not None and not self._attendance.vouch(gateway, now.instant),
             is_unsteady=self._attendance.is_unsteady(gateway, now.instant),
             refusals=self._attendance.refusals(now.instant),
         )

@@ -199,9 +199,12 @@ class PresenceState:
     def _with_unconfirmed(self, view: ViewFrame) -> ViewFrame:
         if (room := self._rooms.get(view.scope)) is None or not room.unconfirmed:
             return view
+        # The room stays as it was until the snapshot or the checksum that follows a complete view.
+        before = self._views_published.get(view.scope, view)
+        qualities = (one.quality for one in (view, before) if one.quality != Quality.COMPLETE)
         return msgspec.structs.replace(
             view,
-            quality=Quality.PARTIAL if view.quality == Quality.COMPLETE else view.quality,
+            quality=next(qualities, Quality.PARTIAL),
             unreachable=sorted(room.unconfirmed.union(view.unreachable)),
         )
 
@@ -431,6 +434,7 @@ class PresenceState:
         self._views[frame.scope] = frame
         if frame.quality == Quality.STARTING and not room.is_synced:
             room.unconfirmed = {*room.entries}
+            self._stale_views.pop(frame.scope, None)
         return self._publish_view(frame.scope, self._with_unconfirmed(frame))
 
     def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:

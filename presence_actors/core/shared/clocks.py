@@ -86,8 +86,11 @@ class PeerClocks:
             places = {}  # On a single machine, only an injected fault sets a process's clock.
         seats = (name_of(self._node), *(one.name for one in workers), *gateways)
         machines = {name: places.get(_number_of(name), _number_of(name)) for name in seats}
-        # After a loss, Ray may restart a worker beside another gateway than its own.
-        machines |= {one.name: one.host for one in workers if one.host in places.values()}
+        # After a loss, a worker may run beside another gateway than its own. `host` is its home.
+        hosts = {one.name: one.host for one in workers}
+        for lease in roster.leases if roster else ():
+            hosts |= {name_of(one): at for one, at in lease.voters.items() if name_of(one) in hosts}
+        machines |= {name: at for name, at in hosts.items() if at in places.values()}
         self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
         kept = {*self._machines.values()}
         # Among few machines, a lost one still breaks the tie. A mere number does not.

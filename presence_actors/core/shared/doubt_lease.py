@@ -64,7 +64,7 @@ class LeaseReport(msgspec.Struct, frozen=True):
 class Testimony(msgspec.Struct, frozen=True):
     """A worker's answer to its supervisor."""
 
-    #: How long the worker has run, and how long ago it last heard each gateway.
+    #: How long the worker has run without a stall, and how long ago it last heard each gateway.
     runs_ms: int
     unheard_ms: dict[NodeId, int]
 
@@ -133,8 +133,10 @@ class HeldLease:
         self._vouched: dict[_Voter, Instant] = {}
         #: Set while the votes do not suffice.
         self._ends_at: int | None = None
-        #: Whether any `check` has found enough votes, and whether the last one found the lease over.
-        self.was_held = self.has_ended = False
+        #: With the default lease, the end is near as soon as the votes stop.
+        self._near_ms = min(knobs.lease_ms, Knobs().lease_ms) - 2 * knobs.peer_silence_ms
+        #: Whether any `check` has found enough votes, and what the last one has found.
+        self.was_held = self.is_ending = self.has_ended = False
 
     def note_roster(self, roster: Roster | None) -> None:
         """Go by the leases that list this gateway. Until one does, nobody vouches for it."""
@@ -156,7 +158,11 @@ class HeldLease:
 
     def check(self, now: Instant) -> None:
         """Find out whether the others may take the gateway to have no clients."""
-        if self._terms is not None and self._terms.hold(self._vouched, now + self._notice_ms):
+        terms, vouched = self._terms, self._vouched
+        self.is_ending = not (
+            terms and terms.hold(vouched, now + max(self._near_ms, self._notice_ms))
+        )
+        if terms and (not self.is_ending or terms.hold(vouched, now + self._notice_ms)):
             self._ends_at, self.was_held = None, True
         elif self._ends_at is None:
             self._ends_at = now + self._notice_ms

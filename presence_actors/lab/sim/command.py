@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from statistics import fmean
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -194,6 +195,10 @@ def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: b
         _out.print(line)
     for what, count in sorted(summary.looked.items()) if options.scenario in _JUDGED else ():
         _out.print(f"{count:>12,} {what}")
+    if summary.shares:
+        _out.print(
+            f"connected users had no mark for {fmean(summary.shares):.1%} of the time in faults"
+        )
     if summary.failed:
         # A violated invariant takes precedence over a write error in the exit status.
         if write_error is not None:
@@ -219,6 +224,8 @@ class Summary:
     #: How often each check had something to evaluate.
     looked: Counter[str] = field(default_factory=Counter)
     last_trace: str = ""
+    #: The ratio of `Verdict.shown_ms` in each run that has one.
+    shares: list[float] = field(default_factory=list)
     operations: Tallies = field(default_factory=dict)
     #: The seed and result of each run, for JSON output.
     runs: list[tuple[int, dict[str, object]]] = field(default_factory=list)
@@ -242,6 +249,10 @@ class Summary:
         self.runs.append(
             (verdict.seed, {"seed": verdict.seed, "outcome": outcome, "operations": tallies})
         )
+        sure_ms, connected_ms = verdict.shown_ms
+        if connected_ms:
+            self.shares.append(sure_ms / connected_ms)
+            self.runs[-1][1]["unmarked"] = self.shares[-1]
 
     def as_json(self) -> dict[str, object]:
         """Return the summary for `--json`."""

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.cluster.network import Pair
 from presence_actors.lab.sim.partitions import TOPOLOGIES, cut_pairs
@@ -426,6 +427,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
         faults += [fault for fault in _restarts(plan) if fault.kind in kinds]
     if options.scenario == CHANGES:
         (plan, faults), dead, lost = with_changes(plan, faults), [], []
+    faults = _with_most_clocks_right(plan, faults)
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
     has_app = has_app_server(seed) if options.app is None else options.app
@@ -438,6 +440,25 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     if options.topology is not None:
         cut_pairs(options.topology, plan.hosts, Random(0))
     return _with_pulse(plan, options)
+
+
+def _with_most_clocks_right(plan: RunPlan, faults: list[PlannedFault]) -> list[PlannedFault]:
+    """Keep the wrong clocks of a zone that votes to one machine. A wrong majority would win."""
+    sizes = [max(one.workers, one.gateways) for one in plan.changes]
+    if max(plan.workers, plan.gateways, *sizes) < MACHINES_MIN:
+        return faults
+    #: {zone: the seats of that machine}.
+    wrong: dict[str, list[NodeName]] = {}
+
+    def moved(fault: PlannedFault) -> PlannedFault:
+        if fault.kind not in (FaultKind.CLOCK, FaultKind.DRIFT):
+            return fault
+        for name in fault.where:
+            wrong.setdefault(zone_of(name), [one for one in fault.where if one in node_seats(name)])
+        where = [seat for zone in dict.fromkeys(map(zone_of, fault.where)) for seat in wrong[zone]]
+        return msgspec.structs.replace(fault, where=where)
+
+    return [*map(moved, faults)]
 
 
 def _promise(seed: int, options: Options) -> RunPlan:

@@ -78,6 +78,7 @@ class Run:
             trace_hash=world.trace_hash,
             looked=dict(sorted(looked.items())),
             operations=self.scenario.operations(),
+            shown_ms=self.scenario.shown_in_faults(),
         )
 
 

@@ -46,6 +46,10 @@ class Scenario(ABC):
         """Return the answer counts and latencies, if the scenario measures them."""
         return {}
 
+    def shown_in_faults(self) -> tuple[int, int]:
+        """Return `Verdict.shown_ms`, if the scenario measures it."""
+        return 0, 0
+
     def log(self, what: str) -> None:
         """Append a line to the time line."""
         self.history.log(self.world.elapsed_ms, what)

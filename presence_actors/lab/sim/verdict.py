@@ -142,3 +142,5 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     looked: dict[str, int]
     #: Answer counts and latencies (I16).
     operations: Tallies
+    #: For how long in faults connected users were shown without a mark, and were connected at all.
+    shown_ms: tuple[int, int] = (0, 0)

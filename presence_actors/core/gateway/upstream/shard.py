@@ -13,7 +13,7 @@ from typing import Final
 
 from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
-from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.epochs import attachment_of, entry_epoch, is_given_up
 from presence_actors.core.gateway.upstream.health import ShardHealth
 from presence_actors.core.ids import (
     ConnectionId,
@@ -126,7 +126,8 @@ class Upstream:
 
     def note_superseded(self, row: Row) -> None:
         """Record a stamped row that superseded one of ours."""
-        self._number_refuted = max(self._number_refuted, attachment_of(row.epoch))
+        if not is_given_up(row):
+            self._number_refuted = max(self._number_refuted, attachment_of(row.epoch))
         self.queue.note_superseded(row)
 
     def given_up(self, before: WallMs) -> list[Origin]:

@@ -449,7 +449,7 @@ class Upstreams:
             self._turned_away.left_ms(now.instant),
             self.clocks.timing_for(name, age_ms=max(0, self._overdue_ms(name)) if is_late else 0),
             self._overdue_ms(name) > self._context.knobs.gateway_beat_ms // 2,
-            (self._context.node,) if self.lease.has_ended else self.tally.lapsed,
+            (*self.tally.lapsed, self._context.node) if self.lease.is_ending else self.tally.lapsed,
         )
 
     def _move_shards(self, silent: set[NodeName]) -> bool:

@@ -67,11 +67,17 @@ class Attendance:
         self._timely_at = {g: at for g, at in self._timely_at.items() if g in roster.running}
         self._vouched_at = {g: self._vouched_at.get(g, now) for g in self._terms}
 
-    def vouch(self, gateway: NodeId, beat: Beat, now: Instant) -> bool:
-        """Return whether our answer to a beat may renew a lease, and record that."""
+    def note_stall(self, span_ms: int, now: Instant) -> None:
+        """Leave a stall of our own out of all silences, since beats may be waiting to be read."""
+        self._vouched_at = {g: at + span_ms for g, at in self._vouched_at.items()}
+        self._started = now
+
+    def vouch(self, gateway: NodeId, now: Instant) -> bool:
+        """Return whether our answer to its last beat may renew a lease, and record that."""
         if gateway not in self._terms:
-            return self._roster is not None and not self._roster.leases
-        if gateway in self._replaced or (beat.is_unanswered and self._is_alone_late(gateway, now)):
+            return not (self._roster and self._roster.leases)
+        is_late = self._timely_at.get(gateway) != self._heard_at.get(gateway)
+        if gateway in self._replaced or (is_late and self._is_alone_late(gateway, now)):
             return False
         self._vouched_at[gateway] = now
         if gateway in self._refusals:
@@ -89,12 +95,8 @@ class Attendance:
 
     def refusals(self, now: Instant) -> dict[NodeId, Refusal]:
         """Return the gateways for which we have not vouched for the length of their leases."""
-        gap_ms = now - self._looked_at
-        if 2 * gap_ms < self._knobs.gateway_beat_ms:
+        if 2 * (now - self._looked_at) < self._knobs.gateway_beat_ms:
             return self._refusals
-        if gap_ms >= self._knobs.unreachable_after_ms:
-            # We have stalled, and their beats may be waiting. So that time does not count.
-            self._vouched_at = {g: min(now, at + gap_ms) for g, at in self._vouched_at.items()}
         self._looked_at = now
         self._refusals = {
             gateway: Refusal(terms.digest, gateway in self._replaced)

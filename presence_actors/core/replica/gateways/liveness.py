@@ -73,7 +73,7 @@ class GatewayLiveness:
         #: {gateway: `Beat.lapsed` of its newest beat}, unless that is empty.
         self.lapses: dict[NodeId, tuple[NodeId, ...]] = {}
         #: As of the last `sweep`: the lapsed gateways, the workers that were lost with them, and
-        #: whether all gateways of our zone that we hear have lost their own leases.
+        #: whether all gateways of our zone that we hear are losing their own leases.
         self.lapsed: set[NodeId] = set()
         self.sidelined: set[NodeName] = set()
         self.is_left_behind = False

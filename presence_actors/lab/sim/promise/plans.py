@@ -8,8 +8,11 @@ A machine is named after the worker whose home it is. At most two faults run at 
 * `PAUSE`: a machine stands still; with `amount`, for all but one second in each such period.
 * `MOVE`: a machine loses power. `amount` is its `Fate`.
 
-Beside them, one machine's `CLOCK` may be wrong by `amount` ms, which excuses nothing. The timeouts
-are the defaults, except for a short `unreachable_ms_max` where a machine is to outlast it.
+Beside them, one machine's `CLOCK` may be wrong by `amount` ms, which excuses nothing. Nine plans
+in ten have the default settings, and the others a short `unreachable_ms_max`.
+
+A seed that ends in 0 has a *large* plan. The others have up to four machines, and faults that end
+within three minutes.
 """
 
 from __future__ import annotations
@@ -25,7 +28,16 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, PlannedFault, RunPlan
 
-__all__ = ["KINDS", "PROMISE", "ROOMS", "Fate", "draw_outages", "draw_promise", "machines_of"]
+__all__ = [
+    "KINDS",
+    "PROMISE",
+    "ROOMS",
+    "Fate",
+    "draw_outages",
+    "draw_promise",
+    "lost_by",
+    "machines_of",
+]
 
 PROMISE: Final = "promise"
 _OUTAGES: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
@@ -40,6 +52,12 @@ _MANY_ZONES: Final = {5: 4, 8: 5}
 _FEW_NODES: Final = 3
 #: {range of a fault's length in seconds: its weight}.
 _LENGTHS: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600): 1}
+_LARGE_EVERY: Final = 10
+#: {(zones, nodes) of a small plan: its weight}, and when its faults end at the latest.
+_SMALL_SHAPES: Final = {(1, 2): 2, (1, 3): 5, (1, 4): 3, (2, 2): 1}
+_SMALL_MS: Final = 180_000
+#: A machine counts as lost if its links lag by this much.
+_LATE_MS: Final = 2_500
 _FAULTS: Final = (2, 5)
 _WARM_UP_MS: Final = 20_000
 #: Ray is done with a fault this long after its end.
@@ -63,9 +81,21 @@ def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
     return [NodeName(f"{one}/w{index}") for one in zones for index in range(plan.workers)]
 
 
+def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
+    """Return the machine that a fault takes from all others for its whole length, if any."""
+    if fault.kind is FaultKind.MOVE or (fault.kind is FaultKind.PAUSE and not fault.amount):
+        return fault.where[0]
+    if fault.kind is FaultKind.CUT or (fault.kind is FaultKind.DELAY and fault.amount >= _LATE_MS):
+        side, other = sorted(({pair[end] for pair in fault.pairs} for end in (0, 1)), key=len)
+        if len(other) + 1 == len(machines_of(plan)):
+            return side.pop()
+    return None
+
+
 def draw_promise(seed: int) -> RunPlan:
     """Return the plan of a seed: its outages, of which about half become other ailments."""
-    plan, random = draw_outages(seed), Random(f"{seed}/ailments")
+    is_large, random = seed % _LARGE_EVERY == 0, Random(f"{seed}/ailments")
+    plan = draw_outages(seed // _LARGE_EVERY) if is_large else draw_outages(seed, is_small=True)
     faults = [_ailment(one, random) for one in plan.faults]
     if plan.workers >= _FEW_NODES and _one_in(3, random):
         where, end_ms = [random.choice(machines_of(plan))], faults[-1].at_ms + faults[-1].span_ms
@@ -76,14 +106,14 @@ def draw_promise(seed: int) -> RunPlan:
                 kind=FaultKind.CLOCK, at_ms=at_ms, span_ms=span_ms, where=where, amount=ahead_ms
             )
         )
-    has_loss = any((one.kind, one.amount) == (FaultKind.MOVE, Fate.GONE) for one in faults)
-    is_large = len(plan.zones) == 1 and _one_in(8, random)
+    has_many_shards = is_large and len(plan.zones) == 1 and _one_in(4, random)
     return replace(
         plan,
+        seed=seed,
         faults=faults,
         nodes=not _one_in(5, random),
-        shards=random.choice([8, 16]) if is_large else plan.shards,
-        knobs=Knobs(unreachable_ms_max=60_000) if has_loss or _one_in(6, random) else plan.knobs,
+        shards=random.choice([8, 16]) if has_many_shards else plan.shards,
+        knobs=Knobs(unreachable_ms_max=60_000) if _one_in(10, random) else plan.knobs,
     )
 
 
@@ -107,11 +137,13 @@ def _ailment(fault: PlannedFault, random: Random) -> PlannedFault:
     return replace(fault, kind=FaultKind.PAUSE, amount=random.choice([0, 0, 3_000, 5_000]))
 
 
-def draw_outages(seed: int) -> RunPlan:
+def draw_outages(seed: int, *, is_small: bool = False) -> RunPlan:
     """Return a plan in which links and machines only work or fail."""
     random = Random(f"{seed}/promise")
     (nodes,), (zones,) = (random.choices([*one], [*one.values()]) for one in (_NODES, _ZONES))
-    if nodes <= _FEW_NODES:
+    if is_small:
+        ((zones, nodes),) = random.choices([*_SMALL_SHAPES], [*_SMALL_SHAPES.values()])
+    elif nodes <= _FEW_NODES:
         zones = _MANY_ZONES.get(seed % 10, zones)
     plan = RunPlan(
         seed=seed,
@@ -128,6 +160,11 @@ def draw_outages(seed: int) -> RunPlan:
         faults=[],
     )
     _add_faults(plan, random)
+    if is_small:
+        early = (one for one in plan.faults[: random.randint(1, 3)] if one.at_ms < _SMALL_MS)
+        plan.faults[:] = [
+            replace(one, span_ms=min(one.span_ms, _SMALL_MS - one.at_ms)) for one in early
+        ]
     gateways = [NodeName(machine.replace("/w", "/g")) for machine in machines_of(plan)]
     for user, behaviour in enumerate(_USERS):
         for device in ("mobile", "desktop")[: random.choice([1, 1, 2])]:

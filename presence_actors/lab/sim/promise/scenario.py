@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.lab.sim.nemesis import Injected
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway, node_seats
@@ -19,10 +20,11 @@ from presence_actors.lab.sim.promise.judge import (
     Device,
     Hiding,
     Judge,
+    Loss,
     Record,
 )
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import Fate, machines_of
+from presence_actors.lab.sim.promise.plans import Fate, lost_by
 from presence_actors.lab.sim.promise.troubles import Troubles
 from presence_actors.lab.sim.promise.workload import (
     Backend,
@@ -37,10 +39,10 @@ from presence_actors.lab.sim.promise.workload import (
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["PAUSED", "Promise"]
+__all__ = ["Promise"]
 
-#: The name for a known failure of sentence 4; see "Not promised" in docs/semantics.md.
-PAUSED: Final = "rooms wait after the restart of a whole zone"
+#: A run ends this long after its faults, if all has settled by then.
+_SOON_MS: Final = 25_000
 _STEP_MS: Final = 250
 #: Each interface with a connection is watched at this many gateways.
 _WATCHED_GATEWAYS: Final = 3
@@ -59,7 +61,8 @@ class Promise(Scenario):
         super().__init__(plan, world)
         self.record = Record(plan.knobs.client_lease_ms, plan.knobs.grace_connection_ms)
         self._injected: list[Injected] = []
-        self._cases: dict[str, int] = {}
+        self._judge = Judge(self.record)
+        self._breaches: list[Breach] = []
         self._people = [
             Person(world, persona, self.record, may_unhide=self._may_unhide, log=self.log)
             for persona in plan.people
@@ -78,10 +81,11 @@ class Promise(Scenario):
         world.on_change = self._note_change
         self.record.doubt_ms = plan.knobs.unreachable_ms_max
         self._troubles = Troubles(world, plan, self.record)
+        world.on_rejoin = lambda machine: self._troubles.strike(machine, 0)
         Backend(world, plan.people, self.record)
 
     def steps(self) -> Iterator[int]:
-        """Play the faults and two more minutes."""
+        """Play the faults and up to two more minutes."""
         world, record = self._machines, self.record
         for fault in self.plan.faults:
             world.after(fault.at_ms, partial(self._begin, fault))
@@ -93,24 +97,27 @@ class Promise(Scenario):
             is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
             whole_ms = whole_ms + _STEP_MS if is_over else 0
             lease_ms = self.plan.knobs.lease_ms if Fate.GONE in world.fates.values() else 0
-            if self._is_faulty and whole_ms > lease_ms:
+            if self._is_faulty and whole_ms > lease_ms and self._has_restarted(whole_ms):
                 self.log("! all machines are back, removed or past their lease")
                 record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
         for person in self._people:
             person.rest()
-        yield SETTLED_MS + FRESH_MS
-        record.end = world.elapsed_ms
-        record.cuts += [cut for _, cut in world.replaced]
+        rested_ms = world.elapsed_ms
+        for settled_ms in (_SOON_MS, SETTLED_MS):
+            yield rested_ms + settled_ms + FRESH_MS - world.elapsed_ms
+            record.end, self._judge = world.elapsed_ms, Judge(record, settled_ms=settled_ms)
+            self._breaches = self._judge.breaches()
+            if not self._breaches:
+                return
+
+    def _has_restarted(self, whole_ms: int) -> bool:
+        """Return whether processes have had time to start, and after a whole restart clients too."""
+        is_up = whole_ms >= FRESH_MS or all(one.alive for one in self.world.processes.values())
+        return is_up and self.world.elapsed_ms > self._troubles.restarts_until
 
     def check_end(self) -> Violation | None:
-        """Have the record judged."""
-        judge = Judge(self.record)
-        breaches = judge.breaches()
-        self._cases = dict(judge.cases)
-        if breaches:
-            # The known failure must not hide another one.
-            self._troubles.add_pauses()
-            breaches = Judge(self.record).breaches() or [breaches[0]._replace(rule=PAUSED)]
+        """Return the judge's first breaches."""
+        judge, breaches = self._judge, self._breaches
         if not any(case.startswith("needless doubt") for case in judge.cases):
             breaches.append(Breach(self.record.end, "no use", "no watcher and user were connected"))
         if not breaches:
@@ -124,7 +131,11 @@ class Promise(Scenario):
 
     def cases(self) -> dict[str, int]:
         """Return the cases of the judge."""
-        return self._cases
+        return dict(self._judge.cases)
+
+    def shown_in_faults(self) -> tuple[int, int]:
+        """Return the judge's measure of how useful the service was."""
+        return self._judge.shown_in_faults()
 
     def log_violation(self, violation: Violation) -> None:
         """End the time line at the breach, since later lines do not explain it."""
@@ -142,8 +153,10 @@ class Promise(Scenario):
         self._injected.append(injected)
         if fault.kind is FaultKind.CLOCK:
             injected.ended_ms = world.elapsed_ms + fault.span_ms
-        elif not self._is_faulty:
-            self.record.faults.append((world.elapsed_ms, NEVER))
+        else:
+            self._note_loss(fault)
+            if not self._is_faulty:
+                self.record.faults.append((world.elapsed_ms, NEVER))
 
         def end() -> None:
             self.log(f"! ends: {fault}")
@@ -153,12 +166,22 @@ class Promise(Scenario):
         (self._impair_links if fault.pairs else self._impair_machine)(fault)
         world.after(fault.span_ms, end)
 
+    def _note_loss(self, fault: PlannedFault) -> None:
+        """End the loss of a single machine, or begin one if all earlier faults have settled."""
+        record, now, machine = self.record, self.world.elapsed_ms, lost_by(fault, self.plan)
+        for loss in record.losses:
+            loss.end = min(loss.end, now)
+        is_calm = all(end + SETTLED_MS <= now for _, end in record.faults)
+        is_default = self.plan.knobs.lease_ms == Knobs().lease_ms
+        if machine and is_calm and is_default and self._machines.is_spread(zone_of(machine)):
+            record.losses.append(Loss(machine, now, now + fault.span_ms))
+
     def _impair_links(self, fault: PlannedFault) -> None:
         world, one_way = self._machines, bool(fault.amount)
         side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
         cut = Cut(side, other, world.elapsed_ms, world.elapsed_ms + fault.span_ms)
         self.record.cuts.append(cut)
-        self._troubles.note(cut)
+        self._troubles.note_failover()
 
         def heal() -> None:
             cut.end += world.end_cut(cut, one_way=one_way)
@@ -172,14 +195,17 @@ class Promise(Scenario):
 
     def _impair_machine(self, fault: PlannedFault) -> None:
         world, machine, span_ms = self._machines, fault.where[0], fault.span_ms
-        period_ms, now = int(fault.amount) or span_ms, world.elapsed_ms
+        period_ms = int(fault.amount) or span_ms
         if fault.kind is FaultKind.CLOCK:
             world.set_clock(machine, ahead_ms=int(fault.amount))
             world.after(span_ms, partial(world.set_clock, machine, ahead_ms=0))
             return
         if fault.kind is FaultKind.MOVE:
+            fate = Fate(int(fault.amount))
+            if fate is Fate.GONE and not world.is_spread(zone_of(machine)):
+                fate = Fate.RETURNS
             world.power_off(machine)
-            world.after(span_ms, partial(world.power_on, machine, Fate(int(fault.amount))))
+            world.after(span_ms, partial(world.power_on, machine, fate))
         elif fault.kind is FaultKind.PAUSE:
             for at_ms in range(0, span_ms, period_ms):
                 still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
@@ -190,17 +216,15 @@ class Promise(Scenario):
                 down_ms = period_ms // 2 if fault.amount else span_ms
                 world.after(at_ms, partial(self._crash, seat, down_ms, period_ms))
             return
-        self._troubles.note(Cut([machine], machines_of(self.plan), now, now + span_ms))
+        self._troubles.strike(machine, span_ms)
 
     def _crash(self, seat: NodeName, down_ms: int, period_ms: int) -> None:
         """Kill a process on whichever machine it runs by now."""
-        world, now = self._machines, self.world.elapsed_ms
-        machine = world.place_of(world.processes[seat])
-        self._troubles.note(Cut([machine], machines_of(self.plan), now, now + period_ms))
+        world = self._machines
+        self._troubles.strike(world.place_of(world.processes[seat]), period_ms)
         world.crash(seat, down_ms)
 
     def _note_change(self) -> None:
-        self._troubles.note_failover()
         for person in self._people:
             person.note_connection()
         for watcher in self._watchers:

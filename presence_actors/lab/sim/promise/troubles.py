@@ -1,8 +1,11 @@
 """Records for sentence 4 which gateways a fault keeps from which replicas, and checks readiness.
 
-A machine is *sick* while a fault strikes it, or while it is on the smaller side of a cut. A shard
-is *out* in a zone that has no synced replica of it on a healthy machine. Nothing is demanded of
-either. Nor is it in the moment after a fault strikes, in which gateways change their replicas.
+This follows from the faults, and from where the processes run. It never asks the service.
+
+A machine is *sick* while a fault strikes it or one of its links, and while it reaches fewer than
+half of its zone's machines. A shard is *out* at a machine that reaches no healthy one of its zone
+with the shard's data. Nothing is demanded of either. Nor is it in the moment after a fault strikes,
+in which gateways change their replicas.
 """
 
 from __future__ import annotations
@@ -10,16 +13,19 @@ from __future__ import annotations
 from itertools import product
 from typing import Final
 
-from presence_actors.core.ids import ShardId, Topic, user_topic
-from presence_actors.core.shared.placement import shard_of
+from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId, user_topic, zone_of
+from presence_actors.core.shared.placement import members_of, shard_of
+from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
-from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, Cut, Record
+from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, RESTART, Cut, Record
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]
 
 _ROUND_MS: Final = 1_000
+#: The rounds that a new replica gets to take the data from its peers, or from the files.
+_SYNC_ROUNDS: Final = 4
 
 
 class Troubles:
@@ -27,31 +33,29 @@ class Troubles:
 
     def __init__(self, world: Machines, plan: RunPlan, record: Record) -> None:
         self._world, self._plan, self._record = world, plan, record
-        self._faults: list[Cut] = []
-        #: (zone, time) for each round in which all workers of the zone had just restarted.
-        self._pauses: list[tuple[str, int]] = []
+        self._all = machines_of(plan)
+        #: {machine: until when a fault strikes it}.
+        self._struck: dict[str, int] = {}
+        #: {(worker, shard): for how many rounds in a row it has been able to get the data}.
+        self._synced: dict[tuple[NodeId, ShardId], int] = {}
+        #: Until when the clients of a zone that has restarted as a whole may return.
+        self.restarts_until = 0
         users = [one.user for one in plan.people] + [one.user for one in record.screens]
         topics = {user: user_topic("default", user) for user in users}
         topics |= {room: Topic(f"default/{room}") for room in ROOMS}
         self._shards = {need: shard_of(one, shards=plan.shards) for need, one in topics.items()}
         world.after(_ROUND_MS, self._round)
 
-    def note(self, fault: Cut) -> None:
-        """Add a fault that begins."""
-        self._faults.append(fault)
+    def strike(self, machine: str, span_ms: int) -> None:
+        """Record a fault of a machine, or of a process there."""
+        self._struck[machine] = max(self._struck.get(machine, 0), self._world.elapsed_ms + span_ms)
         self.note_failover()
-        self._survey()
 
     def note_failover(self) -> None:
-        """Record that a process has just ended or lost contact."""
-        for machine in machines_of(self._plan):
+        """Record that a fault has just struck."""
+        for machine in self._all:
             self._add(machine, ALL)
-
-    def add_pauses(self) -> None:
-        """Count the pause after a zone's restart as a trouble of its rooms, which it is not."""
-        for zone, at in self._pauses:
-            for key in product(machines_of(self._plan, zone), ROOMS):
-                self._record.troubles.setdefault(key, []).append((at, at + _ROUND_MS))
+        self._survey()
 
     def _add(self, machine: str, need: str) -> None:
         spans, now = self._record.troubles.setdefault((machine, need), []), self._world.elapsed_ms
@@ -60,38 +64,121 @@ class Troubles:
 
     def _round(self) -> None:
         world, record = self._world, self._record
-        if record.faults and record.faults[-1][1] + 2 * FRESH_MS > world.elapsed_ms:
+        is_faulty = bool(record.faults) and record.faults[-1][1] + 2 * FRESH_MS > world.elapsed_ms
+        self._follow_data(is_faulty=is_faulty)
+        if is_faulty:
             self._survey()
+            self._note_restarts()
         for one in (one for one in world.running if is_gateway(one.name)):
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
             if age_ms >= FRESH_MS and why != "draining":
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
-        knobs = self._plan.knobs
-        recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
-        for zone in self._plan.zones:
-            workers = (world.processes[name] for name in machines_of(self._plan, zone))
-            if all(world.started_ms[one.node] > recently for one in workers if one.alive):
-                self._pauses.append((zone, world.elapsed_ms))
         world.after(_ROUND_MS, self._round)
 
+    def _note_restarts(self) -> None:
+        """Find the machines that reach no worker of their zone from before the clients' wait."""
+        world, knobs = self._world, self._plan.knobs
+        recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
+        workers = [world.processes[name] for name in self._all]
+        old = [
+            world.place_of(one)
+            for one in workers
+            if one.alive and world.started_ms[one.node] <= recently
+        ]
+        for machine in (one for one in self._all if one not in world.off):
+            if not any(
+                zone_of(at) == zone_of(machine) and self._reaches(machine, at) for at in old
+            ):
+                self._add(machine, RESTART)
+                self.restarts_until = world.elapsed_ms + _ROUND_MS
+
+    def _cuts(self) -> list[Cut]:
+        return [one for one in self._record.cuts if self._world.elapsed_ms <= one.end]
+
+    def _is_down(self, machine: str) -> bool:
+        return machine in self._world.off or self._world.elapsed_ms <= self._struck.get(machine, -1)
+
+    def _reaches(self, one: str, other: str) -> bool:
+        return not (self._is_down(other) or any(cut.separates(one, other) for cut in self._cuts()))
+
+    def _replicas(self, zone: str, shard: ShardId) -> list[Process]:
+        names = members_of(shard, self._world.supervisors[ZoneId(zone)].layout)
+        return [one for one in self._world.running if one.name in names]
+
+    def _has_data(self, worker: Process, shard: ShardId) -> bool:
+        return self._synced.get((worker.node, shard), 0) >= _SYNC_ROUNDS
+
+    def _follow_data(self, *, is_faulty: bool) -> None:
+        """Count a round for each new replica that reaches a peer with the data, or all workers."""
+        world, synced = self._world, {}
+        for zone, shard in product(self._plan.zones, map(ShardId, range(self._plan.shards))):
+            replicas = self._replicas(zone, shard)
+            workers = [world.processes[name] for name in machines_of(self._plan, zone)]
+            peers = [one for one in replicas if one in workers]
+            has_file = any(world.place_of(one) == one.name for one in peers)
+            for one in replicas:
+                rounds = self._synced.get((one.node, shard), 0) if is_faulty else _SYNC_ROUNDS
+                if rounds < _SYNC_ROUNDS:
+                    here = world.place_of(one)
+                    reached = [
+                        w for w in workers if w.alive and self._reaches(here, world.place_of(w))
+                    ]
+                    has_peer = any(w in reached and self._has_data(w, shard) for w in peers)
+                    can_sync = one in reached and (has_peer or (has_file and reached == workers))
+                    rounds = rounds + 1 if can_sync else 0
+                synced[one.node, shard] = rounds
+        self._synced = synced
+
+    def _sick(self) -> set[str]:
+        world = self._world
+        sick: set[str] = {*filter(self._is_down, self._all)}
+        for cut in self._cuts():
+            if len(cut.side) == len(cut.other) == 1 < len(self._all) - 1:
+                sick.update(cut.side, cut.other)
+        for zone in self._plan.zones:
+            machines = machines_of(self._plan, zone)
+            workers = [world.processes[name] for name in machines]
+            running = [world.place_of(one) for one in world.running if one.name in machines]
+            for machine, voters in product(
+                machines, ({*machines} - {*world.fates}, {*map(world.place_of, workers)})
+            ):
+                if 2 * sum(at in running and self._reaches(machine, at) for at in voters) < len(
+                    voters
+                ):
+                    sick.add(machine)
+        for one in world.running:
+            # As their cut heals, a successor takes the links of a process that still runs.
+            here, there = world.place_of(one), world.place_of(world.processes[one.name])
+            ends = [cut.end for cut in self._cuts() if cut.separates(here, there)]
+            if here != there and max(ends, default=0) <= world.elapsed_ms + FRESH_MS:
+                sick.add(here)
+        return sick
+
     def _survey(self) -> None:
-        world, plan = self._world, self._plan
-        sick: set[str] = {*world.lost}
-        for cut in (one for one in self._faults if world.elapsed_ms <= one.end):
-            least = min(len(cut.side), len(cut.other))
-            sick.update(*(side for side in (cut.side, cut.other) if len(side) == least))
+        world, plan, sick = self._world, self._plan, self._sick()
         for machine, need in product(sorted(sick), (ALL, READY)):
             self._add(machine, need)
-        for zone in plan.zones:
-            workers = [world.processes[name] for name in machines_of(plan, zone)]
-            well = [one.worker for one in workers if one.alive and world.place_of(one) not in sick]
+        for dead in (one for one in world.processes.values() if not one.alive):
+            self._add(world.place_of(dead), READY)  # A crash lasts until Ray can restart it.
+        for machine in (one for one in self._all if one not in sick):
+            zone = zone_of(machine)
+            places = [
+                at
+                for at in machines_of(plan, zone)
+                if at not in sick and self._reaches(machine, at)
+            ]
+            well = [
+                one
+                for one in world.running
+                if not is_gateway(one.name) and world.place_of(one) in places
+            ]
             out = [
                 shard
                 for shard in map(ShardId, range(plan.shards))
-                if not any((replica := one.replica(shard)) and replica.is_synced for one in well)
+                if not any(self._has_data(one, shard) for one in well)
             ]
             needs = [need for need, shard in self._shards.items() if shard in out]
-            if 2 * len(out) > plan.shards or (out and 2 * len(well) < len(workers)):
+            if 2 * len(out) > plan.shards or (out and 2 * len(well) < plan.workers):
                 needs.append(READY)
-            for machine, need in product(machines_of(plan, zone), needs):
+            for need in needs:
                 self._add(machine, need)

@@ -210,3 +210,14 @@ def test_a_node_moves_only_after_a_fetched_file_has_been_handed_over() -> None:
     assert stage.round() == Wait("a/w1 hands over records")
     stage.nodes["node-1"].is_clearing = False
     assert isinstance(stage.round(), Drain)
+
+
+def test_an_actor_leaves_a_lost_machine_on_evidence_and_returns_to_one_that_is_back():
+    stage = Stage()
+    stage.order("old", is_ordered=False)
+    stage.round()
+    place, rest = stage.reconciler.place, {"x": Machine("")}
+    assert place("node-1", rest, []) is None
+    assert place("node-1", rest | {"y": Machine("rebooted")}, []) == "y"
+    stage.supervision.remove_machine("y", 1)
+    assert place("node-1", rest | {"new": Machine("")}, []) == "new"

@@ -7,13 +7,22 @@ import pytest
 from presence_actors.actors.control.spreading import (
     AWAY_MS_MAX,
     LAST_CALL_MS,
+    UNHEARD_MS,
     Homes,
     Move,
+    is_lost_to_most,
     next_move,
     urgent_moves,
 )
-from presence_actors.actors.directory import Description, Directory, Machine
+from presence_actors.actors.directory import (
+    Description,
+    Directory,
+    LeaseAnswer,
+    Machine,
+    WorkerEntry,
+)
 from presence_actors.core.messages import Roster
+from presence_actors.core.shared import doubt_lease
 
 HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
 
@@ -61,22 +70,42 @@ def test_a_node_leaves_an_unwanted_machine_if_there_is_another():
 
 
 @pytest.mark.parametrize(
-    ("hosts", "z", "silent", "moves"),
+    ("ends_at", "silent", "moves"),
     [
-        pytest.param("wxww", Machine(""), [], [Move("node-2", "x")], id="both on the head"),
-        pytest.param("wxwx", Machine(""), [], [], id="evenly"),
-        pytest.param("wxww", Machine(""), ["node-1"], [], id="no other machine answers"),
-        pytest.param("wxzw", Machine("", False), [], [Move("node-2", "x")], id="unwanted"),
-        pytest.param("wxyz", Machine("", False, LAST_CALL_MS + 1), [], [], id="a drain has time"),
-        pytest.param(
-            "wxyz", Machine("", False, LAST_CALL_MS), [], [Move("node-3", "w")], id="late"
-        ),
+        pytest.param(LAST_CALL_MS + 1, [], [], id="a drain has time"),
+        pytest.param(LAST_CALL_MS, [], [Move("node-3", "w")], id="late"),
+        pytest.param(LAST_CALL_MS, ["node-0"], [Move("node-3", "x")], id="one machine is silent"),
+        pytest.param(LAST_CALL_MS, ["node-0", "node-1", "node-2"], [], id="all others are"),
     ],
 )
-def test_the_supervisor_corrects_rays_choice_and_beats_its_deadline(hosts, z, silent, moves):
-    directory = Directory(files=Roster({one.node: one.host for one in nodes("wxyz")}))
-    machines = dict.fromkeys("wxy", Machine("")) | {"z": z}
-    assert urgent_moves(nodes(hosts), machines, directory, silent=silent, wall=0) == moves
+def test_the_supervisor_beats_the_deadline_of_a_drain(ends_at, silent, moves):
+    machines = dict.fromkeys("wxy", Machine("")) | {"z": Machine("", False, ends_at)}
+    assert urgent_moves(nodes("wxyz"), machines, silent=silent, wall=0) == moves
+
+
+@pytest.mark.parametrize(
+    ("live", "witnesses", "runs_ms", "unheard_ms", "is_lost"),
+    [
+        pytest.param("wxy", "wxy", UNHEARD_MS, UNHEARD_MS, True, id="most"),
+        pytest.param("wx", "wx", UNHEARD_MS, UNHEARD_MS, True, id="half"),
+        pytest.param("wxy", "w", UNHEARD_MS, UNHEARD_MS, False, id="the head alone"),
+        pytest.param("wmn", "w", UNHEARD_MS, UNHEARD_MS, True, id="with new machines"),
+        pytest.param("wxy", "wxy", UNHEARD_MS, 500, False, id="heard"),
+        pytest.param("wxy", "wxy", 500, UNHEARD_MS, False, id="young workers"),
+    ],
+)
+def test_a_machine_is_lost_if_half_of_all_are_reached_and_none_hears_it(
+    live, witnesses, runs_ms, unheard_ms, is_lost
+):
+    workers, gateways = nodes("wxyz")[:4], nodes("wxyz")[4:]
+    directory = Directory(
+        workers=tuple(WorkerEntry(one.name, one.node, one.host, None) for one in workers),
+        files=Roster({one.node: one.host for one in workers}),
+        roster=Roster({one.node: one.host for one in gateways}),
+    )
+    testimony = doubt_lease.Testimony(runs_ms, {"a/g3/0": unheard_ms})
+    answers = [LeaseAnswer(at, testimony=testimony) for at in witnesses]
+    assert is_lost_to_most("z", live, directory, answers) == is_lost
 
 
 def test_separate_gateways_are_spread_too():

@@ -14,7 +14,6 @@ from presence_actors.actors.directory import (
     Description,
     Directory,
     Fault,
-    LeaseAnswer,
     Seat,
     cluster_changed,
     seats_of,
@@ -265,6 +264,11 @@ def test_machines_receive_names_and_addresses_but_no_incarnations_of_workers() -
     )
 
 
+def trace(supervision, claims):
+    missing = Supervision.missing(supervision.directory, {"other", "ray-node", *claims})
+    return supervision.trace(missing, claims, WallMs(1_000))
+
+
 def replaced_on(host: str) -> Supervision:
     """Return a supervision whose gateway and second worker have restarted on this machine."""
     supervision = supervision_of(*ALL_ACTORS)
@@ -303,29 +307,28 @@ def test_a_process_that_is_replaced_on_another_machine_stays_on_the_roster() -> 
 def test_a_machine_is_back_when_its_folder_is(machine, change, back) -> None:
     supervision = replaced_on("other")
     claims = [Claim(one, "ray-node", 1, True)._replace(**change) for one in replaced(supervision)]
-    found = supervision.trace(supervision.directory, {"other": [], machine: claims})
+    found = trace(supervision, {"other": [], machine: claims})
     assert found == dict.fromkeys(back.split(), machine)
     assert supervision.directory.layout.hosts["a/w1"] == (machine if back else "ray-node")
 
 
 def test_a_machine_without_claims_is_known_by_its_address() -> None:
     supervision = replaced_on("other")
-    assert supervision.trace(supervision.directory, {"new": []}) == {}
-    assert [*supervision.trace(supervision.directory, {"ray-node": []})] == replaced(supervision)
+    assert trace(supervision, {"new": []}) == {}
+    assert [*trace(supervision, {"ray-node": []})] == replaced(supervision)
 
 
-@pytest.mark.parametrize(("lease_ms", "removed"), [(60_000, ["z"]), (0, [])])
-def test_a_replaced_pod_votes_on_a_lost_gateway_if_that_knew_of_leases(lease_ms, removed) -> None:
+@pytest.mark.parametrize("lease_ms", [20_000, 0])
+def test_a_replaced_pod_votes_on_a_lost_gateway_if_that_knew_of_leases(lease_ms) -> None:
     supervision = Supervision(ClusterConfig(nodes=3), started=Instant(0))
     for incarnation, hosts in (("01", "xyz"), ("02", "xnx")):
         for seat in seats_of(ClusterConfig(nodes=3)):
             one = description_of(seat.node_name, incarnation=incarnation, host=hosts[seat.index])
             supervision.learn(msgspec.structs.replace(one, lease_ms=lease_ms))
         supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
-    claims = {"n": [Claim("a/g1/01", "y", 1, True)]}
-    supervision.note_ended(supervision.trace(supervision.directory, claims))
-    answers = [LeaseAnswer(at, testimony=doubt_lease.Testimony(80_000, {})) for at in "xn"]
-    assert [supervision.settle_leases(answers, at) for at in (0, 80_000)] == [[], removed]
+    supervision.note_ended(trace(supervision, {"x": [], "n": [Claim("a/g1/01", "y", 1, True)]}))
+    terms = doubt_lease.terms_by_gateway(supervision.directory.roster).get("a/g2/01")
+    assert bool(terms and terms.are_ended_by([("a/w0", "x"), ("a/w1", "n")])) == bool(lease_ms)
 
 
 def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:

@@ -78,6 +78,8 @@ class Stage:
         return [effect for effect in effects if isinstance(effect, Report)]
 
     def hear_peer(self, now: int, *, written: int | None = None) -> None:
+        self.now = (self.now + now) // 2  # A stall of the whole horizon would end the replica.
+        self.hear(W1, promise(ready=False))
         self.now = now
         seen = VersionVector.at(Origin(W1), stamp(now if written is None else written))
         self.hear(W1, promise(seen=seen, ready=False))

@@ -172,7 +172,14 @@ def test_the_first_connection_sends_hello_and_reports_the_welcome() -> None:
     client = Harness("ws://a", "ws://b")
     assert client.waits() == [OpenConnection("ws://a")]
     assert client.happens(ConnectionOpened("ws://a")) == [
-        Say(Hello(token="dev:alice", device="desktop", status="online", caps=["doubt", "statuses"]))
+        Say(
+            Hello(
+                token="dev:alice",
+                device="desktop",
+                status="online",
+                caps=["doubt", "statuses", "confirmed"],
+            )
+        )
     ]
     assert client.receives(welcome(0)) == [Tell(WelcomeHappened("a/g0", resumed=False))]
     assert client.machine.deadline() == client.at + 22_500

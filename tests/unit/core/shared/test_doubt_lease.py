@@ -1,38 +1,136 @@
-"""Whom the supervisor may take for dead."""
+"""When a gateway must stop, and when the others may rely on that."""
+
+from itertools import combinations
 
 import pytest
 
-from presence_actors.core.messages import Roster
-from presence_actors.core.shared import doubt_lease
-from presence_actors.core.shared.doubt_lease import LeaseKeeper, with_leases
-from tests.unit.core.builders import G0
-
-LONG = 80_000
-
-
-@pytest.mark.parametrize(
-    ("offers", "witnesses", "runs_ms", "unheard", "is_removed"),
-    [
-        (["xyz"], "yz", LONG, {}, True),
-        ([], "yz", LONG, {}, False),
-        (["xyz"], "yz", 60_000, {}, False),
-        (["xyz"], "yz", LONG, {G0: 60_000}, False),
-        (["xyz"], "zuv", LONG, {}, False),
-        (["xyz", "xyzuv"], "zuv", LONG, {}, False),
-    ],
-    ids=[
-        "majority",
-        "older release",
-        "young workers",
-        "heard",
-        "new machines",
-        "unconfirmed offer",
-    ],
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.messages import Beat, Lease, Refusal, Roster
+from presence_actors.core.replica.gateways.attendance import Attendance
+from presence_actors.core.shared.doubt_lease import (
+    HeldLease,
+    Tally,
+    Terms,
+    terms_by_gateway,
+    with_leases,
 )
-def test_only_the_voters_of_a_gateway_end_it(offers, witnesses, runs_ms, unheard, is_removed):
-    roster, keeper = Roster({G0: "x"}), LeaseKeeper()
-    for machines in offers:
-        roster = with_leases(roster, {G0: 60_000}, {at: at for at in machines}, informed=[])
-    testimonies = [(doubt_lease.Testimony(runs_ms, unheard), at) for at in witnesses]
-    assert keeper.settle(roster, [], testimonies, 0) == roster, "a new supervisor waits"
-    assert keeper.settle(roster, [], testimonies, LONG).is_dead(G0) == is_removed
+
+KNOBS = Knobs()
+MS = KNOBS.lease_ms
+G0, G1, G2 = GATEWAYS = [f"a/g{index}/1" for index in range(3)]
+
+
+def voters(machines):
+    return {f"a/w{index}/1": at for index, at in enumerate(machines)}
+
+
+def offered(roster, machines, *, ms=MS, informed=(), behind=""):
+    terms = dict.fromkeys(roster.running, ms)
+    return with_leases(
+        roster, terms, voters(machines), informed=informed, is_behind=lambda _, at: at in behind
+    )
+
+
+def zone(ms=MS):
+    return offered(Roster(dict(zip(GATEWAYS, "xyz", strict=True))), "xyz", ms=ms)
+
+
+def held_by(gateway, roster):
+    return ["".join(one.voters.values()) for one in roster.leases if gateway in one.holders]
+
+
+@pytest.mark.parametrize("machines", ["x", "xy", "xyz", "xxyz", "wxyz", "vwxyzz"])
+def test_each_split_of_the_workers_either_renews_a_lease_or_ends_it(machines):
+    terms = Terms([Lease(MS, voters(machines), (G0,))])
+    everyone = {(f"a/w{index}", at) for index, at in enumerate(machines)}
+    for size in range(len(machines) + 1):
+        for side in combinations(everyone, size):
+            assert terms.hold(dict.fromkeys(side, 0), 1) != terms.are_ended_by(everyone - {*side})
+
+
+def vouched_at_zero():
+    lease = HeldLease(G0, KNOBS)
+    lease.note_roster(zone())
+    for worker in voters("xy"):
+        lease.note_vouched(worker, 0)
+    return lease
+
+
+def first_end(lease, since):
+    return next(
+        now for now in range(since, since + 2 * MS, 250) if lease.check(now) or lease.has_ended
+    )
+
+
+def test_a_lease_ends_on_time_and_after_a_stall_or_a_start_with_time_for_a_round_trip():
+    notice_ms = KNOBS.unreachable_after_ms
+    assert first_end(vouched_at_zero(), 0) == MS
+    assert first_end(vouched_at_zero(), 60_000) == 60_000 + notice_ms
+    assert first_end(HeldLease(G0, KNOBS), 0) == notice_ms
+
+
+def test_votes_from_before_a_clock_stood_still_do_not_count():
+    lease = vouched_at_zero()
+    lease.note_lost_time()
+    assert first_end(lease, 0) == KNOBS.unreachable_after_ms
+
+
+def witness(roster):
+    attendance = Attendance("a/w1/1", KNOBS, 0)
+    gateways = {f"a/g{index}": "" for index in range(3)}
+    attendance.note_cluster(ClusterChanged([], gateways, roster=roster), 0)
+    return attendance
+
+
+@pytest.mark.parametrize("ms", [MS, 1_800_000])
+def test_a_worker_waits_for_the_lease_that_the_gateway_holds_whatever_its_own_setting(ms):
+    attendance = witness(offered(zone(ms), "xyz", ms=MS))
+    assert G0 not in attendance.refusals(ms + ms // 100)
+    assert G0 in attendance.refusals(ms + ms // 100 + 1_000)
+    assert attendance.vouch(G0, 2 * ms)
+    assert G0 not in attendance.refusals(2 * ms)
+
+
+def test_a_worker_holds_its_own_stall_against_nobody():
+    attendance = witness(zone())
+    attendance.note_stall(60_000, 60_000)
+    assert (attendance.refusals(60_000), attendance.testimony(60_000).runs_ms) == ({}, 0)
+
+
+@pytest.mark.parametrize("is_third_late", [False, True])
+def test_a_late_gateway_is_vouched_for_only_if_others_are_late_too(is_third_late):
+    attendance = witness(zone())
+    for gateway, is_late in zip(GATEWAYS, (True, False, is_third_late), strict=True):
+        attendance.note_beat(gateway, Beat(0, [], is_unanswered=is_late), 5)
+    assert attendance.vouch(G0, 5) == is_third_late
+
+
+def test_nobody_vouches_for_a_replaced_gateway_or_for_an_unlisted_one():
+    attendance = witness(zone().started("a/g0/2", "y"))
+    assert [attendance.vouch(one, 0) for one in (G0, "a/g1/2", G1)] == [False, False, True]
+    assert attendance.refusals(2 * MS)[G0].is_final
+
+
+@pytest.mark.parametrize("is_final", [False, True])
+def test_a_lapse_needs_most_machines_on_the_same_terms_and_ends_with_their_word(is_final):
+    tally, digest = Tally(KNOBS), terms_by_gateway(zone())[G0].digest
+    tally.note_roster(zone())
+    for worker, terms, lapsed in (
+        ("a/w1/1", digest, ()),
+        ("a/w2/1", 0, ()),
+        ("a/w2/1", digest, (G0,)),
+    ):
+        tally.note(worker, 0, {G0: Refusal(terms, is_final)})
+        tally.count(0)
+        assert tally.lapsed == lapsed
+    tally.count(KNOBS.unreachable_after_ms)
+    assert tally.lapsed == (G0,) * is_final
+
+
+def test_earlier_voters_bind_a_gateway_until_it_and_half_of_them_know_the_new_ones():
+    roster = offered(zone(), "xxx")
+    assert held_by(G0, offered(roster, "xxx")) == ["xyz", "xxx"]
+    assert held_by(G0, offered(roster, "xxx", informed=[G0], behind="yz")) == ["xyz", "xxx"]
+    assert held_by(G0, offered(roster, "xxx", informed=[G0], behind="z")) == ["xxx"]
+    assert held_by("a/g1/2", offered(roster.started("a/g1/2", "x"), "xxx")) == ["xyz", "xxx"]

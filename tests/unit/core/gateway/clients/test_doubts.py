@@ -8,22 +8,19 @@ from presence_actors.core import limits
 from presence_actors.core.commands import Hide, ShareLastSeen
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import DeadlineReached
-from presence_actors.core.ids import ConnectionId, NodeName, ZoneId
+from presence_actors.core.ids import ConnectionId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.vocabulary import (
     DOUBT_CAP,
-    Diff,
     Doubt,
     Hello,
     Intent,
     Set,
     StatusFrame,
     Sub,
-    ViewFrame,
 )
-from tests.unit.core.builders import G1, LOBBY, W1, WALL, end, entry, name
+from tests.unit.core.builders import G1, W1, WALL, entry, name
 from tests.unit.core.gateway.access_stage import AccessStage, token
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, told
 
@@ -121,65 +118,6 @@ def test_hidden_users_get_the_same_frames_as_an_absent_one() -> None:
         effects = _reports(stage, reach) + stage.passes(KNOBS.peer_silence_ms)
         assert sorted(_frames(effects, clients["eve"])) == [(user, as_of) for user in users]
         assert {one.as_of for one in stage.queries(token("eve"), [], users).users} == {as_of}
-
-
-@pytest.mark.parametrize(("reason", "is_held"), [("timeout", True), ("left", False)])
-def test_a_timeout_during_a_silence_leaves_a_room_a_moment_late(reason, is_held) -> None:
-    stage = Stage()
-    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
-    stage.says(carol, Sub(topics=["room:lobby"]))
-    stage.ticks()
-    stage.hears(stage.replica.says(bob))
-    _reports(stage, GATEWAY_SILENT)
-    stage.hears(stage.replica.says(end(bob, reason=reason, written=9)))
-    leaves = [
-        [leave.key for one in told(effects, carol) for leave in getattr(one, "leaves", ())]
-        for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
-    ]
-    assert leaves == ([[], ["bob"]] if is_held else [["bob"], []])
-
-
-@pytest.mark.parametrize("how", ["it leaves", "it resumes"])
-def test_an_entry_keeps_its_mark_while_its_leave_is_held_back(how) -> None:
-    """Its holder is back, but the versions that it wrote meanwhile never arrive."""
-    stage = Stage()
-    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
-    stage.says(carol, Sub(topics=["room:lobby"]))
-    stage.ticks()
-    stage.hears(stage.replica.says(bob))
-
-    def marks(effects: list[GatewayEffect]) -> list[int]:
-        return [len(one.unreachable) for one in told(effects, carol) if isinstance(one, ViewFrame)]
-
-    assert marks(_reports(stage, GATEWAY_SILENT))[-1] == 1
-    stage.hears(stage.replica.says(end(bob, reason="timeout", written=9)))
-    another_silent = Reach(True, {}, {}, {}, hiding={NodeName("a/g7"): SILENT})
-    assert set(marks(_reports(stage, another_silent))) == {1}
-    if how == "it resumes":
-        stage.hears(stage.replica.says(entry("bob", topic=LOBBY, holder=G1, resume=1, written=10)))
-    wait_ms = 200 if how == "it resumes" else KNOBS.unreachable_after_ms + 1_000
-    assert marks(stage.passes(wait_ms))[-1] == 0
-
-
-def test_no_cursor_covers_a_leave_that_is_held_back() -> None:
-    """Otherwise a client that resumes elsewhere meanwhile would keep the entry."""
-    stage = Stage()
-    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
-    stage.says(carol, Sub(topics=["room:lobby"]))
-    stage.ticks()
-    stage.hears(stage.replica.says(stage.replica.stamped(bob)))
-    _reports(stage, GATEWAY_SILENT)
-    left = stage.replica.stamped(end(bob, reason="timeout", written=9))
-    dave = stage.replica.stamped(entry("dave", topic=LOBBY, holder=G1))
-    stage.hears(stage.replica.says(left, dave))
-    covers = [
-        vector.covers(left.origin, left.stamp)
-        for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
-        for frame in told(effects, carol)
-        if isinstance(frame, Diff)
-        for vector in read_cursor(frame.cursor).values()
-    ]
-    assert covers == [False, True]
 
 
 def test_an_own_user_is_unreachable_while_a_change_of_status_cannot_reach_a_replica() -> None:

@@ -139,7 +139,7 @@ def test_a_lease_that_is_not_renewed_ends_the_session() -> None:
     asks(stage, posts(lease_ms=5_000), request=2)
     stage.passes(4_900)
     assert stage.replica.rows[OWN_DOOR].live
-    stage.passes(300)
+    stage.passes(300 + stage.knobs.gateway_beat_ms)
     for key in (OWN_DOOR, LOBBY_DOOR):
         assert decode_end(stage.replica.rows[key].value).reason == LeaveReason.TIMEOUT
 

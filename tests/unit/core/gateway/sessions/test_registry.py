@@ -76,7 +76,7 @@ def test_a_lost_connection_has_no_effect_during_its_grace_period() -> None:
     stage.says(watcher, Ping())
     assert stage.passes(KNOBS.grace_connection_ms - 1) == []
     assert ends(stage) == []
-    shown = only(stage.ticks(), watcher)
+    shown = only(stage.passes(2 * KNOBS.gateway_beat_ms), watcher)
     assert ends(stage) == [(OWN, "timeout")]
     assert isinstance(shown, StatusFrame)
     assert shown.status == "offline"
@@ -92,8 +92,10 @@ def test_thousands_that_went_together_end_a_few_at_a_time() -> None:
     for connection in crowd:
         stage.loses(connection)
     stage.passes(KNOBS.grace_connection_ms - 1)
-    stage.at += 1
-    left = []
+    while stage.machine.inspect().lingering == count:
+        stage.at = max(stage.at, stage.machine.deadline())
+        stage.happens(DeadlineReached())
+    left = [stage.machine.inspect().lingering]
     while stage.machine.inspect().lingering:
         assert stage.machine.deadline() == at(stage.at).instant
         stage.happens(DeadlineReached())
@@ -416,7 +418,7 @@ def test_a_replaced_session_keeps_what_it_has_not_announced_elsewhere_for_the_gr
     assert stage.machine.inspect().lingering == 1
     later = entry(topic="default/room:other", resume=1, holder=G1, written=901)
     assert stage.hears(stage.replica.says(defeats=[later])) == []
-    stage.passes(KNOBS.grace_connection_ms + KNOBS.flush_ms)
+    stage.passes(KNOBS.grace_connection_ms + 2 * KNOBS.gateway_beat_ms)
     assert ends(stage) == [("default/room:third", "replaced")]
     assert stage.machine.inspect().sessions == 0
 

@@ -149,7 +149,7 @@ def test_no_worker_is_left_while_the_stall_guard_is_active() -> None:
     trial = standing()
     beats = trial.runs(10 * SILENCE, may_leave=False)
     assert trial.chosen() == W0
-    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000)]
+    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000, is_unanswered=True)]
 
 
 def test_no_replica_is_chosen_while_all_are_silent() -> None:

@@ -1,0 +1,124 @@
+"""What a silence keeps: sessions at their holder, and entries at a client that has moved."""
+
+from __future__ import annotations
+
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.commands import Hide, Publish, http_session_id
+from presence_actors.core.gateway.sessions import registry
+from presence_actors.core.limits import HTTP_SESSIONS_PER_USER_MAX
+from presence_actors.core.vocabulary import Bye
+from presence_actors.lab.sim.promise.judge import Look
+from tests.simulation.steering import ROOM, in_room, leaves, statuses
+from tests.simulation.test_promise import KNOBS, USERS, cluster, cut_off, looks, sign_in, watcher
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+
+def unreachable(client) -> list[str]:
+    refs, members = client.machine.view(ROOM).unreachable, client.machine.who(ROOM)
+    return [user for user, entries in members.items() if any(one.ref in refs for one in entries)]
+
+
+@pytest.mark.parametrize("away_ms", [0, KNOBS.grace_connection_ms - 700])
+def test_a_phone_that_resumes_behind_a_cut_leaves_no_room(away_ms) -> None:
+    """Not even if the cut comes too late in the grace period to be noticed by its end."""
+    world = cluster(2)
+    (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, 0)
+    phone.route = "a/g1"
+    phone.freeze()
+    world.drop(phone)
+    world.run(away_ms)
+    cut_off(world, "a/w1")
+    phone.thaw()
+    world.run(30_000)
+    assert unreachable(alice) == USERS[:1]
+    world.heal()
+    world.run(20_000)
+    assert (leaves(alice), statuses(alice, USERS[0])) == ([], ["online", "unreachable", "online"])
+
+
+def test_a_vanished_device_leaves_with_the_silence_and_was_last_seen_before() -> None:
+    world = cluster(2)
+    clients, alice = sign_in(world, [0]), watcher(world, 0)
+    cut_off(world, "a/w1")
+    lost_at = world.now.wall
+    for client in clients:
+        client.vanish()
+    world.run(30_000)
+    assert looks(alice) == {Look.MAYBE_PRESENT}
+    world.heal()
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 3_000)
+    assert all(one.last_seen <= lost_at for one in alice.machine.statuses.values())
+
+
+def test_a_setting_limits_how_long_a_silence_keeps_a_session() -> None:
+    world = cluster(2, knobs=Knobs(grace_silence_ms=10_000))
+    (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, 0)
+    cut_off(world, "a/w1")
+    phone.vanish()
+    assert not world.run_until(lambda: leaves(alice), 24_000)
+    assert world.run_until(lambda: leaves(alice), 2_000)
+
+
+def test_kept_sessions_neither_fill_a_gateway_nor_lock_their_user_out(monkeypatch) -> None:
+    monkeypatch.setattr(registry, "KEPT_SESSIONS_MAX", 20)
+    world = cluster(1, zones="ab")
+    cut_off(world, "b/")
+    for turn in "xy":
+        names = [http_session_id(f"{turn}{one}") for one in range(HTTP_SESSIONS_PER_USER_MAX)]
+        posts = [
+            world.act("a/g0", Publish("ann", one, "online", "door", {}, 5_000)) for one in names
+        ]
+        world.run(7_000)
+        assert not any(world.acted[one].refusal for one in posts)
+        assert world.gateway(0).inspect().sessions == registry.KEPT_SESSIONS_PER_USER_MAX
+    for client in sign_in(world, [0]):
+        client.vanish()
+    world.run(17_000)
+    assert world.gateway(0).inspect().sessions == 20
+
+
+def test_kept_sessions_hold_up_no_rolling_restart_and_outlast_it() -> None:
+    world = cluster(2, zones="ab")
+    (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world)
+    cut_off(world, "b/")
+    phone.vanish()
+    world.rollout().restart()
+    assert world.run_until(lambda: world.rollout().step is None, 90_000)
+    assert unreachable(alice) == USERS[:1]
+
+
+def test_a_watcher_that_crosses_a_cut_doubts_the_entries_that_its_new_gateway_lacks() -> None:
+    world = cluster(2)
+    alice = watcher(world, 0)
+    sign_in(world, [1], USERS[:1])
+    cut_off(world, "a/w1")
+    world.run(5_000)
+    _, leaving = sign_in(world, [0], USERS[1:3])
+    alice.route = "a/g1"
+    world.drop(alice)
+    world.run(3_000)
+    leaving.ask(Bye())
+    assert (in_room(alice), unreachable(alice)) == (USERS[:3], USERS[1:3])
+    world.heal()
+    world.run(6_000)
+    assert (in_room(alice), alice.machine.view(ROOM).quality) == (USERS[:2], "complete")
+
+
+def test_a_starting_room_shows_who_is_back_and_doubts_the_rest() -> None:
+    world = cluster(2)
+    (gone, *_), alice = sign_in(world, [0], USERS[:3]), watcher(world)
+    for name in ("a/w0", "a/w1"):
+        world.kill(name, restart_after_ms=3_000)
+    gone.vanish()
+    world.run(25_000)
+    sign_in(world, [0], USERS[3:4])
+    assert alice.machine.view(ROOM).quality == "starting"
+    assert (in_room(alice), unreachable(alice)) == (USERS[:4], USERS[:1])
+    world.act("a/g0", Hide(USERS[1], ["alice"]))
+    world.run(1_000)
+    assert leaves(alice) == [(USERS[1], "left")]
+    assert world.run_until(lambda: alice.machine.view(ROOM).quality == "complete", 60_000)
+    assert in_room(alice) == USERS[2:4]
