@@ -483,6 +483,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     awaits_records: bool = False
     #: Silent origins that hide nothing, because the gateways beside them have lapsed.
     given_up: tuple[NodeId, ...] = ()
+    #: When one of `hiding` was last found dead. Sessions that had moved there unseen may return.
+    lost_at: _Wall = WallMs(0)
 
     def silences(self) -> list[tuple[str, WallMs]]:
         """Return the silent zones, and the silent servers outside them, with the last contacts."""

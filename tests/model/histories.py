@@ -228,4 +228,4 @@ OVERSLEPT: Final = _history(
     f"{_ALL} !0",
     scope=_THREE,
 )
-HISTORIES.update(end_replaced=UNREFUTED, start_afresh=OVERSLEPT)
+HISTORIES["start_afresh"] = OVERSLEPT

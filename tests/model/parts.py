@@ -91,8 +91,8 @@ class Rules:
     end_silent: bool = True
     #: A replica that has slept for the horizon starts afresh when it wakes.
     start_afresh: bool = True
-    #: An assumption of the promise: a replaced incarnation ends within the horizon.
-    end_replaced: bool = True
+    #: No rule, but an assumption of the promise: a replaced incarnation ends within the horizon.
+    end_replaced: bool = False
     #: Covered rows are skipped before anything else.
     skip_covered: bool = True
     #: Only the last part advances the vector.
@@ -153,6 +153,8 @@ class Replica:
             self.asleep,
             dict(self.ends),
             dict(self.last_live),
+            slept=self.slept,
+            outlived=self.outlived,
         )
 
 

@@ -8,13 +8,14 @@ import pytest
 
 from tests.long_runs import fresh_seeds, variants
 from tests.model.explore import Exploration, Scope, explore, play, take, wander
-from tests.model.histories import HISTORIES, LACKING, RESTORED
+from tests.model.histories import HISTORIES, LACKING, RESTORED, UNREFUTED
 from tests.model.parts import Rules, Spans
 
 pytestmark = pytest.mark.slow
 
 ALL_RULES = Rules()
-RULES = [rule.name for rule in fields(Rules) if rule.name != "by_sender"]
+RULES = [rule.name for rule in fields(Rules) if rule.name not in ("by_sender", "end_replaced")]
+ASSUMED = replace(ALL_RULES, end_replaced=True)
 #: The variant of `count_rows` that the real code does not use.
 BY_STAMPS = replace(ALL_RULES, by_sender=False)
 
@@ -87,7 +88,7 @@ def test_no_random_history_fails(drift: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", fresh_seeds(2))
 def test_no_random_history_fails_with_a_fresh_seed(seed: int) -> None:
-    found = wander(replace(LARGE, drift=seed % 2), ALL_RULES, seed=seed, histories=300)
+    found = wander(replace(LARGE, drift=seed % 2), ASSUMED, seed=seed, histories=300)
     _show(f"seed {seed}", found)
     assert found.violations == []
 
@@ -170,3 +171,9 @@ def test_a_replica_with_only_a_false_tombstone_may_miss_a_session() -> None:
     }
     assert has == {(0, 1): True, (1, 1): False, (2, 1): True, (2, 2): False}
     assert play(LACKING.scope, ALL_RULES, LACKING.steps) == []
+
+
+def test_the_promise_needs_a_replaced_worker_to_end_within_the_horizon() -> None:
+    """Otherwise a false tombstone can expire before its holder sees it."""
+    assert play(UNREFUTED.scope, ALL_RULES, UNREFUTED.steps)
+    assert play(UNREFUTED.scope, ASSUMED, UNREFUTED.steps) == []

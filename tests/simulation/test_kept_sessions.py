@@ -122,3 +122,23 @@ def test_a_starting_room_shows_who_is_back_and_doubts_the_rest() -> None:
     assert leaves(alice) == [(USERS[1], "left")]
     assert world.run_until(lambda: alice.machine.view(ROOM).quality == "complete", 60_000)
     assert in_room(alice) == USERS[2:4]
+
+
+def test_a_phone_that_moved_behind_a_cut_gets_time_to_notice_that_its_gateway_has_died() -> None:
+    """A page that has said goodbye does not, so that an app can act on it soon."""
+    world = cluster(3)
+    (phone, page), alice = sign_in(world, [1], USERS[:2]), watcher(world)
+    cut_off(world, "a/w2")
+    phone.route = "a/g2"
+    world.drop(phone)
+    world.say(page, '{"type":"bye","linger_ms":15000}', bye=False)
+    world.after(50, page.vanish)
+    world.run(15_000)
+    phone.freeze()
+    phone.route = None
+    world.kill("a/w2", restart_after_ms=None)
+    world.run(30_000)
+    assert alice.machine.status(USERS[1]).certain
+    phone.thaw()
+    world.run(15_000)
+    assert (leaves(alice), unreachable(alice)) == ([(USERS[1], "left")], [])

@@ -299,6 +299,7 @@ class Orphans:
                 one for one in silent if one not in origins and gateways.is_given_up(one)
             ),
             holders=gateways.silent,
+            lost_at=gateways.lost_at,
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
             members=tuple(self._store.members),
             hiding={name_of(g): at for g, at in gateways.silent.items() if not gateways.is_dead(g)},

@@ -313,6 +313,12 @@ class Upstreams:
         within_ms = knobs.reconnect_ms_max + knobs.grace_connection_ms
         self.awaited.note(within_ms, self._context.now.instant)
 
+    def may_have_died_with(self, lost_at: int) -> bool:
+        """Return whether a client that was lost then may be returning from a gateway that died."""
+        context = self._context
+        death = context.instant_of(max(one.health.reach.lost_at for one in self.by_shard))
+        return lost_at <= death and context.now.instant < death + context.knobs.lost_grace_ms
+
     def news_at(self) -> int:
         """Return a time at which all servers were still in contact, unless there is a `silence`."""
         used = (one for one in self._workers.values() if one.stream is not None)

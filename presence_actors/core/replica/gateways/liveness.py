@@ -77,6 +77,9 @@ class GatewayLiveness:
         self.lapsed: set[NodeId] = set()
         self.sidelined: set[NodeName] = set()
         self.is_left_behind = False
+        #: Those of `silent` that may be running, and when one of them was last found dead.
+        self._hiding: set[NodeId] = set()
+        self.lost_at = WallMs(0)
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the rosters. A gateway that is new on one has the usual time to be heard."""
@@ -243,6 +246,8 @@ class GatewayLiveness:
             if now.instant - one.at >= self._after_ms or g in self.lapsed
         }
         dead = [*filter(self.is_dead, due)]
+        self.lost_at = self.lost_at if self._hiding.isdisjoint(dead) else now.wall
+        self._hiding = due.keys() - dead
         for gateway, contact in sorted(due.items()):
             silent_ms = now.instant - contact.at
             unheard_ms = min(silent_ms, now.instant - (contact.reported_at or contact.at))
