@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: Machine {{ $labels.subject }} of zone {{ $labels.zone }} is silent
           description: >-
-            The machine is down or cut off, and Ray restarts its processes elsewhere. `presence
+            The machine is down or cut off, and its processes will start elsewhere. `presence
             status` has the remedy.
           runbook: docs/monitoring.md#presence-status
 

@@ -1,8 +1,8 @@
 """The supervisor actor: keeps an actor at every seat and distributes the directory.
 
 It is needed only when the cluster changes: running actors keep serving without it. It restarts from
-its constructor arguments and its last directory. The arguments are the wanted settings, so a command
-orders a change by creating a successor. The successor ends its predecessor, and carries out the
+its constructor arguments and its last directory. The arguments are the wanted settings, so a
+command orders a change by creating a successor. That ends its predecessor, and carries out the
 steps of `Reconciler`. `lab.sim.cluster.supervisors` makes the same calls in the same order.
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a

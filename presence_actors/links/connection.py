@@ -22,6 +22,7 @@ from presence_actors.links.link import (
     LinkState,
     WriteBytes,
 )
+from presence_actors.links.patience import Patience
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.tcp import limit_unacknowledged
@@ -56,13 +57,14 @@ class LinkConnection(asyncio.Protocol):
     With `tls`, the machine starts after the TLS handshake, or when a peer dials in without TLS.
     """
 
-    def __init__(  # the parts of a connection
+    def __init__(  # noqa: PLR0913  # the parts of a connection
         self,
         *,
         machine: LinkMachine,
         owner: ConnectionOwner,
         clock: Clock,
         limits: LinkLimits,
+        patience: Patience,
         dialled: str | None,
         incoming: bool,
         faults: LinkFaults | None,
@@ -73,7 +75,9 @@ class LinkConnection(asyncio.Protocol):
         self.tls = tls
         self._owner = owner
         self._clock = clock
-        self._limits = limits
+        self._limits, self._patience = limits, patience
+        #: When the TLS handshake times out.
+        self._tls_due = Instant(0)
         self._alarm = Alarm(clock, self._on_due)
         self._transport: asyncio.Transport | None = None
         self._pending: list[bytes] = []
@@ -141,6 +145,16 @@ class LinkConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    async def connect(self, host: str, port: int) -> None:
+        """Open the socket, or raise `TimeoutError` or whatever the event loop does."""
+        now = self._clock.now().instant
+        within_ms = self._limits.connect_ms + self._patience.extra_ms(now)
+        try:
+            async with asyncio.timeout(within_ms / 1000):
+                await asyncio.get_running_loop().create_connection(lambda: self, host, port)
+        finally:
+            self._patience.note(due=now + within_ms, now=self._clock.now().instant)
+
     def abandon(self) -> None:
         """End a connection whose dial was cancelled, perhaps just after it had succeeded.
 
@@ -161,7 +175,8 @@ class LinkConnection(asyncio.Protocol):
         if self.tls is None:
             self._carry_out(self._machine.start(now))
         else:
-            self._alarm.set(Instant(now + self._limits.handshake_ms))
+            self._tls_due = Instant(now + self._limits.handshake_ms + self._patience.extra_ms(now))
+            self._alarm.set(self._tls_due)
             self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -216,7 +231,10 @@ class LinkConnection(asyncio.Protocol):
         self._carry_out(self._machine.receive_bytes(data, self._clock.now().instant))
 
     def _on_due(self) -> None:
-        self._carry_out(self._machine.deadline_reached(self._clock.now().instant))
+        now = self._clock.now().instant
+        self._patience.note(due=self._machine.deadline() or self._tls_due or now, now=now)
+        self._machine.extra_ms = self._patience.extra_ms(now)
+        self._carry_out(self._machine.deadline_reached(now))
 
     def _carry_out(self, effects: list[LinkEffect]) -> None:
         writes: list[bytes] = []

@@ -34,6 +34,7 @@ from presence_actors.links.link import (
     LinkMachine,
     LinkPeer,
 )
+from presence_actors.links.patience import Patience
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.tcp import is_loopback
@@ -143,8 +144,7 @@ class Dialer:
         self._connection = connection
         host, port = self.address
         try:
-            async with asyncio.timeout(self._limits.connect_ms / 1000):
-                await asyncio.get_running_loop().create_connection(lambda: connection, host, port)
+            await connection.connect(host, port)
         except asyncio.CancelledError:
             connection.abandon()
             raise
@@ -291,6 +291,7 @@ class LinkHub:
         self._faults = faults
         self._rng = rng or random.Random()  # noqa: S311  # only for jitter
         self._clock: Clock = clock or SystemClock()
+        self._patience = Patience()
         self._server: asyncio.Server | None = None
         self._dialers: dict[str, Dialer] = {}
         self._seed_dialers: dict[tuple[str, int], Dialer] = {}
@@ -588,6 +589,7 @@ class LinkHub:
             owner=self,
             clock=self._clock,
             limits=self._limits,
+            patience=self._patience,
             dialled=dialled,
             incoming=incoming,
             faults=self._faults,

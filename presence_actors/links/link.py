@@ -335,6 +335,8 @@ class LinkMachine:
         self._has_received = False
         #: Set when the silence timeout is extended after a local stall. Cleared by received bytes.
         self._timeout_extended = False
+        #: Added to the timeouts (`links.patience`).
+        self.extra_ms = 0
         #: When a keep-alive has to go alone, and when the last one was sent.
         self._next_keepalive = self._keepalive_sent = Instant(0)
         #: The peer's latest keep-alive: its timestamp and its arrival time.
@@ -410,10 +412,11 @@ class LinkMachine:
         """Return when to call `deadline_reached`."""
         match self._state:
             case LinkState.WAITS_FOR_HELLO | LinkState.WAITS_FOR_PROOF:
-                return self._handshake_end
+                return Instant(self._handshake_end + self.extra_ms)
             case LinkState.OPEN:
                 return min(
-                    self._next_keepalive, Instant(self._received_at + self._limits.silence_ms)
+                    self._next_keepalive,
+                    Instant(self._received_at + self._limits.silence_ms + self.extra_ms),
                 )
             case LinkState.CLOSED:
                 return None
@@ -424,7 +427,7 @@ class LinkMachine:
             case LinkState.CLOSED:
                 return []
             case LinkState.WAITS_FOR_HELLO | LinkState.WAITS_FOR_PROOF:
-                if now_ms < self._handshake_end:
+                if now_ms < self._handshake_end + self.extra_ms:
                     return []
                 missing = "hello" if self._their_hello is None else "proof"
                 return self.close(
@@ -433,7 +436,7 @@ class LinkMachine:
                     "is that of a peer link, and the network",
                 )
             case LinkState.OPEN:
-                if now_ms >= self._received_at + self._limits.silence_ms:
+                if now_ms >= self._received_at + self._limits.silence_ms + self.extra_ms:
                     if (
                         self._timeout_extended
                         or now_ms < self._next_keepalive + self._limits.keepalive_ms

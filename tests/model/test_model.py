@@ -97,11 +97,13 @@ def test_no_random_history_fails_with_a_fresh_seed(seed: int) -> None:
 def test_without_a_rule_a_history_fails(rule: str) -> None:
     """The same history passes with the rule."""
     history = HISTORIES[rule]
-    without = replace(ALL_RULES, **{rule: False})
+    # Some histories stand a sleeping replica in for one that is cut off.
+    rules = replace(ALL_RULES, start_afresh=rule == "start_afresh")
+    without = replace(rules, **{rule: False})
     violations = play(history.scope, without, history.steps, history.spans)
     _show(rule, Exploration(history=list(history.steps), violations=violations))
     assert violations
-    assert play(history.scope, ALL_RULES, history.steps, history.spans) == []
+    assert play(history.scope, rules, history.steps, history.spans) == []
 
 
 def test_a_search_finds_a_missing_rule_by_itself() -> None:

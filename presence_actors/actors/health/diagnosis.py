@@ -249,7 +249,7 @@ class _Rules:
                 yield from (self._process_silent(*one) for one in processes.items())
 
     def lost_machines(self) -> Iterator[Trouble]:
-        """Report the machines whose processes Ray has replaced, until they are back or removed."""
+        """Report the machines whose processes are replaced, until they are back or removed."""
         directory = self._survey.directory
         serving = {*directory.replaced(directory.roster).values()}
         for machine in sorted(_lost(self._survey)):
@@ -470,8 +470,8 @@ class _Rules:
             )
         if view.unready == "lapsed":
             return (
-                "it has reached neither the supervisor nor most machines for unreachable_ms_max, "
-                f"and sends its clients away until it does; check the network of {machine}"
+                "it has not been in timely contact with half of the machines for lease_ms, "
+                f"and sends its clients away until it is; check the network of {machine}"
             )
         missing = sum(not (one.attached and one.ready) for one in view.attachments)
         cause = f"{missing} shards have no ready worker" if missing else "too few workers answer it"

@@ -222,7 +222,7 @@ def _usable_nodes(label: str = "") -> dict[str, dict[str, Any]]:
 
 
 def _selectors(config: ClusterConfig) -> list[dict[str, str]]:
-    """Return the selectors for a supervisor's machine, best first. None takes a node without CPUs."""
+    """Return the selectors for a supervisor, best first. None takes a node without CPUs."""
     usable = _selector(lambda has: has.get("CPU"))
     if config.machine_label:
         key, _, value = config.machine_label.partition("=")

@@ -34,7 +34,8 @@ from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.cli.examine.survey_client import connection_to
-from presence_actors.core.ids import zone_of
+from presence_actors.core.ids import NodeName, name_of, zone_of
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.views import GatewayView
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.tcp import is_loopback
@@ -105,7 +106,7 @@ def check_survey(survey: Survey, own: Environment) -> list[Check]:
         if inspection.signals and (environment := inspection.signals.environment):
             environments[survey.process_of(name)] = environment
             checks += _machine(inspection.description.host, environment)
-    checks += [*_connections(survey), *_versions(survey, environments, own)]
+    checks += [*_layout(survey), *_connections(survey), *_versions(survey, environments, own)]
     return _once_for_each_subject(checks)
 
 
@@ -124,6 +125,41 @@ def _once_for_each_subject(checks: Iterable[Check]) -> list[Check]:
         subject = check.text if check.level is Level.FAILURE else check.text.partition(" has ")[0]
         unique.setdefault((check.level, subject), check)
     return list(unique.values())
+
+
+def _layout(survey: Survey) -> Iterator[Check]:
+    """Check that a zone on several machines is certain again after it has lost any one."""
+    directory = survey.directory
+    if not (directory.roster and directory.roster.leases and directory.layout):
+        return
+    lease, layout = directory.roster.leases[-1], directory.layout
+    places = {name_of(worker): at for worker, at in lease.voters.items()}
+    machines = len({*places.values()})
+    alone = sorted(
+        name
+        for name, at in places.items()
+        if directory.machine_of(NodeName(name.replace("/w", "/g"))) != at
+    )
+    if len({*places.values(), *directory.roster.running.values()}) == 1:
+        return
+    if machines < MACHINES_MIN:
+        text = (
+            f"workers run on only {machines} of the {MACHINES_MIN} machines that a majority needs: "
+            "after the loss of one, no offline is certain until an operator removes it; add a "
+            "machine and a node"
+        )
+    elif layout.replicas == 1:
+        text = "a lost machine takes the only replica of its shards; scale to 2 replicas"
+    elif alone:
+        text = (
+            f"no gateway of the same number runs beside {listed(alone)}: if that machine is Ray's "
+            "head and is lost, the marks stay; run nodes, or a gateway for each worker"
+        )
+    else:
+        text = f"any one of {machines} machines may be lost; the lease is {seconds(lease.ms)}"
+        yield Check("cluster", Level.OK, text)
+        return
+    yield Check("cluster", Level.WARNING, text)
 
 
 def _clocks(survey: Survey) -> Iterator[Check]:

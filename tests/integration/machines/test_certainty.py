@@ -39,7 +39,9 @@ def started(folder: Path, size: int) -> Iterator[Zone]:
     with Network(folder) as network:
         zone = Zone(network, size=size, has_webhook=True)
         zone.launch()
-        zone.on_head(f"presence up --address auto --machines {size} --nodes {size} --timeout 3m")
+        # All clients have one address, as behind the proxy that the manual has an operator name.
+        options = f"--machines {size} --nodes {size} --proxy {zone.outside.address}"
+        zone.on_head(f"presence up --address auto --timeout 3m {options}")
         with zone.outside.entered():
             yield zone
 
@@ -176,6 +178,7 @@ def test_nobody_of_a_crowd_is_wronged_and_the_zone_recovers(tmp_path, fault) -> 
                 f"\n{fault.__name__}: {len(app.sent_away)} sent away, {len(app.interrupted)} "
                 f"reconnected, whole and certain {took_s:.0f} s after the fault\n"
             )
+            assert not app.sent_away or fault in (cut_a_machine, cut_all_links)
             assert (app.reported("offline"), app.seen_offline - {"nobody"}) == (set(), set())
             assert app.is_certain()
 

@@ -149,7 +149,7 @@ class Intents:
             self._upstreams.of(topic).queue.write_durable(row)
 
     def _is_missed(self, intent: Intent, current: Row, by_age: int) -> bool:
-        """Return whether a restated intent is later than the current one, by more than clocks differ."""
+        """Return whether a restated intent is later than the current one, beyond doubt."""
         value = decode_intent(current.value)
         lead_ms = min(by_age, intent.made or 0) - (value.amended or made_at(current))
         return value.status != IntentStatus.INVISIBLE and lead_ms > self._context.knobs.drift_ms_max

@@ -208,6 +208,7 @@ class Session:
         "ended",
         "entries",
         "ephemeral",
+        "expired_at",
         "family",
         "forgotten_at",
         "idle",
@@ -218,7 +219,6 @@ class Session:
         "linger_ms",
         "namespace",
         "overdue",
-        "expired_at",
         "posted",
         "restated",
         "resume",
@@ -453,7 +453,7 @@ class SessionTable:
         self._sessions: dict[SessionKey, Session] = {}
         #: The same sessions, by the topic of their user.
         self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
-        #: The expired sessions that are kept as unreachable: closed pages, and then the oldest first.
+        #: The expired sessions that are kept as unreachable: closed pages first, then by age.
         self.kept: OrderedDict[Session, None] = OrderedDict()
         #: The table of deadlines: a column for each kind, a row for each session.
         self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {

@@ -305,7 +305,7 @@ def changes_for_waiting(view: RoomView, diff: Diff | None) -> Iterator[Deliver]:
 
 
 def confirmations(view: RoomView, capable: Collection[ConnectionId]) -> Iterator[Deliver]:
-    """Yield the refs that each resumed subscriber may see, which a silence keeps from its checksum."""
+    """Yield the refs that each resumed subscriber may see, while its checksum has to wait."""
     owed, view.resumed.unconfirmed = view.resumed.unconfirmed, {}
     masks = view.subscribers.masks
     for in_range, keys in view.subscribers.by_range([one for one in owed if one in capable]):

@@ -111,7 +111,7 @@ class Promise(Scenario):
                 return
 
     def _has_restarted(self, whole_ms: int) -> bool:
-        """Return whether processes have had time to start, and after a whole restart clients too."""
+        """Return whether processes have had time to start, and clients after a whole restart."""
         is_up = whole_ms >= FRESH_MS or all(one.alive for one in self.world.processes.values())
         return is_up and self.world.elapsed_ms > self._troubles.restarts_until
 

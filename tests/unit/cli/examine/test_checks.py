@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from presence_actors.actors.directory import FolderSpace
 from presence_actors.actors.health.monitor import measure_environment, memory
 from presence_actors.cli.examine.checks import check_survey
+from presence_actors.core.messages import Layout, Lease, Roster
 from presence_actors.links.certificates import CertificateInfo
 from tests.unit.actors.surveys import ENVIRONMENT, REFUSED, Zone, link
 
@@ -114,3 +115,27 @@ def test_a_containers_limit_caps_the_memory(tmp_path) -> None:
     assert memory(tmp_path) == (700, 1_000)
     (tmp_path / "memory.max").write_text("max\n")
     assert memory(tmp_path)[1] > 10**8
+
+
+@pytest.mark.parametrize(
+    ("workers", "gateways", "replicas", "words"),
+    [
+        ("xyz", "xyz", 2, "ok any one of 3 machines may be lost; the lease is 20"),
+        ("xyx", "xyx", 2, "warning workers run on only 2 of the 3 machines"),
+        ("xyz", "xyz", 1, "warning a lost machine takes the only replica"),
+        ("xyz", "xy", 2, "warning no gateway of the same number runs beside a/w2"),
+    ],
+)
+def test_a_layout_that_cannot_heal_is_named(workers, gateways, replicas, words) -> None:
+    survey = Zone(workers=len(workers), gateways=len(gateways)).survey()
+    voters, running = (
+        {entry.node: at for entry, at in zip(entries, machines, strict=True)}
+        for entries, machines in (
+            (survey.directory.workers, workers),
+            (survey.directory.gateways, gateways),
+        )
+    )
+    roster = Roster(running, leases=(Lease(20_000, voters, (*running,)),))
+    directory = replace(survey.directory, roster=roster, layout=Layout({}, replicas))
+    checks = check_survey(replace(survey, directory=directory), ENVIRONMENT)
+    assert any(f"{one.level} {one.text}".startswith(words) for one in checks)
