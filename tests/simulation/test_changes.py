@@ -138,7 +138,7 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
 def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone() -> None:
     office = Office(nodes=3, zones=("a", "b"), deals=False)
     world, rollout = office.world, office.world.rollout()
-    world.supervisors.deals = True
+    world.hosts.deals = True
     rollout.restart()
     office.settle()
     assert not rollout.layout.table
@@ -157,8 +157,10 @@ def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing
     office = Office(nodes=4, replicas=replicas)
     world, rollout = office.world, office.world.rollout()
     assert rollout.layout.table
-    world.supervisors.deals = False
-    rollout.layout = msgspec.structs.replace(rollout.layout, table={})
+    world.hosts.deals = False
+    directory, hashed = rollout.supervision.directory, msgspec.structs.replace(rollout.layout, table={})
+    directory = msgspec.structs.replace(directory, layout=hashed, version=directory.version + 1)
+    rollout.supervision.recover(directory)
     world.run(ALL_OVER_MS)
     office.check()
     assert "online" not in statuses(office.watchers[0], HIDDEN)
@@ -273,8 +275,11 @@ def test_a_worker_that_was_given_up_hands_its_records_over_when_it_returns() -> 
     world, rollout = office.world, office.world.rollout()
     world.cut([W[0]], [W[1]])
     rollout.scale(workers=1)
+    world.run(2_000)
+    rollout.supervision.remove("worker-1")  # Ray has ended the actor, but not its process.
     assert world.run_until(lambda: rollout.layout.version == 2, 10_000)
     world.heal()
+    world.tell(W[1], world.directory("a"))
     office.settle()
     world.run(KNOBS.startup_grace_ms + 1_000)
     office.check()
@@ -333,7 +338,7 @@ def test_replicas_on_one_machine_are_spread_by_themselves() -> None:
     host, guest = placed_on(SHARDS[0], rollout.layout)
     world.kill(guest, restart_after_ms=None)
     world.start(guest, beside=host)
-    world.run(1_500)
+    world.run(KNOBS.unreachable_ms_max + 3_000)  # Until then, the worker is expected back home.
     office.settle()
     assert all({*placed_on(shard, rollout.layout)} != {host, guest} for shard in SHARDS)
     layout = rollout.layout

@@ -246,6 +246,8 @@ def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str)
     for index in range(4):
         world.kill(f"a/w{index}", restart_after_ms=None)
     away = {name: world.disks.files.pop(name) for name in ("a/w1", "a/w2", "a/w3")}
+    for machine in away:
+        world.remove_machine(machine)
     for name in ("a/w0", *away):
         world.start(name, beside="a/w0")
     world.run(world.config.knobs.returns_ms(0))

@@ -427,7 +427,8 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
         faults += [fault for fault in _restarts(plan) if fault.kind in kinds]
     if options.scenario == CHANGES:
         (plan, faults), dead, lost = with_changes(plan, faults), [], []
-    faults = _with_most_clocks_right(plan, faults)
+    # The regression seeds keep their plans.
+    faults = faults if options.scenario == "still" else _with_most_clocks_right(plan, faults)
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
     has_app = has_app_server(seed) if options.app is None else options.app

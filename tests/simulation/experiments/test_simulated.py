@@ -112,12 +112,12 @@ def test_a_user_who_moves_across_a_cut_acts_at_the_new_site() -> None:
     assert there[-1][0] > 3_000
 
 
-def test_the_old_site_of_a_move_across_a_cut_counts_a_marked_false_offline() -> None:
+def test_the_old_site_of_a_move_across_a_cut_counts_no_false_offline_even_with_a_mark() -> None:
     """The grace period ends during the cut."""
     experiment = _short("halves")
     schedule = _scripted(experiment, Action(2_000, 0, Verb.MOVE, 1, Status.ONLINE), end_ms=14_000)
     run = judge(experiment, schedule, _play(experiment, schedule))
-    assert (run.verdict, run.measures["marked_false_offlines"]) == (Verdict.VALID, 1)
+    assert (run.verdict, run.measures["marked_false_offlines"]) == (Verdict.VALID, 0)
 
 
 def test_a_one_way_cut_closes_the_link_so_that_both_sites_doubt() -> None:

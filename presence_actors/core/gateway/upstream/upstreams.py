@@ -315,9 +315,9 @@ class Upstreams:
 
     def may_have_died_with(self, lost_at: int) -> bool:
         """Return whether a client that was lost then may be returning from a gateway that died."""
-        context = self._context
-        death = context.instant_of(max(one.health.reach.lost_at for one in self.by_shard))
-        return lost_at <= death and context.now.instant < death + context.knobs.lost_grace_ms
+        now = self._context.now
+        dead_ms = now.wall - max(one.health.reach.lost_at for one in self.by_shard)
+        return dead_ms <= min(now.instant - lost_at, self._context.knobs.lost_grace_ms)
 
     def news_at(self) -> int:
         """Return a time at which all servers were still in contact, unless there is a `silence`."""
