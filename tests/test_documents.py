@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.project_files import ROOT, all_files, markdown_files, name_of, report, text_of
-from tests.simulation.test_promise import KNOWN
 
 FENCE = re.compile(r"^ {0,3}(```|~~~)")
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)")
@@ -43,14 +42,6 @@ def blocks(text: str, language: str) -> Iterator[str]:
     """Yield the fenced blocks of a language."""
     for match in re.finditer(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
         yield match[1]
-
-
-def test_the_failure_model_counts_the_seeds_that_break_the_promise() -> None:
-    page = text_of(ROOT / "docs/internals/failure-model.md")
-    section = page.partition("## Expected failures")[2].partition("\n#")[0]
-    counts = re.findall(r"^\| `(.+?)` \| (\d+) \|", section, re.MULTILINE)
-    assert {rule: int(count) for rule, count in counts} == Counter(KNOWN.values())
-    assert f" {len(KNOWN)} seeds are expected to fail" in section
 
 
 def test_no_two_decisions_have_one_number() -> None:

@@ -158,7 +158,10 @@ def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing
     world, rollout = office.world, office.world.rollout()
     assert rollout.layout.table
     world.hosts.deals = False
-    directory, hashed = rollout.supervision.directory, msgspec.structs.replace(rollout.layout, table={})
+    directory, hashed = (
+        rollout.supervision.directory,
+        msgspec.structs.replace(rollout.layout, table={}),
+    )
     directory = msgspec.structs.replace(directory, layout=hashed, version=directory.version + 1)
     rollout.supervision.recover(directory)
     world.run(ALL_OVER_MS)

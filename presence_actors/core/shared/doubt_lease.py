@@ -111,7 +111,9 @@ def terms_by_gateway(roster: Roster) -> dict[NodeId, Terms]:
     for index, lease in enumerate(roster.leases):
         for gateway in filter(roster.running.__contains__, lease.holders):
             held[gateway] = (*held.get(gateway, ()), index)
-    terms = {one: Terms([roster.leases[index] for index in one]) for one in {*held.values()}}
+    terms = {
+        one: Terms([roster.leases[index] for index in one]) for one in sorted({*held.values()})
+    }
     return {gateway: terms[one] for gateway, one in held.items()}
 
 

@@ -40,8 +40,8 @@ class App:
         finally:
             for task in self._tasks:
                 task.cancel()
-            await asyncio.gather(*(one.close() for one in self.clients.values()))
             await runner.cleanup()
+            await asyncio.gather(*(one.close() for one in self.clients.values()))
 
     async def _take(self, request: web.BaseRequest) -> web.Response:
         data = (await request.json())["data"]

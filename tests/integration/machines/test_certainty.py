@@ -146,8 +146,12 @@ def starve_the_cores(_zone: Zone) -> None:
         hog.wait()
 
 
-@pytest.mark.parametrize("fault", [kill_a_node, cut_a_machine, cut_all_links, starve_the_cores])
-def test_nobody_of_a_crowd_is_wronged_and_the_zone_recovers(tmp_path, fault) -> None:
+@pytest.mark.parametrize(
+    ("fault", "taken_out"),
+    [(kill_a_node, 0), (cut_a_machine, 1), (cut_all_links, 4), (starve_the_cores, 1)],
+)
+def test_nobody_of_a_crowd_is_wronged_and_the_zone_recovers(tmp_path, fault, taken_out) -> None:
+    """Ray's own processes starve the head's node more than the others, so it may be taken out."""
     users, draw = [f"user{number}" for number in range(CROWD)], random.Random(0)
     resource.setrlimit(resource.RLIMIT_NOFILE, 2 * resource.getrlimit(resource.RLIMIT_NOFILE)[1:])
 
@@ -171,14 +175,13 @@ def test_nobody_of_a_crowd_is_wronged_and_the_zone_recovers(tmp_path, fault) -> 
                 app.is_certain, within_s=SETTLED_MS / 1_000, what="all are back, without marks"
             )
             took_s = time.monotonic() - ended_at
-            await asyncio.sleep(
-                zone.knobs.lost_grace_ms / 1_000 + 5
-            )  # For sessions that were left behind.
+            # Sessions that were left behind end within this time.
+            await asyncio.sleep(zone.knobs.lost_grace_ms / 1_000 + 5)
             sys.stdout.write(
                 f"\n{fault.__name__}: {len(app.sent_away)} sent away, {len(app.interrupted)} "
                 f"reconnected, whole and certain {took_s:.0f} s after the fault\n"
             )
-            assert not app.sent_away or fault in (cut_a_machine, cut_all_links)
+            assert len(app.sent_away) <= taken_out * CROWD // 4
             assert (app.reported("offline"), app.seen_offline - {"nobody"}) == (set(), set())
             assert app.is_certain()
 

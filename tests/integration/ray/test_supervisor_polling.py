@@ -82,7 +82,8 @@ def node(monkeypatch):
     monkeypatch.setattr(supervisor, "start_logging", lambda *_config, **_names: None)
     monkeypatch.setattr(supervisor, "exit_on_failure", lambda _task: None)
     monkeypatch.setattr(supervisor, "_CHECK_SECONDS", 0.01)
-    monkeypatch.setattr(supervisor.actor_factory, "create_actor", lambda *_, **__: node.handle())
+    monkeypatch.setattr(supervisor.actor_factory, "find_actor", lambda *_: node.handle())
+    monkeypatch.setattr(supervisor.actor_factory, "store", lambda *_: None)
     monkeypatch.setattr(supervisor.actor_factory, "machines", lambda _config: {})
     return node
 

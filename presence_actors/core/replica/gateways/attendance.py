@@ -24,6 +24,8 @@ from presence_actors.core.shared.doubt_lease import Terms, Testimony, terms_by_g
 
 __all__ = ["Attendance"]
 
+#: In a busy zone each gateway is late now and then. That counts for as many `unreachable_after_ms`.
+_CALM_SPANS: Final = 4
 #: This many outages in a row, each within `relapse_ms` of the last, make a gateway unsteady.
 _OUTAGES: Final = 3
 
@@ -50,8 +52,8 @@ class Attendance:
         self._outages: dict[NodeName, _Outages] = {}
         self._terms: dict[NodeId, Terms] = {}
         self._replaced: dict[NodeId, str] = {}
-        #: When each gateway's last beat came that was not `is_unanswered`.
-        self._timely_at: dict[NodeId, Instant] = {}
+        #: When each gateway's last beat came that was `is_unanswered`.
+        self._late_at: dict[NodeId, Instant] = {}
         #: When we, or for all we know our predecessor, last vouched for each holder of a lease.
         self._vouched_at: dict[NodeId, int] = {}
         #: The last result of `refusals`, and its time.
@@ -64,7 +66,7 @@ class Attendance:
         self._outages = {name: one for name, one in self._outages.items() if name in event.gateways}
         self._terms, self._replaced = terms_by_gateway(roster), roster.replaced(event.gateways)
         self._heard_at = {g: at for g, at in self._heard_at.items() if not roster.is_dead(g)}
-        self._timely_at = {g: at for g, at in self._timely_at.items() if g in roster.running}
+        self._late_at = {g: at for g, at in self._late_at.items() if g in roster.running}
         self._vouched_at = {g: self._vouched_at.get(g, now) for g in self._terms}
 
     def note_stall(self, span_ms: int, now: Instant) -> None:
@@ -76,7 +78,7 @@ class Attendance:
         """Return whether our answer to its last beat may renew a lease, and record that."""
         if gateway not in self._terms:
             return not (self._roster and self._roster.leases)
-        is_late = self._timely_at.get(gateway) != self._heard_at.get(gateway)
+        is_late = self._late_at.get(gateway) == self._heard_at.get(gateway)
         if gateway in self._replaced or (is_late and self._is_alone_late(gateway, now)):
             return False
         self._vouched_at[gateway] = now
@@ -85,11 +87,13 @@ class Attendance:
         return True
 
     def _is_alone_late(self, gateway: NodeId, now: Instant) -> bool:
-        """Return whether we are in timely contact with half of the third machines."""
+        """Return whether half of the third machines have been heard in time for a while."""
         roster = self._roster or Roster()
         ends = {roster.running[gateway], *(one.voters.get(self._node) for one in roster.leases)}
-        oldest = now - self._knobs.unreachable_after_ms
-        timely = {roster.running.get(g) for g, at in self._timely_at.items() if at > oldest}
+        span_ms = self._knobs.unreachable_after_ms
+        heard = {g for g, at in self._heard_at.items() if now - at < span_ms}
+        late = {g for g, at in self._late_at.items() if now - at < _CALM_SPANS * span_ms}
+        timely = {at for g, at in roster.running.items() if g in heard and g not in late}
         others = {*roster.running.values()} - ends
         return 2 * len(others & timely) >= len(others)
 
@@ -107,8 +111,8 @@ class Attendance:
 
     def note_beat(self, gateway: NodeId, beat: Beat, now: Instant) -> None:
         """Record a beat. A new incarnation ends an outage, and so does a beat after a gap."""
-        if not beat.is_unanswered:
-            self._timely_at[gateway] = now
+        if beat.is_unanswered:
+            self._late_at[gateway] = now
         if (its := self._outages.get(name_of(gateway))) is None:
             its = self._outages[name_of(gateway)] = _Outages(gateway, now)
         if now - its.heard_at >= self._knobs.unreachable_after_ms or is_newer(gateway, its.node):

@@ -229,11 +229,13 @@ class GatewayLiveness:
         self.lapses = {g: named for g, named in self.lapses.items() if g in heard}
         before = self.lapsed
         self.lapsed = {one for g, named in self.lapses.items() for one in named if one != g}
-        for gateway in (before - self.lapsed) & heard:
+        for gateway in sorted((before - self.lapsed) & heard):
             self._contacts[gateway].note(Finding.IN_TIME, now)
-        serving = {g for g in heard - self.lapsed if g not in self.lapses.get(g, ())}
+        serving = [g for g in sorted(heard - self.lapsed) if g not in self.lapses.get(g, ())]
         self.sidelined = {*map(_worker_beside, self.lapsed)} - {*map(_worker_beside, serving)}
-        self.is_left_behind = self._zone in {*map(zone_of, heard)} - {*map(zone_of, serving)}
+        self.is_left_behind = self._zone in {*map(zone_of, sorted(heard))} - {
+            *map(zone_of, serving)
+        }
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.actors.directory import FolderSpace
+from presence_actors.actors.directory import FolderSpace, GatewayEntry
 from presence_actors.actors.health.monitor import measure_environment, memory
 from presence_actors.cli.examine.checks import check_survey
 from presence_actors.core.messages import Layout, Lease, Roster
@@ -128,14 +128,12 @@ def test_a_containers_limit_caps_the_memory(tmp_path) -> None:
 )
 def test_a_layout_that_cannot_heal_is_named(workers, gateways, replicas, words) -> None:
     survey = Zone(workers=len(workers), gateways=len(gateways)).survey()
-    voters, running = (
-        {entry.node: at for entry, at in zip(entries, machines, strict=True)}
-        for entries, machines in (
-            (survey.directory.workers, workers),
-            (survey.directory.gateways, gateways),
-        )
-    )
+    voters = {f"a/w{number}/1": at for number, at in enumerate(workers)}
+    running = {f"a/g{number}/1": at for number, at in enumerate(gateways)}
+    entries = tuple(GatewayEntry(one[:-2], one, "") for one in running)
     roster = Roster(running, leases=(Lease(20_000, voters, (*running,)),))
-    directory = replace(survey.directory, roster=roster, layout=Layout({}, replicas))
+    directory = replace(
+        survey.directory, gateways=entries, roster=roster, layout=Layout({}, replicas)
+    )
     checks = check_survey(replace(survey, directory=directory), ENVIRONMENT)
     assert any(f"{one.level} {one.text}".startswith(words) for one in checks)
