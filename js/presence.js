@@ -311,10 +311,9 @@ class Room extends Emitter {
     const hasView = this.#wasSynced || this.#counted || this.#viewReceived
     const view = this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
     if (!this.#unconfirmed.size) return view
-    const unreachable = [...new Set([...(view.unreachable ?? []), ...this.#unconfirmed])].sort()
     // The room stays as it was until the snapshot or the checksum that follows a complete view.
-    const quality = [view.quality, this.#publishedView.quality, "partial"].find((one) => one !== "complete")
-    return { ...view, quality, unreachable }
+    const { quality } = view.quality === "complete" ? this.#publishedView : view
+    return { ...view, quality, unreachable: [...new Set([...(view.unreachable ?? []), ...this.#unconfirmed])].sort() }
   }
 
   get count() {
@@ -420,8 +419,8 @@ class Room extends Emitter {
     this.#change(leaves, [...joins, ...updates], resumed)
     if (check) {
       const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
-      if (sum.toString(16) === check) this.#unconfirmed.clear()
-      else this._resubscribe(this.keys)
+      if (sum.toString(16) !== check) this._resubscribe(this.keys)
+      else this.#unconfirmed.clear()
     }
     if (changesView) this._publishView()
   }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
 
-import { Peer } from "./peer.mjs"
+import { Peer, entry } from "./peer.mjs"
 
 const TIMES = { heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: 1_000 }
 const CUT = 700
@@ -126,3 +126,37 @@ test("a gateway that answers late confirms only what it has sent", async () => {
   assert.deepEqual(await tell({ type: "pong" }), ["bob online certain"])
   assert.deepEqual(marks(), [undefined, 1_000])
 })
+
+const topic = "room:lobby"
+const member = (ref) => entry(`user${ref}`, { ref })
+const ROOM_STEPS = {
+  "in a silence": [
+    [{ type: "view", scope: topic, quality: "partial", silent: ["b"] }, "partial "],
+    [{ type: "diff", topic, resumed: true, cursor: "second" }, "partial "],
+    [{ type: "diff", topic, confirmed: ["1"] }, "partial 2,4"],
+    [{ type: "diff", topic, updates: [member("2")] }, "partial 4"],
+    [{ type: "view", scope: topic, quality: "complete" }, "partial 4"],
+    [{ type: "diff", topic, check: "7" }, "complete "],
+  ],
+  "while a room is starting": [
+    [{ type: "view", scope: topic, quality: "starting" }, "starting 1,2,4"],
+    [{ type: "diff", topic, resumed: true, updates: [member("2")] }, "starting 1,4"],
+    [{ type: "view", scope: topic, quality: "complete" }, "starting 1,4"],
+    [{ type: "snap", topic, state: ["1", "2", "4"].map(member), cursor: "second" }, "complete "],
+  ],
+}
+
+for (const [when, steps] of Object.entries(ROOM_STEPS)) {
+  test(`entries that a new gateway has not confirmed are unreachable ${when}`, async () => {
+    const peer = new Peer()
+    const room = peer.client.join("lobby")
+    await peer.stand(TIMES)
+    await peer.tell({ type: "snap", topic, state: ["1", "2", "4"].map(member), cursor: "first" })
+    await peer.returns(TIMES)
+    for (const [frame, shown] of steps) {
+      await peer.tell(frame)
+      assert.equal(`${room.view.quality} ${room.view.unreachable ?? ""}`, shown)
+      assert.equal(room.entries.size, 3)
+    }
+  })
+}

@@ -153,6 +153,7 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     "snap-part": Snap(topic="room:lobby", state=[ALICE], part=0, last=False),
     "count": Count(topic="room:lobby", users=2, devices=3),
     "lag": Lag(step="counts", behind_ms=1_700),
+    "diff-confirmed": Diff(topic="room:lobby", confirmed=["c2a50e37d90b1f64"]),
     "diff-check": Diff(topic="room:lobby", check="c2a50e37d90b1f64"),
     "diff": Diff(
         topic="room:lobby",

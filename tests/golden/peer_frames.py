@@ -24,6 +24,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Position,
     Reach,
+    Refusal,
     Roster,
     Said,
     Segment,
@@ -322,6 +323,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     ],
     "loan": [Loan(GATEWAY, name_of(GATEWAY), SHARD, ALICE.key, is_answer=True, rows=[ALICE])],
     "timing": [BeatAck(WORKER, [], timing=Timing(1, 2, 3, 4), is_removed=True, is_unsteady=True)],
+    "refusals": [BeatAck(WORKER, [], refusals={GATEWAY: Refusal(7, is_final=True)})],
     "several": [
         BeatAck(worker=WORKER, ready=[]),
         Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6),

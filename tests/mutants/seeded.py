@@ -14,6 +14,10 @@ _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _ROUNDS: Final = "presence_actors/core/replica/peers/gossip.py"
 _WORKER: Final = "presence_actors/core/replica/worker.py"
 _NOTIFICATIONS: Final = "presence_actors/core/replica/records/notifications.py"
+_LEASE: Final = "presence_actors/core/shared/doubt_lease.py"
+_ATTENDANCE: Final = "presence_actors/core/replica/gateways/attendance.py"
+_KEPT: Final = "tests/simulation/test_kept_sessions.py"
+_LOST: Final = "tests/simulation/test_lost_machines.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
 _USERS: Final = "tests/simulation/test_scenarios_of_users.py"
@@ -644,8 +648,8 @@ MUTANTS: Final = (
     Mutant(
         "mark everything while a server is silent",
         "presence_actors/core/gateway/upstream/health.py",
-        "reach.holders.get(holder) or held_since",
-        "max(reach.holders.values(), default=held_since)",
+        "or reach.holders.get(holder)",
+        "or max(reach.holders.values(), default=None)",
         _PROMISE,
         "sick_machines and 51",
     ),
@@ -659,11 +663,91 @@ MUTANTS: Final = (
     ),
     Mutant(
         "keep clients without a lease",
-        "presence_actors/core/shared/doubt_lease.py",
-        "return now - self._renewed_at >= self._lease.ms",
-        "return False",
+        _LEASE,
+        "self._ends_at is not None and now >= self._ends_at",
+        "False",
+        _LOST,
+        "behind_a_cut_has_clients",
+    ),
+    Mutant(
+        "time a session out during a silence",
+        "presence_actors/core/gateway/sessions/registry.py",
+        "return has_news and not self._is_in_doubt(session)",
+        "return True",
+        _KEPT,
+        "resumes_behind",
+    ),
+    Mutant(
+        "keep any number of a user's sessions",
+        "presence_actors/core/gateway/sessions/registry.py",
+        "if len(own) > KEPT_SESSIONS_PER_USER_MAX:",
+        "if False:",
+        _KEPT,
+        "neither_fill",
+    ),
+    Mutant(
+        "replace a node on Ray's word alone",
+        "presence_actors/actors/control/reconciler.py",
+        "lost and not is_lost_to_most(",
+        "False and not is_lost_to_most(",
+        _LOST,
+        "replaces_nobody",
+    ),
+    Mutant(
+        "let a lone head replace the other machines",
+        "presence_actors/actors/control/spreading.py",
+        "return 2 * len(reached) >= len(",
+        "return 9 * len(reached) >= len(",
+        _LOST,
+        "replaces_nobody",
+    ),
+    Mutant(
+        "keep a replaced gateway on the roster for ever",
+        "presence_actors/actors/control/supervision.py",
+        "self.note_ended(sorted(lapsed))",
+        "pass",
+        _LOST,
+        "second_mark",
+    ),
+    Mutant(
+        "trust the entries of an earlier gateway",
+        "presence_actors/core/session/presence_state.py",
+        "room.entries.keys() - diff.confirmed",
+        "set()",
+        _KEPT,
+        "crosses_a_cut",
+    ),
+    Mutant(
+        "wake from a sleep beyond the horizon with the old rows",
+        _WORKER,
+        "if span_ms >= self._knobs.horizon_ms:",
+        "if False:",
         _SICK,
-        "no_clients and cut",
+        "slept_through",
+    ),
+    Mutant(
+        "let half of the machines end a lease",
+        _LEASE,
+        "if one not in witnesses}) < size",
+        "if one not in witnesses}) <= size",
+        _LOST,
+        "smaller_side",
+    ),
+    Mutant(
+        "vouch for a gateway that hears nothing",
+        _ATTENDANCE,
+        "(is_late and self._is_alone_late(gateway, now))",
+        "False",
+        _LOST,
+        "hears_nothing",
+    ),
+    Mutant(
+        "take late gateways out when all are late",
+        _ATTENDANCE,
+        "(is_late and self._is_alone_late(gateway, now))",
+        "is_late",
+        _LOST,
+        "busy_as_a_whole",
     ),
     Mutant(
         "be ready only with all shards",

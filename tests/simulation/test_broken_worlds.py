@@ -261,6 +261,7 @@ def test_i7_reports_a_session_that_ends_before_its_grace(
     device = room_member(swarm)
     assert pass_time(swarm, 10_000) == []
     monkeypatch.setattr(SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant))
+    monkeypatch.setattr(SessionRegistry, "_may_time_out", lambda *_: True)
     swarm.world.drop(device.client)
     messages = pass_time(swarm, 3_000)
     assert reported(messages, "I7", f"that {device.name} left ")

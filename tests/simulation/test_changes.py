@@ -285,6 +285,7 @@ def test_a_worker_that_was_given_up_hands_its_records_over_when_it_returns() -> 
     world.tell(W[1], world.directory("a"))
     office.settle()
     world.run(KNOBS.startup_grace_ms + 1_000)
+    world.hosts.end(W[1])
     office.check()
 
 

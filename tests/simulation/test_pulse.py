@@ -15,6 +15,7 @@ from presence_actors.core.vocabulary import Intent, Ok, Set, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.run import run_seed
+from tests.long_runs import long_cases
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, statuses, watch
 from tests.simulation.test_nodes import Frames
 
@@ -191,7 +192,8 @@ def test_half_of_the_seeds_have_a_pulse_and_are_otherwise_the_same() -> None:
 
 
 @pytest.mark.slow
-def test_the_promise_holds_at_the_longest_pulse() -> None:
+@pytest.mark.parametrize("seed", [11, *long_cases(10)])
+def test_the_promise_holds_at_the_longest_pulse(seed: int) -> None:
     options = Options(scenario="promise", pulse=True)
-    assert draw_plan(10, options).knobs.pulse_ms == PULSE_MS
-    assert run_seed(10, options).violation is None
+    assert draw_plan(seed, options).knobs.pulse_ms == PULSE_MS
+    assert run_seed(seed, options).violation is None

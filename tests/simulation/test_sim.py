@@ -27,7 +27,13 @@ from presence_actors.lab.sim.plan import (
     matrix_rows,
     node_seats,
 )
-from presence_actors.lab.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
+from presence_actors.lab.sim.plan_generator import (
+    SCENARIOS,
+    SPAN_MS_MIN,
+    Options,
+    _with_most_clocks_right,
+    draw_plan,
+)
 from presence_actors.lab.sim.run import Run, run_seed
 from presence_actors.lab.sim.shrink import shrink
 from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_checks, watcher_checks
@@ -249,7 +255,7 @@ def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
         moves = moving.faults[len(still.faults) :]
         assert moves in ([], draw_plan(seed, Options(scenario="moves")).faults)
         assert msgspec.structs.replace(moving, faults=still.faults) == still
-        assert moving.faults[: len(still.faults)] == still.faults
+        assert moving.faults[: len(still.faults)] == _with_most_clocks_right(still, still.faults)
 
 
 def test_disks_only_add_restarts_to_a_plan() -> None:

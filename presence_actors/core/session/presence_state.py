@@ -201,10 +201,9 @@ class PresenceState:
             return view
         # The room stays as it was until the snapshot or the checksum that follows a complete view.
         before = self._views_published.get(view.scope, view)
-        qualities = (one.quality for one in (view, before) if one.quality != Quality.COMPLETE)
         return msgspec.structs.replace(
             view,
-            quality=next(qualities, Quality.PARTIAL),
+            quality=(before if view.quality == Quality.COMPLETE else view).quality,
             unreachable=sorted(room.unconfirmed.union(view.unreachable)),
         )
 

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from urllib.request import Request, urlopen
 
 import pytest
@@ -89,10 +90,10 @@ def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
         eve.meet("hall", ["ann"])
         raylet = third.run("pgrep -x raylet").stdout
         zone.network.cut([third], [zone.head, zone.workers[0]])
-        time.sleep(15)
+        time.sleep(10)  # Within its lease.
         with zone.outside.entered(), urlopen(block, timeout=5) as response:  # noqa: S310
             assert response.status == 200
-        time.sleep(25)
+        time.sleep(30)
         zone.network.heal()
         until(
             lambda: third.run("pgrep -x raylet", check=False).stdout not in ("", raylet),
@@ -107,7 +108,7 @@ def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
     zone.wait_until_whole(within_s=90)
 
 
-def test_an_operator_opens_the_shards_of_lost_machines_and_ends_the_doubt(zone: Zone) -> None:
+def test_an_operator_removes_two_of_three_machines_and_opens_their_shards(zone: Zone) -> None:
     names = [f"user{number}" for number in range(60)]
 
     def advice(command: str) -> bool:
@@ -116,6 +117,10 @@ def test_an_operator_opens_the_shards_of_lost_machines_and_ends_the_doubt(zone: 
 
     for machine in zone.workers:
         machine.power_off()
+    for command in (f"remove-machine {machine.address}" for machine in zone.workers):
+        until(partial(advice, command), within_s=90, what="the status names the command")
+        zone.on_head(f"presence {command}")
+    assert zone.on_head(f"presence remove-machine {zone.head.address}", check=False).returncode
     until(lambda: advice("open-shards"), within_s=90, what="the status names the command")
     assert "opened without their records" in zone.on_head("presence open-shards").stdout
     with zone.user("eve", zone.head) as eve:
@@ -124,12 +129,7 @@ def test_an_operator_opens_the_shards_of_lost_machines_and_ends_the_doubt(zone: 
         def looks() -> set[tuple[str, bool]]:
             return {(one.status, one.certain) for one in eve.watch.statuses.values()}
 
-        until(lambda: looks() == {("offline", False)}, within_s=90, what="all shards serve")
-        assert zone.on_head(f"presence remove-machine {zone.head.address}", check=False).returncode
-        for machine in zone.workers:
-            assert advice(f"remove-machine {machine.address}")
-            zone.on_head(f"presence remove-machine {machine.address}")
-        until(lambda: looks() == {("offline", True)}, within_s=10, what="the marks go")
+        until(lambda: looks() == {("offline", True)}, within_s=90, what="all shards serve")
     for machine in zone.workers:
         machine.erase_disk()
         machine.power_on()

@@ -92,11 +92,12 @@ def test_each_action_shows_at_the_other_site_when_the_semantics_say() -> None:
         Action(2_000, 0, Verb.SIGN_IN, 1, Status.ONLINE),
         Action(3_000, 0, Verb.CRASH, 1, Status.OFFLINE),
     )
-    history = _play(experiment, _scripted(experiment, *actions, faults=(), end_ms=9_000))
+    history = _play(experiment, _scripted(experiment, *actions, faults=(), end_ms=10_000))
     times, shown = zip(*_shown(history, site=0, user=0), strict=True)
     assert shown == (Status.DND, Status.OFFLINE, Status.ONLINE, Status.OFFLINE)
-    for at_ms, due_ms in zip(times, (110, 1_000, 2_000, 8_000), strict=True):
+    for at_ms, due_ms in zip(times, (110, 1_000, 2_000), strict=False):
         assert due_ms < at_ms < due_ms + 300
+    assert 8_000 < times[-1] < 9_300, "a timeout also waits for a second of news from all servers"
     assert history.fault_hits == 0
 
 

@@ -515,6 +515,16 @@ def test_a_peer_that_stays_silent_is_lost() -> None:
     assert not non_writes(still.deadline_reached(Instant(START + 1_499)))
 
 
+def test_a_starved_process_waits_longer_for_a_peer_and_for_a_hello() -> None:
+    opened, new = open_pair()[0], listener()
+    new.start(START)
+    for machine, usual_ms in ((opened, LIMITS.silence_ms), (new, LIMITS.handshake_ms)):
+        machine.extra_ms = 3_000
+        while due := machine.deadline():
+            machine.deadline_reached(closed_at := due)
+        assert closed_at == START + usual_ms + 3_000
+
+
 def test_a_local_stall_extends_the_silence_timeout_once() -> None:
     """Data that arrived during the stall must be read first."""
     held = open_pair()[0]

@@ -257,6 +257,29 @@ def test_a_change_keeps_all_that_is_not_given():
     assert (changed.token_key, changed.zone_secret) == (running.token_key, running.zone_secret)
 
 
+def test_the_lease_follows_the_limit_of_doubt_unless_it_has_a_value_of_its_own():
+    running = given_options().settings()
+    for change, lease_ms in (
+        ({}, 20_000),
+        ({"knob": ["unreachable_ms_max=300000"]}, 300_000),
+        ({"unset": ["unreachable_ms_max"]}, 20_000),
+        ({"knob": ["lease=30s"]}, 30_000),
+        ({"knob": ["unreachable_ms_max=300000"]}, 30_000),
+    ):
+        running = given_options(**change).applied_to(running)
+        assert running.config.knobs.lease_ms == lease_ms
+
+
+@pytest.mark.parametrize(
+    ("line", "lease_ms"),
+    [("", 20_000), *((f"unreachable_ms_max = {ms}", ms) for ms in (300_000, 1_800_000))],
+)
+def test_a_cluster_of_an_earlier_release_keeps_its_lease_only_if_it_chose_one(line, lease_ms):
+    fields = msgspec.msgpack.decode(given(f"[knobs]\n{line}").settings().to_bytes())
+    assert fields["config"]["knobs"].pop("lease_ms") == lease_ms
+    assert Settings.from_bytes(msgspec.msgpack.encode(fields)).config.knobs.lease_ms == lease_ms
+
+
 def test_unset_goes_back_to_the_default():
     running = given(USUAL, jwt_old_key_file="etc/old", idp_jwks="keys").settings()
     names = ["--jwt-old-key-file", "origin", "closed", "client-lease", "limits", "idp"]

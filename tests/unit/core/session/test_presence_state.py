@@ -240,3 +240,21 @@ def test_a_profile_that_is_only_dated_anew_is_no_update() -> None:
     state.take(Snap(topic=ROOM, state=[signed]))
     renewed = msgspec.structs.replace(signed, profile_at=WallMs(2))
     assert state.take(Diff(topic=ROOM, updates=[renewed])) == []
+
+
+def test_entries_that_a_new_gateway_lacks_are_unreachable_until_it_sends_them() -> None:
+    state = watched()
+    state.take(Snap(topic=ROOM, state=[*map(entry, "124")], cursor="first"))
+    state.note_disconnected()
+    state.take(ViewFrame(scope=ROOM, quality=Quality.PARTIAL, silent=["b"]))
+    state.take(Diff(topic=ROOM, resumed=True, cursor="second"))
+    for frame, unreachable in (
+        (Diff(topic=ROOM, confirmed=["1"]), ["2", "4"]),
+        (Diff(topic=ROOM, updates=[entry("2")]), ["4"]),
+        (ViewFrame(scope=ROOM, quality=Quality.COMPLETE), ["4"]),
+        (Diff(topic=ROOM, check="7"), []),
+    ):
+        (event,) = state.take(frame)
+        assert isinstance(event, ViewHappened)
+        assert state.view(ROOM).unreachable == unreachable
+        assert state.view(ROOM).quality == ("partial" if unreachable else "complete")
