@@ -308,12 +308,11 @@ class Room extends Emitter {
   }
 
   get view() {
-    const hasView = this.#wasSynced || this.#counted || this.#viewReceived
-    const view = this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
+    const view = this.#staleView ?? (this.#wasSynced || this.#counted || this.#viewReceived ? this.#view : { quality: "starting" })
     if (!this.#unconfirmed.size) return view
     // The room stays as it was until the snapshot or the checksum that follows a complete view.
     const { quality } = view.quality === "complete" ? this.#publishedView : view
-    return { ...view, quality, unreachable: [...new Set([...(view.unreachable ?? []), ...this.#unconfirmed])].sort() }
+    return { ...view, quality, unreachable: [...new Set([...this.#unconfirmed, ...(view.unreachable ?? [])])].sort() }
   }
 
   get count() {
@@ -415,7 +414,7 @@ class Room extends Emitter {
     const changesView = confirmed || this.#unconfirmed.size
     if (confirmed) this.#confirmOnly(confirmed)
     // In a silence, `confirmed` follows.
-    else if (resumed && cursor && !(this.#viewReceived && this.#view.silent?.length)) this.#unconfirmed.clear()
+    if (resumed && cursor && !(this.#viewReceived && this.#view.silent?.length)) this.#unconfirmed.clear()
     this.#change(leaves, [...joins, ...updates], resumed)
     if (check) {
       const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
