@@ -197,6 +197,20 @@ def test_a_session_that_was_given_up_stays_so_when_its_gateway_returns() -> None
     assert world.run_until(lambda: looks(alice) == {Look.PRESENT}, 15_000)
 
 
+def test_old_news_of_a_lapse_ends_no_session_that_a_returned_gateway_has_just_taken() -> None:
+    world = cluster(3)
+    alice = watcher(world)
+    cut_off(world, "a/w0")
+    world.run(105_000)
+    world.heal()
+    world.pause("a/g2")  # Its last beat has the lapse.
+    world.after(2_000, lambda: world.resume("a/g2"))
+    assert world.run_until(lambda: not world.gateway(0).has_lapsed, 3_000)
+    sign_in(world, [0])
+    world.run(10_000)
+    assert (len(joins(alice)), leaves(alice)) == (len(USERS), [])
+
+
 # --- the supervisor
 
 

@@ -30,7 +30,7 @@ from collections.abc import Sequence
 from crdt import KeyHasher, LWWMap, Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import ReplicaEffect
-from presence_actors.core.epochs import attachment_of, given_up_epoch
+from presence_actors.core.epochs import attachment_of
 from presence_actors.core.events import (
     ClusterChanged,
     DeadlineReached,
@@ -473,8 +473,6 @@ class ReplicaMachine:
         is_leader = self._gossip.is_zone_leader(now)
         for gateway in overdue if self._context.is_ready else ():
             rows = orphans.of_gateway(gateway, now, is_leader=is_leader)
-            if gateway in self._liveness.lapsed:
-                rows = [row._replace(epoch=given_up_epoch(row.epoch)) for row in rows]
             self._end_slice(rows, LeaveReason.GATEWAY_LOST)
         self._writer.end_deferred()
         if retired and is_leader:

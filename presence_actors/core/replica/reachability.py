@@ -13,6 +13,8 @@ from typing import Final
 import msgspec
 
 from crdt import Origin, Row
+from crdt.hlc import stamp_wall
+from presence_actors.core.epochs import given_up_epoch
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import (
     NodeId,
@@ -253,7 +255,17 @@ class Orphans:
             return is_heir and self._store.is_over(origin, now, after_ms=after_ms)
 
         origins = [*filter(is_ours, self._store.origins())]
-        return self._store.some_entries(gateway, origins, DUE_AT_ONCE)
+        rows = self._store.some_entries(gateway, origins, DUE_AT_ONCE)
+        return self._given_up(rows, now) if gateway in self._gateways.lapsed else rows
+
+    def _given_up(self, rows: list[Row], now: Now) -> list[Row]:
+        """Return a lapsed gateway's entries with their last epoch, except for the newest.
+
+        The news of a lapse takes two hops. Meanwhile the gateway may have clients again.
+        """
+        as_of = now.wall - 2 * self._knobs.unreachable_after_ms - self._knobs.drift_ms_max
+        old = (row for row in rows if stamp_wall(row.stamp) < as_of)
+        return [row._replace(epoch=given_up_epoch(row.epoch)) for row in old]
 
     def of_zones(self, retired: Collection[ZoneId], now: Now) -> list[Row]:
         """Return the next entries of silent origins in retired zones.

@@ -233,9 +233,8 @@ class GatewayLiveness:
             self._contacts[gateway].note(Finding.IN_TIME, now)
         serving = [g for g in sorted(heard - self.lapsed) if g not in self.lapses.get(g, ())]
         self.sidelined = {*map(_worker_beside, self.lapsed)} - {*map(_worker_beside, serving)}
-        self.is_left_behind = self._zone in {*map(zone_of, sorted(heard))} - {
-            *map(zone_of, serving)
-        }
+        ours = [g for g in sorted(heard) if zone_of(g) == self._zone]
+        self.is_left_behind = bool(ours) and {*serving}.isdisjoint(ours)
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""
