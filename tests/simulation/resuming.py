@@ -348,7 +348,11 @@ class Trials:
     def _is_in(client: Client) -> bool:
         machine = client.machine
         standing = machine.inspect().phase is Phase.STANDING
-        return standing and all(machine._presence.is_synced(room) for room in ROOMS)
+        # A starting room keeps an unusable cursor in place.
+        return standing and all(
+            machine._presence.is_synced(room) and machine.view(room).quality != "starting"
+            for room in ROOMS
+        )
 
     def _mismatch(self) -> str:
         """Return how a watcher's state differs from the real state, or an empty string."""

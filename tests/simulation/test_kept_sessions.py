@@ -8,10 +8,12 @@ from presence_actors.config import Knobs
 from presence_actors.core.commands import Hide, Publish, http_session_id
 from presence_actors.core.gateway.sessions import registry
 from presence_actors.core.limits import HTTP_SESSIONS_PER_USER_MAX
-from presence_actors.core.vocabulary import Bye
+from presence_actors.core.vocabulary import Bye, Intent
 from presence_actors.lab.sim.promise.judge import Look
 from tests.simulation.steering import ROOM, in_room, leaves, statuses
+from tests.simulation.test_lost_machines import webhooks
 from tests.simulation.test_promise import KNOBS, USERS, cluster, cut_off, looks, sign_in, watcher
+from tests.simulation.test_sick_machine import machines
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -122,6 +124,42 @@ def test_a_starting_room_shows_who_is_back_and_doubts_the_rest() -> None:
     assert leaves(alice) == [(USERS[1], "left")]
     assert world.run_until(lambda: alice.machine.view(ROOM).quality == "complete", 60_000)
     assert in_room(alice) == USERS[2:4]
+
+
+def test_a_watcher_of_a_starting_room_is_not_set_back_by_a_gateway_that_lags() -> None:
+    world = cluster(2)
+    (page,) = sign_in(world, [0], USERS[:1])
+    for name in ("a/w0", "a/w1"):
+        world.kill(name, restart_after_ms=3_000)
+    page.route = "a/g0"
+    world.run(25_000)
+    alice = watcher(world, 0)
+    cut_off(world, "a/w1")
+    page.ask(Bye())
+    world.run(300)
+    alice.route = "a/g1"
+    world.drop(alice)
+    world.run(2_500)
+    assert (alice.link[0], alice.machine.view(ROOM).quality) == ("a/g1", "starting")
+    assert (leaves(alice), in_room(alice)) == ([(USERS[0], "left")], [])
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_after_a_restart_one_device_s_goodbye_waits_for_the_other_device(returns) -> None:
+    world = machines(2)
+    hooks, (page, phone) = webhooks(world), sign_in(world, [0], USERS[:1] * 2)
+    world.run(10_000)
+    phone.freeze()
+    for name in ("a/w0", "a/w1"):
+        world.kill(name, restart_after_ms=3_000)
+    world.run(20_000)
+    for request in (Intent(status="dnd"), Bye()):
+        page.ask(request)
+        world.run(10_000)
+    if returns:
+        phone.thaw()
+    world.run(50_000)
+    assert [status for _, status, _ in hooks] == ["online", "dnd", *["offline"] * (not returns)]
 
 
 def test_a_phone_that_moved_behind_a_cut_gets_time_to_notice_that_its_gateway_has_died() -> None:

@@ -130,6 +130,7 @@ class Publisher:
         if view.subscribers.pending:
             yield from self._first_frames(view, view.published.view)
         if view.subscribers.pending and self._topics.is_authoritative(view):
+            yield from self._resume_waiting(view, ours)
             yield from changes_for_waiting(view, diff)
         elif diff is not None:
             for waiting in view.subscribers.pending.values():
@@ -179,6 +180,17 @@ class Publisher:
             for part in view.snapshot(self._reporter.cursor(view, None, keys), keys):
                 yield Deliver(group, part)
         view.enter(fresh)
+
+    def _resume_waiting(self, view: RoomView, ours: VersionVector) -> Iterator[Deliver]:
+        """Resume the subscribers of a starting room that have nothing from before its start."""
+        pending = view.subscribers.pending
+        for connection, its in [*pending.items()]:
+            if not its.takes_joins or its.has_leaves or not (its.warned and its.cursor):
+                continue
+            is_ours = all(origin in ours for origin in its.cursor.origins())
+            if is_ours and (diff := self._resume(view, connection, its)):
+                yield Deliver([connection], diff)
+                view.enter({connection: pending.pop(connection)})
 
     def _resume(
         self, view: RoomView, connection: ConnectionId, pending: PendingSubscriber

@@ -8,7 +8,8 @@ and Hayden, 1998). A gateway that its zone's `Roster` lists is expected even if 
 A counter is as old as the round trips of all links on its way (`core.shared.clocks`).
 
 Each beat also names the gateways that have lapsed (`core.shared.doubt_lease`). Such a gateway
-counts as dead while the newest beat of another one that is not silent names it.
+counts as dead while the newest beat of another one that is not silent names it, unless its own
+beats say that it has a lease again.
 """
 
 from __future__ import annotations
@@ -228,7 +229,8 @@ class GatewayLiveness:
         heard = {g for g, one in self._contacts.items() if now.instant - one.at < self._after_ms}
         self.lapses = {g: named for g, named in self.lapses.items() if g in heard}
         before = self.lapsed
-        self.lapsed = {one for g, named in self.lapses.items() for one in named if one != g}
+        back = {g for g in heard if self._contacts[g].beat and g not in self.lapses.get(g, ())}
+        self.lapsed = {one for g, named in self.lapses.items() for one in named if one != g} - back
         for gateway in sorted((before - self.lapsed) & heard):
             self._contacts[gateway].note(Finding.IN_TIME, now)
         serving = [g for g in sorted(heard - self.lapsed) if g not in self.lapses.get(g, ())]

@@ -25,7 +25,7 @@ time.
 * Each `offline` has two numbers. During a silence it is sent with a mark, under the lower one, and
   its record stays `ANNOUNCED`. So whichever replica is the sender when the silence ends sends it
   again without the mark, under the record's own number, which outranks every marked copy.
-* After a restart of all replicas, `offline` waits until the user has had time to reconnect.
+* After a restart of all replicas, `offline` waits until each device has had time to reconnect.
 * A forgotten user gets one last `offline` (`Farewells`), and no more until signing up again.
 """
 
@@ -276,6 +276,8 @@ class Notifications:
         self._returns_until = Instant(0)
         #: When the oldest replica started, and until when the clients from before may reconnect.
         self._began, self._restart_ends = 0, Instant(0)
+        #: The users of those clients, even if their records have changed since.
+        self._from_before: set[_UserKey] = set()
         #: When to check each user's status, after a change or while it is uncertain.
         self._checks: LeaseTable[_UserKey] = LeaseTable()
         #: When each user's intent expires.
@@ -545,7 +547,19 @@ class Notifications:
             return self._restart_ends if is_from_before else now.instant
         if now.instant < self._returns_until and not self._has_rows(key):
             return self._returns_until
+        if self._may_have_lost_sessions(key, now) and status == UserStatus.OFFLINE:
+            return self._restart_ends
         return Instant(now.instant + self._debounce_left_ms(key, now))
+
+    def _may_have_lost_sessions(self, key: _UserKey, now: Now) -> bool:
+        """Return whether a user was present before a restart, and other devices may yet return."""
+        if now.instant >= self._restart_ends:
+            self._from_before.clear()
+            return False
+        notified, _ = self._last_notified(key)
+        if notified.status != UserStatus.OFFLINE and notified.at < self._began:
+            self._from_before.add(key)
+        return key in self._from_before
 
     def _send_farewell(self, key: _UserKey, farewell: Farewell, now: Now) -> list[Notify]:
         if self._silence.since is not None and self._unconfirmed.get(key) == farewell.number:
@@ -605,6 +619,7 @@ class Notifications:
             table.pop(key, None)
         self._retries.release(key)
         self._intent_expiries.release(key)
+        self._from_before.discard(key)
         dead = [one for one in self._dead if user_topic(one.namespace, one.user) != key[0]]
         self._dead = deque(dead, maxlen=DEAD_NOTIFICATIONS_MAX)
         return True
