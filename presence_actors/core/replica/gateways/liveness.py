@@ -234,7 +234,9 @@ class GatewayLiveness:
         for gateway in sorted((before - self.lapsed) & heard):
             self._contacts[gateway].note(Finding.IN_TIME, now)
         serving = [g for g in sorted(heard - self.lapsed) if g not in self.lapses.get(g, ())]
-        self.sidelined = {*map(_worker_beside, self.lapsed)} - {*map(_worker_beside, serving)}
+        self.sidelined = {_worker_beside(one) for one in self.lapsed} - {
+            *map(_worker_beside, serving)
+        }
         ours = [g for g in sorted(heard) if zone_of(g) == self._zone]
         self.is_left_behind = bool(ours) and {*serving}.isdisjoint(ours)
 
