@@ -115,11 +115,16 @@ def test_an_operator_removes_two_of_three_machines_and_opens_their_shards(zone: 
         time.sleep(1)
         return f"presence {command}" in zone.on_head("presence status", check=False).stdout
 
+    def is_taken(command: str) -> bool:
+        done = zone.on_head(f"presence {command}", check=False)
+        assert not done.returncode or "repeat this" in done.stdout + (done.stderr or "")
+        return not done.returncode
+
     for machine in zone.workers:
         machine.power_off()
     for command in (f"remove-machine {machine.address}" for machine in zone.workers):
         until(partial(advice, command), within_s=90, what="the status names the command")
-        zone.on_head(f"presence {command}")
+        until(partial(is_taken, command), within_s=30, what="Ray has given the machine up")
     assert zone.on_head(f"presence remove-machine {zone.head.address}", check=False).returncode
     until(lambda: advice("open-shards"), within_s=90, what="the status names the command")
     assert "opened without their records" in zone.on_head("presence open-shards").stdout
