@@ -96,8 +96,7 @@ class Promise(Scenario):
             yield _STEP_MS
             is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
             whole_ms = whole_ms + _STEP_MS if is_over else 0
-            lease_ms = self.plan.knobs.lease_ms if Fate.GONE in world.fates.values() else 0
-            if self._is_faulty and whole_ms > lease_ms and self._has_restarted(whole_ms):
+            if self._is_faulty and self._is_past_lease(whole_ms) and self._has_restarted(whole_ms):
                 self.log("! all machines are back, removed or past their lease")
                 record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
         for person in self._people:
@@ -109,6 +108,15 @@ class Promise(Scenario):
             self._breaches = self._judge.breaches()
             if not self._breaches:
                 return
+
+    def _is_past_lease(self, whole_ms: int) -> bool:
+        """Return whether the other machines' nodes have had a lease to miss one that is gone."""
+        world = self._machines
+        if Fate.GONE not in world.fates.values():
+            return whole_ms > 0
+        at_home = (one for one in world.running if world.place_of(one) == one.name)
+        started_ms = max((world.started_ms[one.node] for one in at_home), default=0)
+        return min(whole_ms, world.elapsed_ms - started_ms) > self.plan.knobs.lease_ms
 
     def _has_restarted(self, whole_ms: int) -> bool:
         """Return whether processes have had time to start, and clients after a whole restart."""
