@@ -8,6 +8,8 @@ from presence_actors.config import Knobs
 from presence_actors.core.commands import Hide, Publish, http_session_id
 from presence_actors.core.gateway.sessions import registry
 from presence_actors.core.limits import HTTP_SESSIONS_PER_USER_MAX
+from presence_actors.core.replica.gateways.attachments import AttachedGateway
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent
 from presence_actors.lab.sim.promise.judge import Look
 from tests.simulation.steering import ROOM, in_room, leaves, statuses
@@ -160,6 +162,23 @@ def test_after_a_restart_one_device_s_goodbye_waits_for_the_other_device(returns
         phone.thaw()
     world.run(50_000)
     assert [status for _, status, _ in hooks] == ["online", "dnd", *["offline"] * (not returns)]
+
+
+def test_a_goodbye_outlasts_replicas_that_took_it_but_never_sent_it_back(monkeypatch) -> None:
+    world = cluster(3)
+    shard = shard_of(f"default/{ROOM}", shards=4)
+    (index,) = (one for one in range(3) if world.worker(one).replica(shard) is None)
+    clients, alice = sign_in(world, [index]), watcher(world, index)
+    with monkeypatch.context() as patch:
+        patch.setattr(AttachedGateway, "may_send", False)
+        for client in clients:
+            client.ask(Bye())
+        world.run(800)
+        for other in sorted({0, 1, 2} - {index}):
+            world.kill(f"a/w{other}", restart_after_ms=2_000)
+    world.run(15_000)
+    world.run(20_000)
+    assert in_room(alice) == []
 
 
 def test_a_phone_that_moved_behind_a_cut_gets_time_to_notice_that_its_gateway_has_died() -> None:

@@ -557,7 +557,7 @@ class _Rules:
         if name in self._answers:
             return self._answers[name].description.host
         reading = self._reading_of(name)
-        return "" if reading is None else reading.machine
+        return (reading and reading.machine) or self._survey.directory.machine_of(name) or ""
 
     def _fault(self, names: Iterable[str], peer: str | None = None) -> str | None:
         """Describe an injected fault at one of these seats, towards `peer` if there is one."""

@@ -124,16 +124,11 @@ class TopicTable:
     def rows_beyond(
         self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
     ) -> Iterator[Row]:
-        """Yield the stored rows of a shard that the vector `theirs` does not cover.
-
-        Skips this gateway's own live entries, which are announced anyway.
-        """
-        mine, views = self._context.node, self.shards[shard]
+        """Yield the stored rows of a shard that the vector `theirs` does not cover."""
+        views = self.shards[shard]
         for view in views.with_entries.values() if which == PRESENCE else views.all():
             for row in view.rows[which].values():
-                if not theirs.covers(row.origin, row.stamp) and not (
-                    row.live and row.holder == mine
-                ):
+                if not theirs.covers(row.origin, row.stamp):
                     yield row
         # These go last, because a view that was opened later may have an older intent, or none.
         for row in (*self.invisible.intents_of(shard), *revocations) if which == DURABLE else ():

@@ -111,6 +111,19 @@ def test_a_silent_control_service_hides_the_supervisor_and_precedes_a_dead_worke
     assert "once Ray is back" in diagnose(zone.survey())[1].text
 
 
+def test_a_machine_that_is_lost_before_anybody_has_read_its_clock_is_named() -> None:
+    zone = Zone()
+    zone.silence("a/w1", "a/g1", trouble=TIMED_OUT)
+    for name in ("a/w0", "a/g0"):
+        zone.change(name, "signals", peers={})
+    directory = replace(
+        zone.survey().directory,
+        workers=[WorkerEntry("a/w1", "a/w1/1", "10.0.0.1", None)],
+        files=Roster().started("a/w1/1", "10.0.0.1"),
+    )
+    assert "remove-machine 10.0.0.1" in only(zone, "machine_silent 10.0.0.1", directory=directory)
+
+
 def test_without_the_head_no_advice_needs_it() -> None:
     zone = Zone(nodes=3)
     zone.silence("a/w0", "a/g0", "a/w1", "a/g1", trouble=TIMED_OUT)
