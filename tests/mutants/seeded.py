@@ -582,12 +582,12 @@ MUTANTS: Final = (
         "has_saved",
     ),
     Mutant(
-        "leave the entries of a removed worker to nobody",
+        "leave the entries of a lost worker to nobody",
         _REPLICA,
         "is_leader=is_leader",
         "is_leader=False",
-        _CHANGES,
-        "lost_for_good",
+        _LOST,
+        "act_soon and power",
     ),
     Mutant(
         "keep a forgotten user in a gateway's transitions",
@@ -651,7 +651,7 @@ MUTANTS: Final = (
         "or reach.holders.get(holder)",
         "or max(reach.holders.values(), default=None)",
         _PROMISE,
-        "sick_machines and 51",
+        "marks_no_user",
     ),
     Mutant(
         "count a late message from its arrival",
@@ -747,7 +747,7 @@ MUTANTS: Final = (
         "if span_ms >= self._knobs.horizon_ms:",
         "if False:",
         _SICK,
-        "slept_through",
+        "no_old_entries",
     ),
     Mutant(
         "let half of the machines end a lease",

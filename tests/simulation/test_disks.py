@@ -10,7 +10,7 @@ from presence_actors.core.commands import Choose
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE_INTERVAL_MS
-from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, Handover
+from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, GossipPromise, Handover
 from presence_actors.core.replica import persistence
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import placed_on
@@ -150,7 +150,9 @@ def test_a_file_is_kept_while_a_receiver_cannot_save_its_records() -> None:
 
 
 @pytest.mark.parametrize(
-    ("shards", "lost"), [(2, GossipDelta), (3, Handover)], ids=["an older file", "other shards"]
+    ("shards", "lost"),
+    [(2, GossipDelta), (3, Handover), (2, Handover)],
+    ids=["an older file", "other shards", "no answer"],
 )
 def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards, lost, monkeypatch) -> None:
     """Only the file of worker 1 has the intent, and the messages that would bring it are lost."""
@@ -164,7 +166,9 @@ def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards, lost, mo
     send = world._send
 
     def lose(sender, to, messages) -> None:
-        send(sender, to, [one for one in messages if not isinstance(one, lost)])
+        # Without the promises of worker 0, worker 1 cannot be the first to serve.
+        kinds = lost | GossipPromise if (sender.name, lost) == (W[0], GossipDelta) else lost
+        send(sender, to, [one for one in messages if not isinstance(one, kinds)])
 
     monkeypatch.setattr(world, "_send", lose)
     arrive(world, "alice", [0])

@@ -188,14 +188,24 @@ def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arri
 # --- when in doubt about invisible, hide
 
 
-def test_an_invisible_phone_that_roams_across_a_cut_shows_nothing_new() -> None:
+def test_a_silent_gateway_marks_no_user_of_another() -> None:
+    world = cluster(3)
+    sign_in(world, [0])
+    cut_off(world, "a/w2")
+    world.run(8_000)
+    alice = watcher(world)
+    assert (looks(alice), alice.machine.view(ROOM).quality) == ({Look.PRESENT}, "partial")
+
+
+@pytest.mark.parametrize("later_ms", [500, 5_000])
+def test_an_invisible_phone_that_roams_across_a_cut_shows_nothing_new(later_ms: int) -> None:
     world = cluster(2, zones="ab")
     (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, zone="b")
     phone.ask(Intent(status="away"))
     alice.ask(Sub(topics=["room:secret"]))
-    world.run(2_000)
+    world.run(1_000)
     cut_off(world, "b/")
-    world.run(5_000)
+    world.run(later_ms)
     phone.ask(Intent(status="invisible"))
     world.run(5_000)
     phone.route, before = "b/g1", joins(alice)

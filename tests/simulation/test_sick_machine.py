@@ -21,7 +21,7 @@ from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import draw_outages
 from tests.long_runs import long_cases
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
-from tests.simulation.steering import ROOM, in_room, leaves, status_frames
+from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -138,6 +138,37 @@ def test_a_node_that_slept_through_the_tombstones_brings_nobody_back(disks: bool
     world.resume("a/w1")
     assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 10_000)
     assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 2)
+
+
+@pytest.mark.long
+def test_a_node_that_slept_through_its_lease_and_the_tombstones_brings_nobody_back() -> None:
+    world = cluster(knobs=Knobs(horizon_ms=300_000))
+    alice, clients = watcher(world, 0), sign_in(world, [1, 0])
+    world.pause("a/w1")
+    world.run(90_000)
+    for client in clients:
+        client.ask(Bye())
+    world.run(900_000)
+    assert looks(alice) == {Look.ABSENT}
+    world.resume("a/w1")
+    assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 30_000)
+
+
+def test_a_node_that_slept_through_the_tombstones_gives_a_restarted_peer_no_old_entries() -> None:
+    world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=True)
+    world.run(2_000)
+    clients = sign_in(world, [0])
+    world.pause("a/w1")
+    world.cut(["a/w0", "a/g0"], ["a/w1", "a/g1"])
+    for client in clients:
+        client.ask(Bye())
+    world.run(2 * RETENTION_MS)
+    world.kill("a/w0", restart_after_ms=100)
+    world.heal()
+    world.resume("a/w1")
+    alice = watcher(world)
+    world.run(10_000)
+    assert (joins(alice), unready(world)) == ([], [None] * 2)
 
 
 @pytest.mark.parametrize("disks", [True, False])
