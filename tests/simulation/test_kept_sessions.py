@@ -181,6 +181,21 @@ def test_a_goodbye_outlasts_replicas_that_took_it_but_never_sent_it_back(monkeyp
     assert in_room(alice) == []
 
 
+def test_clients_that_gave_up_on_a_starved_zone_get_time_for_their_backoff() -> None:
+    world = cluster(3)
+    (slow, gone), alice = sign_in(world, [0], USERS[:2]), watcher(world)
+    slow.freeze()
+    world.drop(slow)
+    gone.vanish()
+    for _ in range(10):
+        world.stall(2_000)
+        world.run(100)
+    world.run(50_000)
+    slow.thaw()
+    world.run(30_000)
+    assert leaves(alice) == [(USERS[1], "timeout")]
+
+
 def test_a_phone_that_moved_behind_a_cut_gets_time_to_notice_that_its_gateway_has_died() -> None:
     """A page that has said goodbye does not, so that an app can act on it soon."""
     world = cluster(3)
