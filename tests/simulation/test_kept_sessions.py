@@ -177,7 +177,6 @@ def test_a_goodbye_outlasts_replicas_that_took_it_but_never_sent_it_back(monkeyp
         for other in sorted({0, 1, 2} - {index}):
             world.kill(f"a/w{other}", restart_after_ms=2_000)
     world.run(15_000)
-    world.run(20_000)
     assert in_room(alice) == []
 
 
