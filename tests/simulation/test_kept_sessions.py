@@ -9,6 +9,7 @@ from presence_actors.core.commands import Hide, Publish, http_session_id
 from presence_actors.core.gateway.sessions import registry
 from presence_actors.core.limits import HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
+from presence_actors.core.replica.reachability import Reachability
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent
 from presence_actors.lab.sim.promise.judge import Look
@@ -193,6 +194,22 @@ def test_clients_that_gave_up_on_a_starved_zone_get_time_for_their_backoff() -> 
     slow.thaw()
     world.run(30_000)
     assert leaves(alice) == [(USERS[1], "timeout")]
+
+
+def test_a_replica_that_got_rows_but_no_reports_vouches_for_no_silent_gateway(monkeypatch) -> None:
+    world = cluster(3)
+    shard = shard_of(f"default/{ROOM}", shards=4)
+    (lost,) = (one for one in range(3) if world.worker(one).replica(shard) is None)
+    index = (lost + 1) % 3
+    sign_in(world, [lost])
+    cut_off(world, f"a/w{lost}")
+    world.run(6_000)
+    world.kill(f"a/w{index}", restart_after_ms=100)
+    monkeypatch.setattr(Reachability, "note_promise", lambda *_: None)
+    world.run(600)
+    context = world.worker(index).replica(shard)._context
+    assert world.run_until(lambda: context.reach.ready, 5_000)
+    assert f"a/g{lost}" in context.reach.hiding
 
 
 def test_a_phone_that_moved_behind_a_cut_gets_time_to_notice_that_its_gateway_has_died() -> None:

@@ -158,7 +158,10 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
-        self._has_reports |= promise.ready and is_level
+        if not self._has_reports and promise.ready and is_level:
+            # The peer may itself be too new to know whether the holders of its entries are silent.
+            unheard = (one.gateway for one in reports if one.beat == 0 and not one.silent_since)
+            self._has_reports = not any(map(context.store.has_entries, unheard))
 
     def note_origin(self, origin: Origin) -> None:
         """Sweep at once if a silent origin's first entries arrive, so they go out with a mark."""
@@ -185,7 +188,8 @@ class Reachability:
         context, now, ready_at = self._context, self._context.now, self._readiness.since
         if ready_at is not None:
             waited_ms = now.instant - ready_at
-            self._has_reports |= is_alone or waited_ms >= context.knobs.peer_silence_ms
+            # Without a report, it takes this long to find the silent gateways ourselves.
+            self._has_reports |= is_alone or waited_ms >= context.knobs.unreachable_after_ms
         reach = self.orphans.reach(
             now,
             ready=context.is_ready and self._has_reports,
