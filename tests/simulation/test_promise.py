@@ -311,7 +311,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*seeds(51, fresh=60), *long_cases(83029)])
+@pytest.mark.parametrize("seed", [*seeds(51, fresh=60), *long_cases(83029, 45406619)])
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     assert run_seed(seed, Options(PROMISE)).violation is None
 
