@@ -192,7 +192,7 @@ def _groups(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[list[Ru
         groups.values(),
         key=lambda group: (
             not any(one.is_draining or one.is_resting for one in group),
-            any(one.actor.gateway not in (None, *successors) for one in group),
+            any(one.actor.gateway not in {None, *successors} for one in group),
         ),
     )
 
