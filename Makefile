@@ -1,8 +1,8 @@
-# Development tasks. Needs make and Python 3.11 or newer.
+# Development tasks. Needs make and Python 3.11 to 3.14.
 # `make TARGET ARGS="..."` passes ARGS to the target's command.
 
-# Tried in order; the first that is recent enough creates the environment.
-PYTHON ?= python3.11 python3
+# Tried in order; the first that Ray supports creates the environment.
+PYTHON ?= python3.11 python3 python3.12 python3.13 python3.14
 VENV ?= .venv
 BIN := $(VENV)/bin
 # Newer than the lock file if and only if all its packages are installed.
@@ -47,12 +47,12 @@ venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this wh
 # Creates an empty environment in the folder $(1).
 define create
 	@python=; for candidate in $(PYTHON); do \
-	  if $$candidate -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then \
+	  if $$candidate -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then \
 	    python=$$candidate; break; \
 	  fi; \
 	done; \
 	if [ -z "$$python" ]; then \
-	  echo "presence-actors needs Python 3.11 or newer, but found none among: $(PYTHON)." \
+	  echo "presence-actors needs Python 3.11 to $(NEWEST_PYTHON), as Ray does, but found none among: $(PYTHON)." \
 	    "Install one, or give its path: make venv PYTHON=/path/to/python3.11" >&2; \
 	  exit 1; \
 	fi; \
@@ -214,6 +214,9 @@ bench: $(STAMP)  ## measure latency and cost on this machine, against Node with 
 
 bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, and measure its extremes (ARGS="--quick --json FILE")
 	$(BIN)/python -m benchmarks.bench_gateway $(ARGS)
+
+bench-limits: $(STAMP)  ## load a server to each limit, and flood it beside another tenant (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_limits $(ARGS)
 
 bench-start: $(STAMP)  ## compare the time and memory that presence serve and presence up need to start (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_start $(ARGS)

@@ -32,6 +32,7 @@ from presence_actors.client import Status, blocking
 from presence_actors.config import NO_DATA, ClusterConfig
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.runtime.process import raise_descriptor_limit
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["Server"]
@@ -44,7 +45,8 @@ _POLL_SECONDS: Final = 0.02
 class Server:
     """Runs the service for the length of a `with` or an `async with`, or from `start` to `stop`.
 
-    It has a thread and an event loop of its own, so a caller that blocks cannot stall it.
+    It has a thread and an event loop of its own, so a caller that blocks cannot stall it. Its
+    start raises the soft limit of the process on open files, since each client takes several.
 
     Args:
         nodes: The number of nodes. Each has a URL, and `cut` needs two.
@@ -112,6 +114,7 @@ class Server:
         """
         if self._thread.ident is not None or self._stopping.done():
             raise UsageError("a server runs only once", remedy="create a new Server")
+        raise_descriptor_limit()
         self._thread.start()
         try:
             self._started.result()

@@ -1,8 +1,10 @@
 """The pytest fixture `presence_server`.
 
 pytest loads this module for every suite of an environment that has the package, so it imports the
-service only when a test asks for the fixture.
+service only when a test asks for the fixture. It also uses nothing that pytest 6 lacks.
 """
+
+from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -12,7 +14,8 @@ import pytest
 if TYPE_CHECKING:
     from presence_actors.embedded import Server
 
-_SERVER: Final["pytest.StashKey[Server]"] = pytest.StashKey()
+#: The server of each running test.
+_SERVERS: Final[dict[pytest.Item, Server]] = {}
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -24,7 +27,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def presence_server(request: pytest.FixtureRequest) -> Iterator["Server"]:
+def presence_server(request: pytest.FixtureRequest) -> Iterator[Server]:
     """Run a new presence server for this test, with free ports, a random key and no files."""
     from presence_actors.embedded import Server  # noqa: PLC0415  # see above
 
@@ -33,13 +36,13 @@ def presence_server(request: pytest.FixtureRequest) -> Iterator["Server"]:
     if any(mark.args for mark in marks):
         raise TypeError("the marker presence_server takes only keywords, such as nodes=2")
     with Server(**{name: one for mark in marks for name, one in mark.kwargs.items()}) as server:
-        request.node.stash[_SERVER] = server
+        _SERVERS[request.node] = server
         yield server
-        del request.node.stash[_SERVER]  # pytest keeps each test's item until the end.
+        del _SERVERS[request.node]
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Fail a test that has passed against a broken server."""
-    if _SERVER in item.stash:
-        item.stash[_SERVER].check()
+    if item in _SERVERS:
+        _SERVERS[item].check()

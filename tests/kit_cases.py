@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from presence_actors.backend import Backend, OccupiedRooms, OnlineUsers
-from presence_actors.backend.transports import NotConnected, Reply
 from presence_actors.errors import PresenceError
+from presence_actors.runtime.transports import NotConnected, Reply
 from tests.key_pairs import KeyPair
 from tests.project_files import ROOT, text_of
 

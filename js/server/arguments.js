@@ -106,10 +106,14 @@ export const jsonOf = (value) => {
 export const profileOf = (profile) => {
   if (profile === undefined || profile === null) return undefined
   if (!isObject(profile)) throw new UsageError("the profile is no object")
-  const text = jsonOf(profile)
+  // JSON has such an escape only for half a character, which cutting a name can leave.
+  const text = jsonOf(profile).replace(/\\(?:(ud[89a-f]..)|.)/g, (escape, half) => (half ? "\ufffd" : escape))
   const [plain, bytes] = [JSON.parse(text), new TextEncoder().encode(text).length]
   checkDetails(plain, 1)
-  if (bytes > PROFILE_BYTES_MAX) throw new UsageError(`the profile has ${bytes} bytes; at most ${PROFILE_BYTES_MAX} are allowed`)
+  if (bytes > PROFILE_BYTES_MAX) {
+    const longest = Object.keys(plain).reduce((one, other) => (jsonOf(plain[other]).length > jsonOf(plain[one]).length ? other : one))
+    throw new UsageError(`the profile has ${bytes} bytes; at most ${PROFILE_BYTES_MAX} are allowed; shorten or leave out "${longest}"`)
+  }
   return text === "{}" ? undefined : plain
 }
 
@@ -118,7 +122,6 @@ export const profileOf = (profile) => {
  * @param {number} depth
  */
 const checkDetails = (value, depth) => {
-  if (typeof value === "string" && /\p{Cs}/u.test(value)) throw new UsageError("the profile has half a character; cut texts between characters")
   if (Number.isInteger(value) && !Number.isSafeInteger(value)) throw new UsageError(`the profile has the inexact number ${value}; give it as a string`)
   if (typeof value !== "object" || value === null) return
   if (depth > PROFILE_DEPTH_MAX) throw new UsageError(`the profile is nested more than ${PROFILE_DEPTH_MAX} levels deep`)

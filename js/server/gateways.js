@@ -37,11 +37,15 @@ const SKEW_MS_MAX = 5_000
 /** A gateway without the route, which may be of an earlier release than the others. */
 const NO_ROUTE = [404, 405]
 const PASSING = [408, 429]
+/** A public file of every gateway, which an app at the same address is unlikely to have. */
+const LANDMARK = "/v1/presence.d.ts"
 
 /** The gateways of a cluster. Calls stay at one until it fails, so that they keep their order. */
 export class Gateways {
   #turns = pLimit(CALLS_MAX)
   #first = 0
+  /** @type {Map<string, string>} Where the API of each URL is. */
+  #roots = new Map()
   /** When a gateway last gave a result, by the monotonic clock. */
   #answeredAt = -Infinity
   /** How far the clock of the gateway that answered last is ahead of ours, at least. */
@@ -90,6 +94,26 @@ export class Gateways {
   stream(call, timeoutMs, signal) {
     const attempts = new Attempts(this, call, undefined, performance.now() + timeoutMs, signal)
     return attempts.run(async (exchange, url) => ({ url, exchange }))
+  }
+
+  /**
+   * Return where the API of a URL is. Behind a proxy, `/live` may be the prefix of all routes, or only the name
+   * of the socket beside `/v1/`. The root may also belong to another program, so a request without a token finds out.
+   * @param {string} url
+   * @param {number} waitMs
+   * @param {AbortSignal} [signal]
+   */
+  async rootOf(url, waitMs, signal) {
+    const { origin } = new URL(url)
+    for (const root of origin === url || this.#roots.has(url) ? [] : [url, origin]) {
+      const exchange = new Exchange(waitMs, signal)
+      const { status, headers } = await exchange.open(this.fetch, root + LANDMARK, { method: "GET", headers: {} }).finally(() => exchange.close())
+      if (root === url && (status >= 500 || status === 429)) throw new ConnectionLost(`HTTP ${status}`)
+      const isGateway = status === 200 && headers.get("Content-Type")?.startsWith("text/plain")
+      if (isGateway || root === origin) this.#roots.set(url, isGateway ? root : url)
+      if (isGateway) break
+    }
+    return this.#roots.get(url) ?? url
   }
 
   /** Return the gateways in the order in which to try them. */
@@ -170,15 +194,17 @@ class Attempts {
       const waitMs = isStream ? silenceMs : Math.min(silenceMs, this.#leftMs)
       const exchange = new Exchange(waitMs, this.#signal)
       const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json", ...this.#dates(url, waitMs) }
+      let root = ""
       try {
-        const response = await exchange.open(fetch, url + path, { method, headers, body: this.#body })
+        root = await this.#gateways.rootOf(url, waitMs, this.#signal)
+        const response = await exchange.open(fetch, root + path, { method, headers, body: this.#body })
         const wall = this.#timeIn(url, response.headers)
         if (response.status >= 200 && response.status < 300) return await take(exchange, url, response.status)
         this.#noteError(url, response, wall, failureIn(await exchange.text(), response.status))
       } catch (error) {
         exchange.close()
         if (!(error instanceof ConnectionLost)) throw error
-        if (!this.#signal?.aborted) this.#noteFailure(url, error.message, { mayHaveRun: !error.isUnsent })
+        if (!this.#signal?.aborted) this.#noteFailure(url, error.message, { mayHaveRun: root !== "" && !error.isUnsent })
       }
     }
   }

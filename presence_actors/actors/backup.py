@@ -1,20 +1,21 @@
-"""Copies the records of a running cluster into one file, and back."""
+"""Copies the records of a running cluster or server into one file, and back."""
 
 import contextlib
+import fcntl
 import os
+import shutil
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
 from itertools import filterfalse
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, Protocol
 
 from crdt import Row
-from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.directory import cluster_changed, find_seat
-from presence_actors.actors.local.state_folder import command_for
-from presence_actors.config import FOREVER_MS
+from presence_actors.actors.directory import Directory, Seat, cluster_changed, find_seat
+from presence_actors.actors.local.state_folder import command_for, end_file_in, write_end
+from presence_actors.config import FOREVER_MS, ClusterConfig
 from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.disk_writer import SavedUpTo
@@ -26,11 +27,38 @@ from presence_actors.core.shared.rules import is_marker
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
-from presence_actors.storage.folders import replace_durably
+from presence_actors.storage.folders import make_folder, replace_durably
+from presence_actors.storage.moving import add_file
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
 from presence_actors.storage.worker_disk import files_of_zone
 
-__all__ = ["read_backup", "require_replaceable", "restore", "write_backup"]
+__all__ = [
+    "Service",
+    "leave_in_folder",
+    "read_backup",
+    "require_replaceable",
+    "restore",
+    "write_backup",
+]
+
+_PARTIAL: Final = ".partial-backup-"
+
+
+class Service(Protocol):
+    """A running zone: a `Cluster`, or the `ServerControl` of a `presence serve`."""
+
+    @property
+    def config(self) -> ClusterConfig:
+        """Its configuration."""
+        ...
+
+    def directory(self) -> Directory:
+        """Return its directory."""
+        ...
+
+    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Call a method of a seat, or raise `Unavailable`."""
+        ...
 
 
 def require_replaceable(path: Path) -> None:
@@ -47,7 +75,7 @@ def require_replaceable(path: Path) -> None:
         ) from error
 
 
-def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
+def write_backup(cluster: Service, path: Path) -> Counter[str]:
     """Write all records to a file, and return their number by kind. A failure leaves no file.
 
     Raises:
@@ -57,8 +85,8 @@ def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
     shards = _Shards(cluster)
     counts: Counter[str] = Counter()
     try:
-        with translated_errors(), tempfile.TemporaryDirectory(dir=path.parent) as folder:
-            with RecordFile(Path(folder) / "backup") as file:
+        with translated_errors(), _scratch_folder(path.parent) as folder:
+            with RecordFile(folder / "backup") as file:
                 for shard in map(ShardId, range(cluster.config.shards)):
                     keys: set[tuple[str, str, str]] = set()
                     for changes in shards.export(shard):
@@ -70,6 +98,23 @@ def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
     except DiskError as error:
         raise UsageError(f"{path} cannot be written ({error})") from error
     return counts
+
+
+@contextlib.contextmanager
+def _scratch_folder(parent: Path) -> Iterator[Path]:
+    """Yield a temporary folder, and remove those that killed backups have left."""
+    for left in parent.glob(f"{_PARTIAL}*/backup*"):
+        with contextlib.suppress(OSError), _held(left.parent):
+            shutil.rmtree(left.parent)
+    with tempfile.TemporaryDirectory(prefix=_PARTIAL, dir=parent) as name, _held(Path(name)):
+        yield Path(name)
+
+
+@contextlib.contextmanager
+def _held(folder: Path) -> Iterator[None]:
+    with (folder / "lock").open("ab") as file:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
 
 
 def _counts(record: Row, shard: ShardId) -> bool:
@@ -98,7 +143,7 @@ def read_backup(path: Path) -> list[StoredShard]:
     return shards
 
 
-def restore(cluster: Cluster, backup: list[StoredShard], *, replace: bool) -> Counter[Restored]:
+def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Counter[Restored]:
     """Add records to a cluster, and return how many had each outcome. Safe to repeat.
 
     Args:
@@ -124,10 +169,33 @@ def restore(cluster: Cluster, backup: list[StoredShard], *, replace: bool) -> Co
     return counts
 
 
+def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
+    """Put records into a data folder. The next start merges them before it shows any user.
+
+    Raises:
+        UsageError: The folder cannot be written.
+    """
+    try:
+        with translated_errors():
+            make_folder(folder)
+            # A new folder would not know that clients are waiting to return.
+            write_end(end_file_in(folder, zone), WallMs(0))
+            with _scratch_folder(folder) as scratch:
+                with RecordFile(scratch / "backup") as file:
+                    for one in backup:
+                        file.write(
+                            [ShardChanges(one.key, [*one.records], one.vector, one.sessions)]
+                        )
+                    file.sync()
+                add_file(folder, f"{zone}.w0.sqlite", file.path.read_bytes())
+    except DiskError as error:
+        raise UsageError(f"{folder} cannot be written ({error})") from error
+
+
 class _Shards:
     """Calls a worker that has a synced replica of a shard."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Service) -> None:
         self._cluster = cluster
         self._zone = cluster_changed(cluster.directory())
 

@@ -27,7 +27,7 @@ from presence_actors.actors.health.diagnosis import (
     unread_records,
     unsaved_records,
 )
-from presence_actors.actors.local.state_folder import read_end, write_end
+from presence_actors.actors.local.state_folder import end_file_in, read_end, write_end
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime
@@ -59,6 +59,7 @@ class OneProcessZone:
         on_broken: Called if a machine fails, which only a bug can cause. Its seat is dead by then.
         limits: The limits of each gateway's edge.
         open_shards: Whether to serve without the records of files that cannot be read.
+        awaits_clients: Whether absent users are unknown while those of an earlier run may return.
     """
 
     def __init__(
@@ -68,11 +69,13 @@ class OneProcessZone:
         on_broken: Callable[[BaseException], None],
         limits: EdgeLimits | None = None,
         open_shards: bool = False,
+        awaits_clients: bool = True,
     ) -> None:
         self._settings = settings
         self._on_broken = on_broken
         self._limits = limits
         self._opens_shards = open_shards
+        self._awaits_clients = awaits_clients
         self._supervision = Supervision(settings.config, started=_CLOCK.now().instant)
         self._cleanup = contextlib.AsyncExitStack()
         self._is_broken = False
@@ -161,6 +164,8 @@ class OneProcessZone:
         await self.gateways[self.require_node(node)].kill()
 
     async def _start(self) -> None:
+        if not self._awaits_clients:
+            self.ended = None
         settings = replace(self._settings, ended=self.ended)
         runtime = partial(
             SeatRuntime,
@@ -190,8 +195,9 @@ class OneProcessZone:
             if not self._opens_shards:
                 raise UsageError(
                     unread,
-                    remedy="mend the file or put back a copy, or accept the loss by starting once "
-                    "with --open-shards (for a Server, open_shards=True)",
+                    remedy="mend the file, or run `presence restore BACKUP --data FOLDER`, "
+                    "or accept the loss by starting once with "
+                    "--open-shards (for a Server, open_shards=True)",
                 )
             for one in self.workers:
                 one.open_shards()
@@ -218,8 +224,8 @@ class OneProcessZone:
     def _using(self, folder: Path) -> Iterator[None]:
         """Hold the data folder, and keep `ended` in it, since it may be all that outlives a run."""
         zone = self._settings.config.zone
-        path = folder / f"{zone}.last_end"
-        with _locked(folder, zone):
+        path = end_file_in(folder, zone)
+        with held_folder(folder, zone):
             known = [one for one in (self.ended, read_end(path)) if one is not None]
             self.ended = min(known, default=None)
             write_end(path, WallMs(0))  # What a crash leaves: an end at an unknown time.
@@ -244,7 +250,7 @@ def _require_startable(settings: Settings) -> None:
 
 
 @contextlib.contextmanager
-def _locked(folder: Path, zone: str) -> Iterator[None]:
+def held_folder(folder: Path, zone: str) -> Iterator[None]:
     """Hold a data folder, or raise `UsageError` if it is unusable or in use."""
     with contextlib.ExitStack() as stack:
         try:

@@ -146,7 +146,11 @@ def require_ray(version: str | None = None) -> None:
         try:
             version = metadata.version("ray")
         except metadata.PackageNotFoundError as error:
-            raise UsageError("Ray is not installed", remedy=remedy) from error
+            raise UsageError(
+                "Ray is not installed, and a cluster needs it; it exists for Python 3.11 to 3.14, "
+                "and not for Intel Macs",
+                remedy=f"use presence serve, or {remedy}",
+            ) from error
     if _is_too_old(version):
         raise UsageError(
             f"Ray {version} is too old: {_RAY_MIN_TEXT} or newer is needed", remedy=remedy

@@ -9,18 +9,18 @@ import functools
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
+from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.calls import AsyncBackend, Signer
 from presence_actors.backend.gateways import Access, base_urls
 from presence_actors.backend.results import BlockingOccupiedRooms, BlockingOnlineUsers
-from presence_actors.backend.transports import (
-    AsyncTransport,
+from presence_actors.client.events import Event
+from presence_actors.errors import UsageError
+from presence_actors.runtime.transports import (
     BlockingTransport,
     Transport,
     finish,
     iterate,
 )
-from presence_actors.client.events import Event
-from presence_actors.errors import UsageError
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime as dt
+import math
 import time
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from functools import partial
@@ -12,6 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from presence_actors.backend import webhooks
+from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.changes import EventReader, follow
 from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
 from presence_actors.backend.results import (
@@ -26,13 +29,13 @@ from presence_actors.backend.results import (
     RoomsPage,
     RoomState,
 )
-from presence_actors.backend.transports import AsyncTransport, Transport
 from presence_actors.client.arguments import checked, string_of, topic_of, user_of
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_ROOMS_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import Activity, OwnIntent, Quality, Set, Speak, UserStatus
 from presence_actors.errors import UsageError
+from presence_actors.runtime.transports import Transport
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mint_permit
@@ -359,12 +362,12 @@ class AsyncBackend(Signer):
         *,
         text: str = "",
         emoji: str = "",
-        until: int | dt.datetime | dt.timedelta | None = None,
+        until: int | str | dt.datetime | dt.timedelta | None = None,
     ) -> None:
         """Set a user's status on all devices: `away`, `dnd` or `invisible`. Without, clear it.
 
         This replaces the whole intent, and so **ends `invisible`**; `update_intent` does not.
-        `until` is a time with a zone, milliseconds since 1970, or a span from now.
+        `until` is a time with a zone or its ISO text, milliseconds since 1970, or a span from now.
         """
         body = {"status": status, "text": text, "emoji": emoji, "until": _wall_ms(until)}
         await self._command("PUT", f"{_path(user)}/intent", Scope.INTENT, body)
@@ -382,7 +385,7 @@ class AsyncBackend(Signer):
         name: str,
         data: Mapping[str, object],
         *,
-        until: int | dt.datetime | dt.timedelta,
+        until: int | str | dt.datetime | dt.timedelta,
         offline: bool = False,
     ) -> None:
         """Show what a user is doing, without changing the status or the intent.
@@ -501,7 +504,9 @@ class AsyncBackend(Signer):
         for limit in [{}] if room is None and users is None else limits:
             await self._command("POST", "/v1/revocations", Scope.REVOKE, {**body, **limit})
 
-    async def revoke_token(self, token_id: str, *, until: int | dt.datetime | dt.timedelta) -> None:
+    async def revoke_token(
+        self, token_id: str, *, until: int | str | dt.datetime | dt.timedelta
+    ) -> None:
         """Refuse the token or permit with this `token_id`, which expires by `until`."""
         body = {"jti": token_id, "exp": -(-(_wall_ms(until) or 0) // 1_000)}
         await self._command("POST", "/v1/revocations", Scope.REVOKE, body)
@@ -592,14 +597,24 @@ def _parts(
         yield part
 
 
-def _wall_ms(until: int | dt.datetime | dt.timedelta | None) -> int | None:
+def _wall_ms(until: int | str | dt.datetime | dt.timedelta | None) -> int | None:
     """Return a fixed time, so that a repeated request means the same."""
     if isinstance(until, dt.timedelta):
         until = dt.datetime.now(dt.UTC) + until
+    if isinstance(until, str):
+        with contextlib.suppress(ValueError):
+            until = dt.datetime.fromisoformat(until.strip())
+    if until is None:
+        return None
     if not isinstance(until, dt.datetime):
-        if until is not None and until < _WALL_MS_MIN:
+        if isinstance(until, str) or not hasattr(until, "__int__") or not math.isfinite(until):
+            raise UsageError(
+                f"until = {until!r:.60}: is no moment",
+                remedy="give a datetime with a time zone, a timedelta, or milliseconds since 1970",
+            )
+        if until < _WALL_MS_MIN:
             raise UsageError(f"until = {until}: give milliseconds since 1970, and not seconds")
-        return until
+        return int(until)
     if until.tzinfo is None:
         raise UsageError(f"until = {until}: has no time zone", remedy="give one, or a timedelta")
     return int(until.timestamp() * 1_000)

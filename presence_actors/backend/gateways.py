@@ -19,13 +19,12 @@ from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
-import yarl
 
-from presence_actors.backend.transports import NotConnected, Reply, Request, Transport
-from presence_actors.client.connector import gateway_url
 from presence_actors.core.grants import Scope
 from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailable, UsageError
+from presence_actors.runtime.gateway_urls import api_root, base_url
 from presence_actors.runtime.http_proxy import bypass_proxy
+from presence_actors.runtime.transports import NotConnected, Reply, Request, Transport
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.http_headers import (
     DEADLINE_HEADER,
@@ -33,6 +32,7 @@ from presence_actors.wire.http_headers import (
     MADE_HEADER,
     TIME_HEADER,
 )
+from presence_actors.wire.validation import plain_value
 
 __all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
 
@@ -96,17 +96,6 @@ class _Failure(msgspec.Struct, frozen=True):
     code: str = ""
 
 
-def base_url(url: str) -> str:
-    """Return the root of a gateway's HTTP API, from that or from the URL of its WebSocket.
-
-    >>> base_url("wss://example.org/presence/ws"), base_url("http://127.0.0.1:4000/")
-    ('https://example.org/presence', 'http://127.0.0.1:4000')
-    """
-    socket = yarl.URL(gateway_url(url))
-    origin = socket.with_scheme("https" if socket.scheme == "wss" else "http").origin()
-    return f"{origin}{socket.raw_path.rstrip('/').removesuffix('/ws')}"
-
-
 @dataclass
 class Gateways:
     """The gateways of a cluster. Calls stay at one until it fails, so that they keep their order.
@@ -127,6 +116,8 @@ class Gateways:
     #: When a call last succeeded, by the monotonic clock.
     _answered_at: float = -math.inf
     _first: str = ""
+    #: {URL: where its API is}.
+    _roots: dict[str, str] = field(default_factory=dict)
 
     def __getstate__(self) -> dict[str, object]:
         return {**vars(self), "_answered_at": -math.inf}  # Each machine has its own such clock.
@@ -159,7 +150,7 @@ class Gateways:
             while True:
                 url, request = await attempts.next()
                 try:
-                    async with self.transport.open(request) as reply:
+                    async with self._open(url, request) as reply:
                         if await attempts.accepts(url, reply):
                             empty = b"{}" if reply.status == HTTPStatus.ACCEPTED else b""
                             body = await reply.body() or empty
@@ -176,7 +167,7 @@ class Gateways:
             url, request = await attempts.next()
             async with contextlib.AsyncExitStack() as stack:
                 try:
-                    opening = self.transport.open(request._replace(silence_s=call.silence_s))
+                    opening = self._open(url, request._replace(silence_s=call.silence_s))
                     reply = await stack.enter_async_context(opening)
                     is_accepted = await attempts.accepts(url, reply)
                 except OSError as error:
@@ -185,6 +176,14 @@ class Gateways:
                 if is_accepted:
                     yield url, reply
                     return
+
+    @contextlib.asynccontextmanager
+    async def _open(self, url: str, request: Request) -> AsyncIterator[Reply]:
+        if url not in self._roots:
+            self._roots[url] = await api_root(url, self.transport, request.silence_s)
+        target = self._roots[url] + request.url.removeprefix(url)
+        async with self.transport.open(request._replace(url=target)) as reply:
+            yield reply
 
     def in_order(self) -> list[str]:
         """Return the gateways in the order in which to try them."""
@@ -351,7 +350,7 @@ def _number_in(reply: Reply, header: str) -> int:
 
 def _encoded(body: object) -> bytes:
     try:
-        return msgspec.json.encode(body)
+        return msgspec.json.encode(body, enc_hook=plain_value)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise UsageError(f"an argument cannot be written as JSON: {error}") from error
 

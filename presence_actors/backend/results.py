@@ -7,9 +7,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from presence_actors.backend.transports import iterate
 from presence_actors.client.events import Status
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
+from presence_actors.runtime.transports import iterate
 
 __all__ = [
     "Erasure",

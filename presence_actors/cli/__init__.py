@@ -18,21 +18,33 @@ _USAGE_STATUS: Final = 2
 _INTERRUPTED_STATUS: Final = 130
 #: Exit status of a program killed by SIGPIPE. The signal itself stays ignored, because a closed
 #: socket would also raise it.
-_BROKEN_PIPE_STATUS: Final = 128 + signal.SIGPIPE
+_BROKEN_PIPE_STATUS: Final = 141
 #: Imports create many objects and no garbage, so frequent collections only slow a command's start.
 _COLLECT_AFTER_OBJECTS: Final = 50_000
 
 
 def main() -> None:
     """Run a command. Print an expected failure as one line on standard error."""
+    if not hasattr(signal, "SIGHUP"):
+        _print_error(UsageError("the commands do not run on Windows", remedy="use WSL"))
+        sys.exit(_USAGE_STATUS)
     gc.set_threshold(_COLLECT_AFTER_OBJECTS)
     # Imported here, because the laboratory's commands import this package for its helpers.
     from presence_actors.cli.commands import app
+    from presence_actors.runtime.process import ENDING_SIGNALS
 
-    # Turn SIGTERM into an exception, so that a half-started cluster is cleaned up.
-    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    # Turn these into exceptions, so that a half-started cluster is cleaned up.
+    for ending in ENDING_SIGNALS - {signal.SIGINT}:
+        signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
     try:
-        app()
+        try:
+            app()
+        except ModuleNotFoundError as error:
+            if error.name == "ray":
+                from presence_actors.actors.release import require_ray
+
+                require_ray()
+            raise
     except (ConfigError, UsageError) as error:
         _print_error(error)
         sys.exit(_USAGE_STATUS)

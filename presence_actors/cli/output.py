@@ -17,6 +17,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from presence_actors.runtime.process import ENDING_SIGNALS
+
 #: Zero-width joiners are allowed: Persian, Indic scripts and many emoji need them.
 _JOINERS: Final = "\u200c\u200d"
 #: Control characters, format characters (such as bidirectional overrides), lone surrogates, and
@@ -24,7 +26,6 @@ _JOINERS: Final = "\u200c\u200d"
 _UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 #: Wide enough for any table, so that names are never wrapped in a pipe.
 _PIPE_COLUMNS: Final = 100_000
-ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 #: Interval between progress lines when standard error is not a terminal.
 _PROGRESS_SECONDS: Final = 10.0
 

@@ -17,10 +17,10 @@ from presence_actors.core.limits import BROADCAST_DEPTH_MAX, META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
 from presence_actors.core.vocabulary import Activity, ClientMessage, Hello, ShowPermit, Speak
 from presence_actors.errors import LoggedOut, Unavailable, UsageError
-from presence_actors.wire.native import decode_client, encode_client
+from presence_actors.wire.native import decode_client
 from presence_actors.wire.native_messages import check_values
 from presence_actors.wire.permit_claims import expiry_of
-from presence_actors.wire.validation import FrameRefused, identifier, room_topic
+from presence_actors.wire.validation import FrameRefused, identifier, plain_value, room_topic
 
 __all__ = [
     "PermitRenewals",
@@ -47,8 +47,9 @@ def checked(message: ClientMessage) -> ClientMessage:
         what = "the activity"
     try:
         # Check before encoding: JSON encodes NaN as `null`, which would remove the field.
-        check_values(msgspec.to_builtins(message, str_keys=True))
-        decoded = decode_client(encode_client(message))
+        plain = msgspec.to_builtins(message, str_keys=True, enc_hook=plain_value)
+        check_values(plain)
+        decoded = decode_client(msgspec.json.encode(plain))
     except FrameRefused as error:
         raise UsageError(error.message) from error
     except RecursionError:
@@ -80,7 +81,7 @@ def string_of(name: object, what: str) -> str:
         raise UsageError(
             f"the {what} {name!r:.40} is not a string", remedy="convert ids with str()"
         )
-    return name
+    return str.__str__(name)  # msgspec refuses a subclass, such as Django's `SafeString`.
 
 
 async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:

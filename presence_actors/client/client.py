@@ -25,7 +25,7 @@ from presence_actors.client.arguments import (
     user_of,
 )
 from presence_actors.client.batches import Batches
-from presence_actors.client.connector import Connector, gateway_url
+from presence_actors.client.connector import Connector
 from presence_actors.client.events import (
     Connected,
     Count,
@@ -101,6 +101,7 @@ from presence_actors.errors import (
     Unavailable,
     UsageError,
 )
+from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.host import MachineHost
 from presence_actors.wire.permit_claims import expiry_of
 from presence_actors.wire.validation import USER

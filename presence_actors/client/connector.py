@@ -39,10 +39,11 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
+from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
 
-__all__ = ["ENCODINGS", "Connector", "gateway_url"]
+__all__ = ["ENCODINGS", "Connector"]
 
 #: The supported frame encodings, each with the subprotocol that selects it.
 ENCODINGS: Final = {"json": native.SUBPROTOCOL, "msgpack": native_msgpack.SUBPROTOCOL}
@@ -64,29 +65,6 @@ _CAUSES: Final = {
     **dict.fromkeys((200, 400, 404, 426), _NO_UPGRADE),
     **dict.fromkeys((502, 504), "a proxy cannot reach the gateway"),
 }
-
-_SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
-
-
-def gateway_url(url: str) -> str:
-    """Normalise a gateway's URL. The path defaults to ``/ws``.
-
-    Raises:
-        UsageError: `url` is not a valid gateway address.
-    """
-    try:
-        parsed = yarl.URL(url)
-    except (ValueError, TypeError):
-        parsed = yarl.URL()
-    scheme = _SCHEMES.get(parsed.scheme)
-    if scheme is None or not parsed.host:
-        raise UsageError(
-            f"{url!r} is not the address of a gateway",
-            remedy="write ws://HOST:PORT or wss://HOST:PORT, such as ws://127.0.0.1:4000",
-        )
-    if parsed.path in ("", "/"):
-        parsed = parsed.with_path("/ws", keep_query=True)
-    return str(parsed.with_scheme(scheme))
 
 
 def _socket_addresses(url: str) -> list[yarl.URL]:

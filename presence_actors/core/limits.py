@@ -56,6 +56,7 @@ __all__ = [
     "LAG_STATE_MS",
     "META_BYTES_MAX",
     "META_DEPTH_MAX",
+    "NAMES_PER_REQUEST",
     "NOTIFICATIONS_IN_FLIGHT_MAX",
     "NOTIFICATION_ANSWER_MS_MAX",
     "NOTIFICATION_RETRY_MS_MAX",
@@ -115,6 +116,8 @@ ENTRIES_SORTED_MAX: Final = 50_000
 #: Rate and burst of one client's changes, subscriptions and intents. Beyond: `rate_limited`. The
 #: native clients can be in a hundred rooms, and resend all of them after a reconnect.
 REQUESTS_PER_SECOND_MAX: Final = 500
+#: A read or a subscription counts against its user's quota once for each this many names.
+NAMES_PER_REQUEST: Final = 10
 #: How long all requests are refused after a client exceeds that rate.
 REQUESTS_COOLDOWN_MS: Final = 1_000
 #: Unreadable frames of one connection. Beyond: close 4400.

@@ -65,8 +65,13 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Route(Operation, frozen=True, kw_only=True):
-    #: Whether the path also answers OPTIONS, so that pages of the allowed origins can call it.
+    #: Whether pages call it, although its token is not in a header.
     preflight: bool = False
+
+    @property
+    def is_for_pages(self) -> bool:
+        """Whether a user's own token will do, so that the path must also answer OPTIONS."""
+        return self.preflight or self.or_own or self.scope in (ANY_USER, Scope.READ)
 
 
 class ApiRoute(_Route, frozen=True, kw_only=True):
@@ -75,12 +80,16 @@ class ApiRoute(_Route, frozen=True, kw_only=True):
     handler: Callable[[Call], Awaitable[web.StreamResponse]]
     #: Whether to refuse a parameter that is repeated or not in `query`. Else the handler decides.
     strict: bool = True
+    #: For `Turns`: what each name of a request can cost, where reading one user costs 1.
+    work: int = 1
 
     def bind(self, on: Endpoints) -> Handler:
         """Return the handler behind its checks."""
         scope = None if self.scope == ANY_USER else Scope(self.scope)
         parameters = tuple(one.name for one in self.query) if self.strict else None
-        return partial(on.api.serve, self.handler, scope, parameters, or_own=self.or_own)
+        return partial(
+            on.api.serve, self.handler, scope, parameters, or_own=self.or_own, work=self.work
+        )
 
 
 class RawRoute(_Route, frozen=True, kw_only=True):
@@ -136,7 +145,7 @@ _POLLED: Final[Answers] = {
     503: ("The gateway is full or draining, and does not hold the session.", Polled),
 }
 
-_NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
+_NAMES: Final = "{}. Repeat the parameter, or separate them by plain commas; %2C is part of a name."
 _MAX_STALENESS: Final = Parameter(
     "max_staleness",
     schemas.DURATION,
@@ -168,7 +177,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         ),
         permits=True,
         strict=False,
-        preflight=True,
+        work=100,
         handler=queries.room,
     ),
     ApiRoute(
@@ -187,7 +196,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         ),
         permits=True,
         strict=False,
-        preflight=True,
+        work=100,
         handler=queries.rooms,
     ),
     ApiRoute(
@@ -206,7 +215,6 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         ),
         permits=True,
         strict=False,
-        preflight=True,
         handler=queries.statuses,
     ),
     ApiRoute(
@@ -237,7 +245,6 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         ),
         permits=True,
         strict=False,
-        preflight=True,
         handler=queries.stream,
     ),
     ApiRoute(
@@ -272,11 +279,10 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     ),
     ApiRoute(
         "GET /v1/stats",
-        "Get the statistics of this gateway.",
+        "Get the statistics of this gateway. Without the scope, get only its name.",
         {200: ("The statistics.", monitoring.Stats)} | _errors(401, 403),
         scope=Scope.READ,
         strict=False,
-        preflight=True,
         handler=monitoring.stats,
     ),
     # Kicks and intents.
@@ -414,6 +420,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "List the watchers from which a user is hidden.",
         {200: ("Done.", commands.BlockList)} | _USUAL,
         scope=Scope.PRIVACY,
+        work=200,
         handler=commands.list_blocks,
     ),
     ApiRoute(
@@ -523,7 +530,6 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
         scope=ANY_USER,
         body=schemas.BROADCASTS,
-        preflight=True,
         handler=lambda on: on.broadcasts.post_many,
     ),
     RawRoute(
@@ -532,7 +538,6 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
         scope=ANY_USER,
         body="*/*",
-        preflight=True,
         handler=lambda on: on.broadcasts.post_one,
     ),
     # Load balancers and operators.
@@ -604,7 +609,7 @@ ROUTES: Final = _TABLE + tuple(
         {204: ("The origin is allowed.", None), 403: _FOREIGN},
         handler=lambda on: on.cors.preflight,
     )
-    for path in dict.fromkeys(route.path for route in _TABLE if route.preflight)
+    for path in dict.fromkeys(route.path for route in _TABLE if route.is_for_pages)
 )
 
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import resource
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from typing import Final
 from urllib.parse import unquote
 
@@ -23,6 +24,7 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.monitoring import Probes, StatusApi
 from presence_actors.edge.http.pages import Pages
 from presence_actors.edge.http.responses import ErrorResponse, failure, refusal
+from presence_actors.edge.http.turns import Turns
 from presence_actors.edge.routes import Endpoints, bind_routes, upgrade_checks
 from presence_actors.edge.sockets.listener import (
     FORWARDED_FOR,
@@ -49,8 +51,8 @@ _log = logging.getLogger(__name__)
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-#: Enough for a URL with a thousand names as long as a UUID.
-_URL_BYTES_MAX: Final = 40 * 1_024
+#: Enough for a URL with a thousand names as long as a UUID, each in a parameter of its own.
+_URL_BYTES_MAX: Final = 48 * 1_024
 #: Enough for the longest accepted token and its scheme.
 _HEADER_BYTES_MAX: Final = 16 * 1_024
 #: The routes for monitoring, which development tokens do not open.
@@ -74,6 +76,7 @@ class EdgeServer:
         gateway_name: The gateway's name in responses.
         beat_ms: The heartbeat interval of event streams and HTTP sessions.
         lease_ms: How long a silent WebSocket stays open. It is pinged before that time is up.
+        grace_ms: How long an HTTP session outlasts its token.
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
         ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
@@ -96,6 +99,7 @@ class EdgeServer:
         gateway_name: str = "gateway",
         beat_ms: int = 25_000,
         lease_ms: int = 60_000,
+        grace_ms: int = 20_000,
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
         ask_seats: AskSeats | None = None,
@@ -119,6 +123,8 @@ class EdgeServer:
             driver=driver,
             gateway_name=gateway_name,
             beat_ms=beat_ms,
+            grace_ms=grace_ms,
+            turns=Turns(driver.abuse.report_user),
             reads_need_scope=reads_need_scope,
             ask_seats=ask_seats,
             ask_slice=ask_slice,
@@ -167,12 +173,7 @@ class EdgeServer:
         )
         self._runner = web.AppRunner(
             application,
-            access_log=None,
-            logger=http_log(),
             shutdown_timeout=limits.close_ms / 1_000 + 1,
-            max_line_size=_URL_BYTES_MAX,
-            max_field_size=_HEADER_BYTES_MAX,
-            keepalive_timeout=_KEEP_ALIVE_S,
             # Cancel a handler when its client disconnects. A command still completes, because it is
             # posted to the machine before the handler waits for the result.
             handler_cancellation=True,
@@ -207,9 +208,18 @@ class EdgeServer:
         await self._driver.verifier.stop()
 
     def _protocol_factory(self, runner: web.AppRunner) -> Callable[[], asyncio.BaseProtocol]:
-        http = runner.server
-        if http is None:
+        if runner.server is None:
             raise RuntimeError("the HTTP server was not set up")
+        http = partial(
+            _HttpConnection,
+            runner.server,
+            loop=asyncio.get_running_loop(),
+            access_log=None,  # type: ignore[arg-type]  # as aiohttp documents it
+            logger=http_log(),
+            max_line_size=_URL_BYTES_MAX,
+            max_field_size=_HEADER_BYTES_MAX,
+            keepalive_timeout=_KEEP_ALIVE_S,
+        )
         if self._library is SocketLibrary.AIOHTTP:
             return http
         self._sockets = PicowsSockets(self._driver, lease_ms=self._lease_ms)
@@ -256,6 +266,30 @@ class EdgeServer:
             return token is not None and bool(self._driver.verifier.verify(token).scopes)
         except TokenRefused:
             return False
+
+
+class _HttpConnection(web.RequestHandler):
+    """Words the refusal of a request that is too long to reach a route."""
+
+    __slots__ = ()
+
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        if not isinstance(exc, http_exceptions.LineTooLong):
+            return super().handle_error(request, status, exc, message)
+        response = failure(
+            status,
+            "too_long",
+            f"a URL may have {_URL_BYTES_MAX} bytes, and a header {_HEADER_BYTES_MAX}; "
+            "divide the names among several requests",
+        )
+        response.force_close()
+        return response
 
 
 def _http_failure(request: web.Request, error: web.HTTPException) -> web.Response:

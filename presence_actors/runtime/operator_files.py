@@ -6,6 +6,7 @@ permissions of its file, and by its content.
 
 import codecs
 import contextlib
+import errno
 import os
 import re
 import stat
@@ -34,6 +35,16 @@ _PUBLIC_FORMS: Final = {
     "a certificate": re.compile(rb"-----BEGIN CERTIFICATE"),
     "an address": re.compile(rb"https?://\S+\Z"),
 }
+
+
+def read_at_most(path: Path, megabytes: int) -> bytes:
+    """Return a file's content. Raise `OSError` for one that is too large, such as a wrong file."""
+    limit = megabytes * 1_000_000
+    with path.open("rb") as file:
+        # A pipe or a device has no size.
+        if path.stat().st_size > limit or len(content := file.read(limit + 1)) > limit:
+            raise OSError(errno.EFBIG, f"it has more than {megabytes} MB")
+    return content
 
 
 def decode_text(content: bytes) -> str:

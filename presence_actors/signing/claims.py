@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from presence_actors.core.grants import Grants, Names
 from presence_actors.core.ids import Namespace
 from presence_actors.core.limits import PERMISSION_MS_MAX
-from presence_actors.wire.validation import ROOM, identifier, room_topic
+from presence_actors.wire.validation import ROOM, identifier, plain_value, room_topic
 
 __all__ = [
     "AUDIENCE",
@@ -91,7 +91,7 @@ def permission_claims(
         users=UNSET if users is None else tuple(users),
     )
     claims.grants(Names.literal)
-    plain: dict[str, object] = msgspec.to_builtins(claims)
+    plain: dict[str, object] = msgspec.to_builtins(claims, enc_hook=plain_value)
     return plain
 
 

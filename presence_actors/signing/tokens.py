@@ -24,7 +24,13 @@ from presence_actors.signing.claims import (
 )
 from presence_actors.signing.keys import signing_key
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
-from presence_actors.wire.validation import FrameRefused, check_profile, identifier
+from presence_actors.wire.validation import (
+    FrameRefused,
+    check_profile,
+    identifier,
+    plain_value,
+    with_whole_characters,
+)
 
 __all__ = [
     "KEY_REMEDY",
@@ -139,7 +145,9 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
 def checked_profile(profile: Mapping[str, object]) -> Meta:
     """Return a profile as plain JSON values. Raise `UsageError` if gateways would refuse it."""
     try:
-        plain: Meta = msgspec.to_builtins({**profile}, str_keys=True)
+        plain = with_whole_characters(
+            msgspec.to_builtins({**profile}, str_keys=True, enc_hook=plain_value)
+        )
         with _as_usage_error():
             check_profile(plain, "the profile")
     except (TypeError, UnicodeError, RecursionError) as error:

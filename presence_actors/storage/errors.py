@@ -40,6 +40,8 @@ def translated_errors() -> Iterator[None]:
         yield
     except OSError as error:
         raise DiskError(error.strerror or str(error)) from error
+    except UnicodeDecodeError as error:  # SQLite's own message quotes a damaged schema.
+        raise FileDamaged("its schema is malformed") from error
     except sqlite3.Error as error:
         # Text that is not UTF-8 raises an error without a code.
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & _PRIMARY_CODE

@@ -3,8 +3,12 @@
 import contextlib
 import fcntl
 import os
+import secrets
 import sqlite3
+import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from operator import methodcaller
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -28,9 +32,22 @@ __all__ = [
 _MAGIC: Final = b"SQLite format 3\0"
 _OWNER_ONLY: Final = 0o600
 
+# SQLite lays any log over any file, such as that of a crash over a copy from last week. So each
+# transaction puts into the log a *lineage*: the number in the file's header, plus one step. Each
+# checkpoint thereby advances the file, and a log fits only the file that it was written for.
+# The number is SQLite's `schema_version`, which earlier releases leave alone. A purge or a
+# migration adds less than a step.
+_LINEAGE_AT: Final = 40
+_LINEAGE_STEP: Final = 16
+_LINEAGES: Final = 1 << 31
+
+#: The files that this process has open. The system's locks do not hold between its threads.
+_open_here: Final[set[str]] = set()
+_closed_here: Final = threading.Condition()
+
 
 class Content(NamedTuple):
-    """The intact shards of a file, and what is wrong with the rest, if anything."""
+    """The valid records of a file, and what is wrong with the rest, if anything."""
 
     shards: list[StoredShard]
     damage: str | None
@@ -42,7 +59,7 @@ def parts_of(path: Path) -> tuple[Path, Path]:
 
 
 class RecordFile:
-    """A file that is open for writing, and locked against all other processes.
+    """A file that is open for writing, and locked against all other processes and threads.
 
     A commit reaches the operating system at once, and so survives the death of the process. Only
     `sync` waits for the disk. Calls may come from any thread, but one at a time.
@@ -58,11 +75,13 @@ class RecordFile:
 
     def __init__(self, path: Path, *, wait_s: float = 0.0) -> None:
         self.path = path
-        require_readable(path)
         with translated_errors(), contextlib.ExitStack() as stack:
+            stack.enter_context(_alone_with(path, wait_s))
             if not os.path.lexists(path):
                 _create(path)
-            _require_content(path)
+            # Opening a file to write changes it, so first refuse one that must stay as it is.
+            with contextlib.suppress(FileLocked), _connected_read_only(path) as database:
+                _version_of(database, path)
             # Closing any descriptor of a file releases the process's locks on it, so this one stays
             # open for as long as SQLite's.
             self._descriptor = os.open(path, os.O_RDWR)
@@ -89,7 +108,7 @@ class RecordFile:
         self.close()
 
     def read(self, on_progress: Callable[[], None] = lambda: None) -> Content:
-        """Read all shards that are intact."""
+        """Read all records that are valid."""
         return read_content(self._database, on_progress)
 
     def write(self, changes: Iterable[ShardChanges], cleared: Iterable[ShardKey] = ()) -> None:
@@ -149,6 +168,28 @@ class RecordFile:
         with translated_errors(), self._database:
             self._database.execute("BEGIN")
             yield
+            lineage = (_lineage_of(self._descriptor) + _LINEAGE_STEP) % _LINEAGES
+            self._database.execute(f"PRAGMA schema_version = {lineage}")
+
+
+def _lineage_of(descriptor: int) -> int:
+    return int.from_bytes(os.pread(descriptor, 4, _LINEAGE_AT))
+
+
+@contextlib.contextmanager
+def _alone_with(path: Path, wait_s: float = 0.0) -> Iterator[None]:
+    """Keep the other workers of this process from a file, or raise `FileLocked`."""
+    name = os.path.realpath(path)
+    with _closed_here:
+        if not _closed_here.wait_for(lambda: name not in _open_here, wait_s):
+            raise FileLocked
+        _open_here.add(name)
+    try:
+        yield
+    finally:
+        with _closed_here:
+            _open_here.remove(name)
+            _closed_here.notify_all()
 
 
 def _create(path: Path) -> None:
@@ -160,6 +201,7 @@ def _create(path: Path) -> None:
             database.execute("PRAGMA journal_mode = OFF")
             database.execute("PRAGMA synchronous = OFF")
             tables.migrate(database, 0)
+            database.execute(f"PRAGMA schema_version = {secrets.randbelow(_LINEAGES)}")
         parts_of(path)[1].unlink(missing_ok=True)  # The log of an earlier file would corrupt it.
         replace_durably(new, path)
     finally:
@@ -182,13 +224,16 @@ def _version_of(database: sqlite3.Connection, path: Path) -> int:
 def read_content(
     database: sqlite3.Connection, on_progress: Callable[[], None] = lambda: None
 ) -> Content:
-    """Read all shards that are intact, and call `on_progress` after each.
+    """Read all records that are valid, and call `on_progress` after each shard.
 
     Raises:
         DiskError: The file cannot be read, for another reason than damage.
     """
     shards: list[StoredShard] = []
     damage: str | None = None
+    invalid: Counter[str] = Counter()
+    # Text that is not UTF-8 must fail its own checksum, and not the query of the whole shard.
+    database.text_factory = methodcaller("decode", "utf-8", "replace")
     try:
         with translated_errors():
             keys = tables.shard_keys(database)
@@ -197,21 +242,28 @@ def read_content(
     for key in keys:
         try:
             with translated_errors():
-                shards.append(tables.read_shard(database, key))
+                shard, kinds = tables.read_shard(database, key)
+            shards.append(shard)
+            invalid.update(kinds)
         except FileDamaged as error:
             damage = damage or str(error)
         on_progress()
-    if (flaw := _flaw_of(database)) is not None:
+    flaw = _flaw_of(database, keys)
+    if invalid and not (damage or flaw):
+        damage = f"invalid records: {', '.join(f'{n} {kind}' for kind, n in invalid.items())}"
+    if flaw is not None:
         # Rows can be missing without an error, so no vector may claim that a shard is complete.
         return Content([replace(one, vector=VersionVector()) for one in shards], damage or flaw)
     return Content(shards, damage)
 
 
-def _flaw_of(database: sqlite3.Connection) -> str | None:
+def _flaw_of(database: sqlite3.Connection, keys: list[ShardKey]) -> str | None:
     """Return what is wrong with the structure of a file. SQLite reads a missing end as zeros."""
     try:
         with translated_errors():
             verdict: str = database.execute("PRAGMA quick_check(1)").fetchall()[0][0]
+            if verdict == "ok":
+                tables.require_all_in(database, keys)
     except FileDamaged as error:
         return str(error)
     return None if verdict == "ok" else verdict.splitlines()[-1]
@@ -234,17 +286,18 @@ def _connected_read_only(path: Path) -> Iterator[sqlite3.Connection]:
         uri = f"{path.absolute().as_uri()}?mode=ro&{how}"
         with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as database:
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            (lineage,) = database.execute("PRAGMA schema_version").fetchone()
+            if (lineage - _lineage_of(file.fileno())) % _LINEAGES >= 2 * _LINEAGE_STEP:
+                raise FileDamaged("its -wal file belongs to another copy of it")
             yield database
 
 
 def require_readable(path: Path) -> None:
-    """Raise `FileTooNew` if a later release wrote the file. Other problems show when it is opened.
-
-    Do not call this for a file that this process has open: the file would lose its lock.
-    """
+    """Raise `FileTooNew` if a later release wrote the file. Other problems show later."""
     with (
         contextlib.suppress(DiskError),
         translated_errors(),
+        _alone_with(path),
         _connected_read_only(path) as database,
     ):
         tables.version_of(database, path)
@@ -260,6 +313,7 @@ def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
     """
     with contextlib.ExitStack() as stack:
         with translated_errors():
+            stack.enter_context(_alone_with(path))
             database = stack.enter_context(_connected_read_only(path))
             version = _version_of(database, path)
             if not tables.is_current(version):

@@ -2,13 +2,13 @@
 
 import sqlite3
 import struct
-from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import compress, repeat
 from operator import itemgetter
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -18,7 +18,15 @@ from crdt import Key, Origin, Row, Rows, Stamp, VersionVector
 from presence_actors.core.epochs import intent_epoch
 from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.shared.rules import holder_of, is_rule, rule_key
+from presence_actors.core.shared.rules import (
+    ACTIVITY,
+    HIDDEN_FROM,
+    HIDES,
+    REVOKED,
+    holder_of,
+    is_rule,
+    rule_key,
+)
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 from presence_actors.runtime.gc_tuning import collector_paused
@@ -31,6 +39,7 @@ __all__ = [
     "is_empty",
     "migrate",
     "read_shard",
+    "require_all_in",
     "shard_keys",
     "version_of",
     "write_changes",
@@ -143,6 +152,9 @@ _PUT_SHARD: Final = """
 """
 _TIMES: Final = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]])
 _JSON: Final = msgspec.json.Encoder()
+#: What decoding a damaged row raises. Any column can have any type.
+_INVALID: Final = (ValueError, TypeError, KeyError, AttributeError, msgspec.DecodeError)
+_Part = TypeVar("_Part")
 
 
 def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges]) -> None:
@@ -226,55 +238,89 @@ def shard_keys(database: sqlite3.Connection) -> list[ShardKey]:
     return [ShardKey(shards, ShardId(shard)) for shards, shard in found]
 
 
-def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
-    """Read a shard.
+def require_all_in(database: sqlite3.Connection, keys: Sequence[ShardKey]) -> None:
+    """Raise `FileDamaged` if a row is in none of these shards, as after damage to its key."""
+    for table in _CONTENT:
+        count = f"SELECT count(*) FROM {table}"
+        each = (database.execute(f"{count} WHERE {_OF_SHARD}", key).fetchone()[0] for key in keys)
+        if sum(each) != database.execute(count).fetchone()[0]:
+            raise FileDamaged(f"a row of the table {table} belongs to no shard")
 
-    Raises:
-        FileDamaged: A column or a value is not valid.
+
+def read_shard(database: sqlite3.Connection, key: ShardKey) -> tuple[StoredShard, list[str]]:
+    """Return what is valid of a shard, and the kind of each thing that is not.
+
+    A shard that lacks anything has no vector, since that would claim it to be complete.
     """
-    try:
-        heads = database.execute(f"SELECT vector, contacts FROM shards WHERE {_OF_SHARD}", key)
-        vector, contacts = map(_TIMES.decode, heads.fetchone())
-        columns = "namespace, user, session, origin, holder, generation"
-        found = database.execute(f"SELECT {columns} FROM sessions WHERE {_OF_SHARD}", key)
-        sessions = msgspec.convert(found.fetchall(), list[tuple[str, str, str, str, str, int]])
-        return StoredShard(
-            key,
-            _read_records(database, key),
-            VersionVector({Origin(origin): Stamp(stamp) for origin, stamp in vector.items()}),
-            Sessions(
-                [
-                    SessionNote(
-                        (user_topic(space, user), user, session), origin, holder, generation
-                    )
-                    for space, user, session, origin, holder, generation in sessions
-                ],
-                {node: WallMs(at) for node, at in contacts.items()},
-            ),
-        )
-    except (ValueError, TypeError, KeyError, msgspec.DecodeError) as error:
-        raise FileDamaged(f"shard {key.shard} has an invalid record: {error}") from error
+    invalid: list[str] = []
 
+    def rows(columns: str, table: str) -> list[Any]:
+        return database.execute(f"SELECT {columns} FROM {table} WHERE {_OF_SHARD}", key).fetchall()
 
-def _read_records(database: sqlite3.Connection, key: ShardKey) -> Rows:
-    query = f"SELECT namespace, user, {', '.join(_COLUMNS.values())} FROM users WHERE {_OF_SHARD}"
-    found = database.execute(query, key).fetchall()
-    query = f"SELECT namespace, user, kind, record FROM rules WHERE {_OF_SHARD}"
-    rules = database.execute(query, key).fetchall()
+    def valid(decode: Callable[[list[Any]], _Part], found: list[Any], kind: str) -> Iterator[_Part]:
+        """Decode many rows at once, which is fast. Halve them to find the bad ones."""
+        try:
+            yield from [decode(found)] if found else ()
+        except _INVALID:
+            if half := len(found) // 2:
+                yield from valid(decode, found[:half], kind)
+                yield from valid(decode, found[half:], kind)
+            else:
+                invalid.append(kind or _kind_of_rule(found[0][2]))
+
     origins: dict[int, Origin] = dict(database.execute("SELECT id, name FROM origins"))
     with collector_paused():
-        return Rows.concat(
-            _decode_users(found, origins) if found else Rows.empty(),
-            Rows.of(decode_rule(rule_key(*names), blob, origins) for *names, blob in rules),
-        )
+        users = rows(f"namespace, user, {', '.join(_COLUMNS.values())}", "users")
+        rules = rows("namespace, user, kind, record", "rules")
+        try:
+            batches = [_decode_users(users, origins, _COLUMNS)] if users else []
+        except _INVALID:
+            batches = []
+            for place, (kind, column) in enumerate(_COLUMNS.items(), start=2):
+                its = [(*one[:2], one[place]) for one in users if one[place] is not None]
+                batches += valid(partial(_decode_users, origins=origins, kinds=[kind]), its, column)
+        batches += valid(partial(_decode_rules, origins=origins), rules, "")
+    sessions = rows("namespace, user, session, origin, holder, generation", "sessions")
+    notes = [note for some in valid(_decode_sessions, sessions, "session") for note in some]
+    heads = valid(_decode_head, rows("vector, contacts", "shards") or [()], "vector")
+    vector, contacts = next(heads, (VersionVector(), {}))
+    vector = VersionVector() if invalid else vector
+    records = Rows.concat(Rows.empty(), *batches)
+    return StoredShard(key, records, vector, Sessions(notes, contacts)), invalid
 
 
-def _decode_users(found: list[Any], origins: dict[int, Origin]) -> Rows:
+def _kind_of_rule(kind: object) -> str:
+    """Return a word for the operator. The rest of a rule's kind can name a user."""
+    words = {ACTIVITY: "activity", HIDES: "block", HIDDEN_FROM: "block", REVOKED: "revocation"}
+    return next((word for start, word in words.items() if str(kind).startswith(start)), "rule")
+
+
+def _decode_head(found: list[Any]) -> tuple[VersionVector, dict[str, WallMs]]:
+    vector, contacts = map(_TIMES.decode, found[0])
+    return (
+        VersionVector({Origin(origin): Stamp(stamp) for origin, stamp in vector.items()}),
+        {node: WallMs(at) for node, at in contacts.items()},
+    )
+
+
+def _decode_sessions(found: list[Any]) -> list[SessionNote]:
+    sessions = msgspec.convert(found, list[tuple[str, str, str, str, str, int]])
+    return [
+        SessionNote((user_topic(space, user), user, session), origin, holder, generation)
+        for space, user, session, origin, holder, generation in sessions
+    ]
+
+
+def _decode_rules(found: list[Any], origins: dict[int, Origin]) -> Rows:
+    return Rows.of(decode_rule(rule_key(*names), blob, origins) for *names, blob in found)
+
+
+def _decode_users(found: list[Any], origins: dict[int, Origin], kinds: Iterable[str]) -> Rows:
     namespaces, users, *columns = ([*map(itemgetter(n), found)] for n in range(len(found[0])))
     topics = [*map(user_topic, namespaces, users)]
     seeds = [*map(seed_of, topics)]
     batches: list[Rows] = []
-    for kind, blobs in zip(_COLUMNS, columns, strict=True):
+    for kind, blobs in zip(kinds, columns, strict=True):
         keys: list[Key] = [*compress(zip(topics, users, repeat(kind)), blobs)]
         if keys:
             present = [*filter(None, blobs)]

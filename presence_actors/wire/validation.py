@@ -11,6 +11,8 @@ from __future__ import annotations
 import json
 import math
 import unicodedata
+from collections.abc import Mapping
+from numbers import Integral, Real
 from typing import Final
 
 import msgspec
@@ -44,8 +46,10 @@ __all__ = [
     "is_representable",
     "json_error_reason",
     "plain_text",
+    "plain_value",
     "room_topic",
     "split_watched",
+    "with_whole_characters",
 ]
 
 
@@ -242,6 +246,33 @@ def check_exact(value: object, request: int | str | None = None) -> None:
 # --- JSON values ----------------------------------------------------------------------------------
 
 
+def plain_value(value: object) -> object:
+    """Convert what a framework has derived from a JSON type. This is an `enc_hook` for msgspec.
+
+    Raises:
+        TypeError: It is nothing of the kind.
+    """
+    # Django's lazy translations are no strings, but have all methods of one.
+    if isinstance(value, str) or hasattr(value, "casefold"):
+        return str.__str__(value if isinstance(value, str) else str(value))
+    if isinstance(value, Real):
+        return int(value) if isinstance(value, Integral) else float(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
+def with_whole_characters(value: Meta) -> Meta:
+    r"""Replace the halves of characters that cutting a text in UTF-16 leaves.
+
+    >>> with_whole_characters({"name": "Anna\ud83d"}) == {"name": "Anna\ufffd"}
+    True
+    """
+    units = json.dumps(value, ensure_ascii=False).encode("utf-16", "surrogatepass")
+    whole: Meta = json.loads(units.decode("utf-16", "replace"))
+    return whole
+
+
 def check_json(value: object, bytes_max: int, what: str) -> None:
     """Raise `FrameRefused` if a value is too long. It is measured as JSON in every encoding."""
     size = len(msgspec.json.encode(value))
@@ -254,7 +285,12 @@ def check_json(value: object, bytes_max: int, what: str) -> None:
 def check_profile(profile: Meta, what: str = PROFILE_FIELD) -> None:
     """Raise `FrameRefused` if a profile is too large, or if some client could not read it."""
     _check_details(profile, what)
-    check_json(profile, PROFILE_BYTES_MAX, what)
+    try:
+        check_json(profile, PROFILE_BYTES_MAX, what)
+    except FrameRefused as refused:
+        longest = max(profile, key=lambda key: len(msgspec.json.encode(profile[key])))
+        refused.message += f'; shorten or leave out "{longest:.40}"'
+        raise
 
 
 def check_activity(data: Meta) -> None:

@@ -35,12 +35,11 @@ def test_machines_have_the_settings_of_a_local_ray() -> None:
         assert RAY_SETTINGS.get(name) == local[name], name
 
 
-def test_the_image_has_the_files_that_the_package_links_to() -> None:
+def test_the_image_has_the_files_that_a_build_adds() -> None:
     copies = re.findall(r"^COPY (\w.*) \S+$", text_of(DEPLOY / "Containerfile"), re.MULTILINE)
     copied = [ROOT / name for line in copies for name in line.split()]
     assert all(path.exists() for path in copied)
-    links = [path for path in (ROOT / "presence_actors").rglob("*") if path.is_symlink()]
-    assert all(any(map(path.resolve().is_relative_to, copied)) for path in links)
+    assert {ROOT / "js" / name for name in ("presence.js", "presence.d.ts", "lib")} <= {*copied}
 
 
 def test_the_manifest_names_the_locked_ray_and_this_release() -> None:

@@ -9,7 +9,6 @@ A local Ray listens on loopback only, and requires a token generated for this cl
 
 import contextlib
 import os
-import resource
 import secrets
 import shutil
 import site
@@ -26,6 +25,7 @@ import psutil
 
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.errors import Unavailable
+from presence_actors.runtime.process import raise_descriptor_limit
 
 TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a file name
 #: The path of Ray's output in the state folder. It outlives the Ray.
@@ -48,7 +48,8 @@ _TOKEN_BYTES: Final = 32
 _ADDRESS_FILE: Final = "ray_current_cluster"
 #: Actors request none, but only a Ray with CPUs gets actors.
 _CPUS: Final = 8
-_DESCRIPTORS: Final = 65_536
+#: Of the 107 bytes that the path of a socket may have, Ray and our own folders take up to 90.
+_PARENT_BYTES_MAX: Final = 17
 _OBJECT_STORE_BYTES: Final = 100_000_000
 
 #: Environment variable that marks every process of a local Ray. Its value is the Ray's folder.
@@ -64,6 +65,8 @@ _SETTINGS: Final = {
     "RAY_worker_niceness": "0",
     # Otherwise Ray kills the actors, which use little memory, when another program exhausts it.
     "RAY_memory_monitor_refresh_ms": "0",
+    # Otherwise the kernel does the same: Ray marks its actors as the first to be killed.
+    "RAY_worker_oom_score_adjustment": "0",
     # Task events are unused, and reporting them costs 8 % of each call.
     "RAY_task_events_report_interval_ms": "0",
     # Ray's statistics of its own event loops are unused, and add to the cost of each of its timers.
@@ -130,7 +133,7 @@ def start(
         log_path.replace(f"{log_path}.1")
     write_secret(state_dir / TOKEN_FILE, secrets.token_hex(_TOKEN_BYTES).encode())
     # Ray opens its folder to all accounts, so a private folder encloses it.
-    folder = Path(tempfile.mkdtemp(prefix=_FOLDER_PREFIX)) / "ray"
+    folder = Path(tempfile.mkdtemp(prefix=_FOLDER_PREFIX, dir=_short_temporary_folder())) / "ray"
     folder.mkdir()
     (folder / LAUNCHER_FILE).write_text("provider: {type: local}\n")
     raise_descriptor_limit()
@@ -226,12 +229,10 @@ def _keep_errors(ray: LocalRay) -> None:
                 log.write(f"\n== {path.name}\n".encode() + errors)
 
 
-def raise_descriptor_limit() -> None:
-    """Raise the limit on open files, which children inherit. A gateway needs one per client."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+def _short_temporary_folder() -> str:
+    """Return the temporary folder, unless Ray's sockets would have too long a path there."""
+    usual = tempfile.gettempdir()
+    return usual if len(os.fsencode(usual)) <= _PARENT_BYTES_MAX else "/tmp"  # noqa: S108  # for mkdtemp
 
 
 def _environment(state_dir: Path, folder: Path) -> dict[str, str]:

@@ -316,6 +316,11 @@ class StateFolder:
             self.path.chmod(0o700)
 
 
+def end_file_in(data_folder: Path, zone: str) -> Path:
+    """Return where a server in one process records the end of its run, beside its records."""
+    return data_folder / f"{zone}.last_end"
+
+
 def write_end(path: Path, ended: WallMs | None) -> None:
     """Record the end of a run in a file; see `StateFolder.note_end`."""
     if ended is None:

@@ -15,8 +15,8 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 from presence_actors.actors.release import version_mismatch
 from presence_actors.actors.settings import namespace_of
 from presence_actors.errors import PresenceError, Unavailable, UsageError
+from presence_actors.runtime.process import ENDING_SIGNALS
 
-_ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _REACH_SECONDS: Final = 5.0
 #: Ray's timeouts for a server that is reachable but rejects the connection, such as a Ray with a
 #: different token. The defaults are minutes.
@@ -99,9 +99,9 @@ def uninterrupted() -> Iterator[None]:
     received: list[int] = []
     handlers = {
         number: signal.signal(number, lambda number, _frame: received.append(number))
-        for number in sorted(_ENDING_SIGNALS)
+        for number in sorted(ENDING_SIGNALS)
     }
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING_SIGNALS)
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
     try:
         with _without_handlers_of_ray():
             yield

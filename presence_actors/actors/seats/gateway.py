@@ -82,6 +82,7 @@ class HostedGateway(HostedSeat):
             gateway_name=seat.node_name,
             beat_ms=config.knobs.heartbeat_ms,
             lease_ms=config.knobs.client_lease_ms,
+            grace_ms=config.knobs.grace_connection_ms,
             sockets=config.sockets,
             ask_seats=self._ask_about_user,
             ask_slice=self._ask_for_slice,

@@ -162,39 +162,36 @@ def who(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
     """List the current members of a room, over HTTP."""
+    import msgspec
+
+    from presence_actors.cli.act.rendering import entries_table
+    from presence_actors.core.effects import TopicAnswer
+
     gateways = find_gateways(url, key_file, zone)
     gateway, key = gateways.urls[0], gateways.key
     bearer = token or (None if key is None else mint_token("viewer", key, namespace))
 
-    async def run() -> None:
-        import msgspec
-
-        from presence_actors.cli.act.rendering import entries_table
-        from presence_actors.core.effects import TopicAnswer
-
-        pages: list[TopicAnswer] = []
-        while not pages or pages[-1].next is not None:
-            page = pages[-1].next if pages else None
-            body = await get_topic(gateway, room, bearer, page=page)
-            try:
-                pages.append(msgspec.json.decode(body, type=TopicAnswer))
-            except msgspec.DecodeError as error:
-                raise PresenceError(f"{gateway} sent an unexpected response: {error}") from error
-        answer = msgspec.structs.replace(
-            pages[0],
-            entries=[entry for page in pages for entry in page.entries],
-            unreachable=[ref for page in pages for ref in page.unreachable],
-            next=None,
-        )
-        if as_json:
-            print_json(answer)
-            return
-        _out.print(entries_table(answer.entries, answer.unreachable))
-        if answer.quality != "complete":
-            silent = f", silent: {', '.join(answer.silent)}" if answer.silent else ""
-            _out.print(f"the view is {answer.quality}{silent}")
-
-    _run(run())
+    pages: list[TopicAnswer] = []
+    while not pages or pages[-1].next is not None:
+        page = pages[-1].next if pages else None
+        body = get_topic(gateway, room, bearer, page=page)
+        try:
+            pages.append(msgspec.json.decode(body, type=TopicAnswer))
+        except msgspec.DecodeError as error:
+            raise PresenceError(f"{gateway} sent an unexpected response: {error}") from error
+    answer = msgspec.structs.replace(
+        pages[0],
+        entries=[entry for page in pages for entry in page.entries],
+        unreachable=[ref for page in pages for ref in page.unreachable],
+        next=None,
+    )
+    if as_json:
+        print_json(answer)
+        return
+    _out.print(entries_table(answer.entries, answer.unreachable))
+    if answer.quality != "complete":
+        silent = f", silent: {', '.join(answer.silent)}" if answer.silent else ""
+        _out.print(f"the view is {answer.quality}{silent}")
 
 
 async def _print_events(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Annotated
 
 import msgspec
@@ -57,7 +56,7 @@ def explain(
         "operator", key=gateways.key, namespace=namespace, scopes=[Scope.EXPLAIN]
     )
     try:
-        body = asyncio.run(get_from_any(gateways.urls, "/v1/explain", query, bearer))
+        body = get_from_any(gateways.urls, "/v1/explain", query, bearer)
     except UsageError as error:
         if token is None and gateways.key is None:
             raise UsageError(str(error), remedy="give --key-file or --token") from error

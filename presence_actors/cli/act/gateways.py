@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 import typer
@@ -23,7 +23,7 @@ from presence_actors.cli.cluster_access import attached_to, state_folder_of
 from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.cli.options.table import read_secret
 from presence_actors.errors import PresenceError, Unavailable, UsageError
-from presence_actors.runtime.http_proxy import bypass_proxy, via_proxy
+from presence_actors.runtime.http_proxy import bypass_proxy
 
 if TYPE_CHECKING:
     from presence_actors.actors.local.state_folder import StateFolder
@@ -52,8 +52,6 @@ _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 _CONNECT_S: Final = 3.0
 #: How long a command waits for a gateway that asks other processes in turn.
 _ANSWER_S: Final = 5.0
-#: The statuses of a path that leads nowhere, or to the socket.
-_WRONG_PATH: Final = (404, 426)
 
 Url = Annotated[
     list[str] | None,
@@ -200,7 +198,7 @@ async def connected(
         await client.close()
 
 
-async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None) -> bytes:
+def get_topic(url: str, room: str, bearer: str | None, *, page: str | None) -> bytes:
     """Fetch one page of a room's entries over HTTP.
 
     Raises:
@@ -214,10 +212,10 @@ async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None
         raise UsageError(refused.message) from refused
     # A room name may contain any character, including those with a special meaning in URLs.
     path = f"/v1/topics/{quote(topic, safe='')}"
-    return await _get(url, path, {} if page is None else {"page": page}, bearer, _CONNECT_S)
+    return _get(url, path, {} if page is None else {"page": page}, bearer, _CONNECT_S)
 
 
-async def get_from_any(urls: list[str], path: str, query: dict[str, str], bearer: str) -> bytes:
+def get_from_any(urls: list[str], path: str, query: dict[str, str], bearer: str) -> bytes:
     """Fetch a response from the first gateway that gives one.
 
     Raises:
@@ -226,46 +224,25 @@ async def get_from_any(urls: list[str], path: str, query: dict[str, str], bearer
     """
     for url in urls[:-1]:
         try:
-            return await _get(url, path, query, bearer, _ANSWER_S)
+            return _get(url, path, query, bearer, _ANSWER_S)
         except UsageError:
             raise
         except PresenceError:
             continue
-    return await _get(urls[-1], path, query, bearer, _ANSWER_S)
+    return _get(urls[-1], path, query, bearer, _ANSWER_S)
 
 
-async def _get(
-    url: str, path: str, query: dict[str, str], bearer: str | None, timeout_s: float
-) -> bytes:
-    import aiohttp
-    import yarl
-
-    from presence_actors.client.connector import gateway_url
-
-    socket = yarl.URL(gateway_url(url))
-    base = socket.with_scheme("https" if socket.scheme == "wss" else "http")
-    prefix = socket.raw_path.rstrip("/").removesuffix("/ws")
-    headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
-    timeout = aiohttp.ClientTimeout(total=timeout_s, connect=_CONNECT_S)
-
-    async def get(full_path: str) -> tuple[aiohttp.ClientResponse, bytes]:
-        address = base.with_path(full_path, encoded=True)
-        async with (
-            aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy]) as http,
-            http.get(address, headers=headers, params=query) as response,
-        ):
-            return response, await response.read()
+def _get(url: str, path: str, query: dict[str, str], bearer: str | None, wait_s: float) -> bytes:
+    from presence_actors.runtime.gateway_urls import get
 
     try:
-        response, body = await get(prefix + path)
-        is_web_page = response.ok and response.content_type == "text/html"
-        if prefix and (response.status in _WRONG_PATH or is_web_page):
-            # The URL's path may be a proxy's name for the socket, beside an API at the root.
-            response, body = await get(path)
-    except (aiohttp.ClientError, OSError, TimeoutError) as error:
-        raise _no_gateway([url], str(error) or "no answer in time") from error
-    if response.status != 200:  # noqa: PLR2004  # OK
-        raise _http_error(url, response.status, body)
+        status, body = get(url, f"{path}?{urlencode(query)}", bearer, silence_s=wait_s)
+    except OSError as error:
+        raise _no_gateway([url], str(error)) from error
+    except ValueError as error:
+        raise UsageError("the token or a name has a character that HTTP cannot carry") from error
+    if status != 200:  # noqa: PLR2004  # OK
+        raise _http_error(url, status, body)
     return body
 
 

@@ -33,12 +33,13 @@ from presence_actors.actors.health.diagnosis import (
 from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
-from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.core.ids import NodeName, name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.views import GatewayView
+from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.tcp import is_loopback
+from presence_actors.runtime.transports import BlockingTransport, Reply, Request, finish
 from presence_actors.wire.native import SUBPROTOCOL
 
 __all__ = ["Check", "Level", "check_ports", "check_socket", "check_survey", "privacy_check"]
@@ -317,12 +318,12 @@ def check_socket(url: str, name: str = "the public URL") -> Check:
         "Sec-WebSocket-Key": key.decode(),
         "Sec-WebSocket-Protocol": SUBPROTOCOL,
     }
-    response = _get(url, "/ws", headers)
+    response = _get("http" + gateway_url(url).removeprefix("ws"), headers)
     if isinstance(response, str):
         return _failure(f"{name} cannot be reached at {url} ({response}); {_NETWORK}")
     if response.status == http.client.SERVICE_UNAVAILABLE:
         return _failure(f"{name} refuses clients at {url}; see presence status")
-    if response.getheader("Sec-WebSocket-Accept") != accept.decode():
+    if response.header("Sec-WebSocket-Accept") != accept.decode():
         return _failure(
             f"{name} answers a WebSocket handshake at {url} with status {response.status}; check "
             "--public-url, and that a proxy passes on the headers Upgrade and Connection"
@@ -363,7 +364,7 @@ def _drains(inspection: Inspection) -> bool:
 
 
 def _check_metrics(url: str, name: str) -> Check:
-    response = _get(url, "", {})
+    response = _get(url, {})
     if isinstance(response, str):
         return _failure(
             f"the metrics of {name} cannot be reached at {url} ({response}); {_NETWORK}"
@@ -408,17 +409,18 @@ def _ray_tokens(survey: Survey) -> Iterator[Check]:
             )
 
 
-def _get(url: str, suffix: str, headers: dict[str, str]) -> http.client.HTTPResponse | str:
+def _get(url: str, headers: dict[str, str]) -> Reply | str:
     """Return the closed response to a request, or why there is none. Follows no redirect."""
-    connection, path = connection_to(url, timeout_s=_TIMEOUT_SECONDS)
+
+    async def get() -> Reply:
+        request = Request("GET", url, headers, None, _TIMEOUT_SECONDS, is_retry=False)
+        async with BlockingTransport().open(request) as reply:
+            return reply
+
     try:
-        connection.request("GET", path + suffix, headers=headers)
-        with connection.getresponse() as response:
-            return response
-    except (OSError, ValueError, http.client.HTTPException) as error:
+        return finish(get())
+    except (OSError, ValueError) as error:
         return _reason(error)
-    finally:
-        connection.close()
 
 
 def _reason(error: Exception) -> str:

@@ -5,7 +5,6 @@ connecting to it takes seconds.
 """
 
 import asyncio
-import base64
 import http.client
 import queue
 import threading
@@ -13,7 +12,6 @@ import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import unquote, urlsplit
 
 import msgspec
 
@@ -26,7 +24,6 @@ from presence_actors.actors.health.survey import (
     least_offset_ms,
     survey_of,
 )
-from presence_actors.actors.local.addresses import bracketed
 from presence_actors.actors.local.state_folder import (
     LINK_SECRET_FILE,
     ClusterState,
@@ -39,12 +36,13 @@ from presence_actors.cli.cluster_access import attach, state_folder_of
 from presence_actors.cli.options.table import read_secret
 from presence_actors.cli.output import clean, warn
 from presence_actors.edge.auth.headers import operator_token
-from presence_actors.errors import ConfigError, Unavailable, UsageError
+from presence_actors.errors import Unavailable, UsageError
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
-from presence_actors.runtime.http_proxy import bypass_proxy, proxy_for
+from presence_actors.runtime.gateway_urls import base_url, get
+from presence_actors.runtime.http_proxy import bypass_proxy
 
-__all__ = ["connection_to", "find_survey", "merge"]
+__all__ = ["find_survey", "merge"]
 
 #: The time for a gateway's own work and the network, on top of its wait for the other seats.
 _MARGIN_SECONDS: Final = 0.1
@@ -129,55 +127,6 @@ def merge(surveys: Sequence[Survey]) -> Survey:
     return msgspec.structs.replace(best, seats={name: seats[name] for name in in_order(seats)})
 
 
-def connection_to(url: str, *, timeout_s: float) -> tuple[http.client.HTTPConnection, str]:
-    """Return an unopened connection to a gateway's URL, and the URL's path.
-
-    Raises:
-        ConfigError: The URL is invalid.
-    """
-    try:
-        parts = urlsplit(url)
-        host, port = parts.hostname, parts.port
-        if not host or parts.scheme not in ("ws", "wss", "http", "https"):
-            raise ValueError(url)  # noqa: TRY301  # reported like the errors of `urlsplit`
-        is_tls = parts.scheme in ("wss", "https")
-        kind = http.client.HTTPSConnection if is_tls else http.client.HTTPConnection
-        connection = kind(host, port or kind.default_port, timeout=timeout_s)
-        if proxy := proxy_for(url):
-            connection = _through(proxy, connection)
-    except (ValueError, http.client.InvalidURL) as error:
-        raise ConfigError("url", url, "must look like ws://HOST:PORT or wss://HOST") from error
-    return connection, parts.path.rstrip("/").removesuffix("/ws")
-
-
-class _ForwardedConnection(http.client.HTTPConnection):
-    """A connection to a proxy that forwards plain HTTP. Most proxies tunnel only to port 443."""
-
-    origin: str
-    login: dict[str, str]
-
-    def putrequest(self, method: str, url: str, *args: bool, **options: bool) -> None:
-        super().putrequest(method, self.origin + url, *args, **options)
-        for header in self.login.items():
-            self.putheader(*header)
-
-
-def _through(proxy: str, direct: http.client.HTTPConnection) -> http.client.HTTPConnection:
-    """Return a connection that reaches the server of `direct` through a proxy."""
-    parts, login = urlsplit(proxy), {}
-    address = (parts.hostname or "", parts.port or http.client.HTTP_PORT)
-    if parts.username:
-        pair = unquote(f"{parts.username}:{parts.password or ''}").encode()
-        login["Proxy-Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
-    if isinstance(direct, http.client.HTTPSConnection):
-        tunnel = http.client.HTTPSConnection(*address, timeout=direct.timeout)
-        tunnel.set_tunnel(direct.host, direct.port, login)
-        return tunnel
-    plain = _ForwardedConnection(*address, timeout=direct.timeout)
-    plain.origin, plain.login = f"http://{bracketed(direct.host)}:{direct.port}", login
-    return plain
-
-
 def _token(folder: StateFolder, secret_file: Path | None) -> str:
     if secret_file is not None:
         secret = parse_secret(read_secret(secret_file, "secret-file"), str(secret_file))
@@ -197,19 +146,18 @@ def _ask_gateways(
 ) -> tuple[list[Survey], str]:
     """Return the surveys that arrive until one is complete, and why the other gateways failed."""
     results: queue.SimpleQueue[tuple[str, _Answer | str]] = queue.SimpleQueue()
-    connections = {url: connection_to(url, timeout_s=wait_s) for url in urls}
+    bases = {url: base_url(url) for url in urls}
 
     def ask(url: str) -> None:
-        connection, path = connections[url]
-        results.put((url, _request(connection, f"{path}/v1/status?{query}", token)))
+        results.put((url, _request(bases[url], f"/v1/status?{query}", token, wait_s)))
 
-    for url in connections:
+    for url in bases:
         # A daemon, so that a gateway or a name server that hangs cannot delay the exit.
         threading.Thread(target=ask, args=(url,), daemon=True).start()
     deadline = time.monotonic() + wait_s
     surveys: list[Survey] = []
-    reasons = dict.fromkeys(connections, _TIMED_OUT)
-    for _ in connections:
+    reasons = dict.fromkeys(bases, _TIMED_OUT)
+    for _ in bases:
         try:
             url, answer = results.get(timeout=max(0, deadline - time.monotonic()))
         except queue.Empty:
@@ -230,21 +178,17 @@ def _ask_gateways(
     return surveys, "; ".join(f"{url}: {reason}" for url, reason in reasons.items())
 
 
-def _request(connection: http.client.HTTPConnection, path: str, token: str) -> _Answer | str:
+def _request(url: str, path: str, token: str, wait_s: float) -> _Answer | str:
     """Return a gateway's answer, or why there is none."""
     clock = SystemClock()
     before = clock.now().wall
     try:
-        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-        response = connection.getresponse()
-        answer = _Answer(before, clock.now().wall, response.read())
-    except (OSError, ValueError, http.client.HTTPException) as error:
+        status, body = get(url, path, token, silence_s=wait_s)
+    except (OSError, ValueError) as error:
         return clean(getattr(error, "strerror", None) or str(error))
-    finally:
-        connection.close()
-    if response.status != http.client.OK:
-        return _REASONS.get(response.status, f"it answers with status {response.status}")
-    return answer
+    if status != http.client.OK:
+        return _REASONS.get(status, f"it answers with status {status}")
+    return _Answer(before, clock.now().wall, body)
 
 
 def _decode(answer: _Answer) -> Survey | str:

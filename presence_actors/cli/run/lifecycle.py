@@ -20,7 +20,6 @@ from presence_actors.cli.examine.logs import echoed_log
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, require_same
 from presence_actors.cli.output import (
-    ENDING_SIGNALS,
     say,
     stages,
     warn,
@@ -28,6 +27,7 @@ from presence_actors.cli.output import (
 from presence_actors.cli.quantities import parse_span
 from presence_actors.cli.run.configuration import print_warnings
 from presence_actors.errors import PresenceError, UsageError
+from presence_actors.runtime.process import ENDING_SIGNALS
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
@@ -222,7 +222,7 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
 
 
 def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
-    """Keep a cluster running until SIGINT or SIGTERM. SIGTERM succeeds unless records are lost.
+    """Keep a cluster running until a signal. All but SIGINT succeed, unless records are lost.
 
     Args:
         cluster: The cluster, which is stopped on exit.

@@ -4,12 +4,16 @@ The last two give an operator's word on what a cluster cannot know.
 """
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages
+from presence_actors.errors import UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.actors.backup import Service
 
 
 def register(app: typer.Typer) -> None:
@@ -27,14 +31,14 @@ def backup(
     address: Address = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write all records of a running cluster to a file: intents, last seen, blocks and more."""
+    """Write all records of a running service to a file: intents, last seen, blocks and more."""
     from presence_actors.actors.backup import require_replaceable, write_backup
     from presence_actors.core.shared.rules import FORGOTTEN
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 
     file = file.expanduser()
     require_replaceable(file)
-    cluster = attach(zone, address)
+    cluster = _service(zone, address)
     with stages("Backing up"):
         kinds = write_backup(cluster, file)
     intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
@@ -63,23 +67,60 @@ def restore(
     replace: Annotated[
         bool, typer.Option("--replace", help="Let the file win against newer records.")
     ] = False,
+    data: Annotated[
+        Path | None,
+        typer.Option(
+            help="The data folder of a stopped service. Its next start then merges the file "
+            "before it shows any user."
+        ),
+    ] = None,
     zone: Zone = "a",
     address: Address = None,
     as_json: AsJson = False,
 ) -> None:
-    """Add the records of a backup to a running cluster. Newer records stay, and none is removed."""
+    """Add the records of a backup to the service. Newer records stay, and none is removed."""
     from presence_actors.actors.backup import read_backup, restore
     from presence_actors.core.stored import Restored
 
+    if data is not None:
+        if replace or address:
+            raise UsageError("--replace and --address need a running service, and exclude --data")
+        _restore_at_start(file.expanduser(), data.expanduser(), zone, as_json=as_json)
+        return
     with stages("Restoring"):
         content = read_backup(file.expanduser())
-        counts = restore(attach(zone, address), content, replace=replace)
+        counts = restore(_service(zone, address), content, replace=replace)
     by_outcome = {outcome.value: counts[outcome] for outcome in Restored}
     if as_json:
         print_json(by_outcome)
     else:
         listed = ", ".join(f"{count:,} {outcome}" for outcome, count in by_outcome.items())
         say(f"restored {file}: {listed}")
+
+
+def _restore_at_start(file: Path, folder: Path, zone: str, *, as_json: bool) -> None:
+    from presence_actors.actors.backup import leave_in_folder, read_backup
+    from presence_actors.actors.one_process import held_folder
+
+    content = read_backup(file)
+    with held_folder(folder, zone):
+        leave_in_folder(content, folder, zone)
+    count = sum(len(shard.records) for shard in content)
+    if as_json:
+        print_json({"pending": count})
+    else:
+        say(f"the next start with {folder} merges the {count:,} records of {file}")
+
+
+def _service(zone: str, address: str | None) -> "Service":
+    from presence_actors.actors.server_control import ServerControl
+
+    folder = state_folder_of(zone)
+    state = folder.read() if address is None else None
+    if state is None or state.server is None:
+        return attach(zone, address)
+    state.require_alive()
+    return ServerControl(folder.path, state.config)
 
 
 def remove_machine(

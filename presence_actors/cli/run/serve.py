@@ -15,10 +15,11 @@ from presence_actors.cli.cluster_access import state_folder_of
 from presence_actors.cli.examine.logs import echoed_log
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, Value
-from presence_actors.cli.output import ENDING_SIGNALS, print_json, say
+from presence_actors.cli.output import print_json, say
 from presence_actors.cli.run.configuration import print_warnings
 from presence_actors.config import NO_DATA
 from presence_actors.errors import ConfigError, PresenceError, UsageError
+from presence_actors.runtime.process import ENDING_SIGNALS, raise_descriptor_limit
 
 if TYPE_CHECKING:
     import asyncio
@@ -60,6 +61,14 @@ OpenShards = Annotated[
         "show, and its blocks and revocations are gone.",
     ),
 ]
+NoWait = Annotated[
+    bool,
+    typer.Option(
+        "--no-wait",
+        help="For development: after a restart, show absent users as offline at once. That is "
+        "false for those whose clients are about to reconnect.",
+    ),
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -73,21 +82,19 @@ def serve(
     as_json: Ready = False,
     stdin: Stdin = False,
     open_shards: OpenShards = False,
+    no_wait: NoWait = False,
 ) -> None:
     """Run the service in this process, without Ray, until Ctrl-C.
 
-    For laptops, tests and small apps. For failover, scaling or zones, use `presence up`.
+    For laptops, tests, and production on one core. For failover or zones, use `presence up`.
     """
     import uvloop
 
-    from presence_actors.actors.local.local_ray import raise_descriptor_limit
-
     settings = _settings(given, faults=stdin)
-    with contextlib.suppress(ValueError):  # macOS may allow less than its hard limit says.
-        raise_descriptor_limit()
+    raise_descriptor_limit()
     with given.located_errors():
         print_warnings(given, settings)
-        with _zone(settings, open_shards=open_shards) as zone:
+        with _zone(settings, open_shards=open_shards, waits=not no_wait) as zone:
             uvloop.run(_run(zone, settings, as_json=as_json, stdin=stdin))
     if zone.lost is not None:
         raise PresenceError(f"the server has stopped, and has lost {zone.lost}")
@@ -118,7 +125,7 @@ def _settings(given: GivenOptions, *, faults: bool) -> "Settings":
 
 
 @contextlib.contextmanager
-def _zone(settings: "Settings", *, open_shards: bool) -> Iterator["OneProcessZone"]:
+def _zone(settings: "Settings", *, open_shards: bool, waits: bool) -> Iterator["OneProcessZone"]:
     """Yield the zone to run. Unless it is a throwaway, other commands can find it meanwhile."""
     from presence_actors.actors.control.preconditions import require_none_running
     from presence_actors.actors.local.server_process import serving
@@ -129,7 +136,9 @@ def _zone(settings: "Settings", *, open_shards: bool) -> Iterator["OneProcessZon
 
     config, key = settings.config, settings.token_key
     start_logging(config, actor="node-0", default_folder=settings.default_log_folder)
-    zone_of = partial(OneProcessZone, on_broken=end_process, open_shards=open_shards)
+    zone_of = partial(
+        OneProcessZone, on_broken=end_process, open_shards=open_shards, awaits_clients=waits
+    )
     if not config.port:
         yield zone_of(settings)
         return
@@ -153,6 +162,7 @@ async def _run(zone: "OneProcessZone", settings: "Settings", *, as_json: bool, s
     import asyncio
 
     from presence_actors.actors.seats.process import exit_on_failure
+    from presence_actors.actors.server_control import answering_calls
     from presence_actors.runtime.gc_tuning import collect_in_slices
 
     loop = asyncio.get_running_loop()
@@ -160,7 +170,10 @@ async def _run(zone: "OneProcessZone", settings: "Settings", *, as_json: bool, s
     orders: asyncio.Queue[str | None] = asyncio.Queue()
     for number in ENDING_SIGNALS:
         loop.add_signal_handler(number, orders.put_nowait, None)
-    async with zone:
+    async with zone, contextlib.AsyncExitStack() as stack:
+        if settings.config.port:
+            folder = state_folder_of(settings.config.zone).path
+            await stack.enter_async_context(answering_calls(folder, zone.seats))
         jobs = [collect_in_slices(), *(one.process.health.run() for one in zone.seats.values())]
         tasks = [loop.create_task(job) for job in jobs]
         for task in tasks:
@@ -187,7 +200,7 @@ def _announce(zone: "OneProcessZone", settings: "Settings", *, as_json: bool) ->
     if metrics:
         say(f"metrics: {', '.join(metrics)}")
     if wait := zone.restart_wait():
-        say(wait)
+        say(f"{wait} (in development, skip this with --no-wait)")
 
 
 def _read_orders(loop: "asyncio.AbstractEventLoop", orders: "asyncio.Queue[str | None]") -> None:

@@ -38,7 +38,7 @@ _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 #: The clients in a header `Forwarded` (RFC 7239).
 _FORWARDED_CLIENT: Final = re.compile(r'\bfor="?([^",;\s]+)', re.IGNORECASE)
-_ORIGIN: Final = re.compile(r"https?://[^\s/\\?#@*,;$%\"'<>{}]+")
+_ORIGIN: Final = re.compile(r"(?!wss?:|file:)[a-z][a-z0-9+.-]*://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
 @functools.lru_cache(maxsize=_CACHED_MAX)
@@ -115,7 +115,7 @@ def check_origins(origins: Collection[str]) -> frozenset[str]:
     """Return the origins as they are written, and as browsers send them.
 
     Raises:
-        ConfigError: An origin is not like ``https://app.example`` or ``http://localhost:3000``.
+        ConfigError: An origin is not like ``https://app.example`` or ``capacitor://localhost``.
     """
     allowed = set(origins)
     for origin in origins:
@@ -130,6 +130,8 @@ def _as_browsers_send(origin: str) -> str:
     """Return an origin in ASCII and without a default port (RFC 6454, 6.2)."""
     parts = urlsplit(unicodedata.normalize("NFC", origin))
     host = parts.hostname
+    if host and parts.scheme not in _DEFAULT_PORTS and _ORIGIN.fullmatch(origin):
+        return origin  # That of an app or an extension, whose host no browser normalises.
     if not host or not _ORIGIN.fullmatch(origin) or origin != origin.lower():
         raise ValueError("must be scheme://host[:port] in lower case, without path or wildcard")
     if ":" in host:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
@@ -23,6 +24,7 @@ import msgspec
 from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.config import ClusterConfig, IdentityProvider
+from presence_actors.core.entries import PROFILE_FIELD
 from presence_actors.core.grants import Permit, Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS
@@ -48,7 +50,12 @@ from presence_actors.signing.tokens import (
     TOKEN_CHARACTERS_MAX,
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
-from presence_actors.wire.validation import FrameRefused, identifier
+from presence_actors.wire.validation import (
+    LONE_SURROGATE,
+    FrameRefused,
+    identifier,
+    with_whole_characters,
+)
 
 __all__ = [
     "PERMITS_PER_SECOND_MAX",
@@ -212,6 +219,7 @@ class TokenVerifier:
             return _open_identity(token)
         payload, provider = self._verified(token, "token", TOKEN_CHARACTERS_MAX, self._provider)
         with naming_the_claim("token"):
+            payload = _mended(payload)
             if provider is not None:
                 return provider.identity(payload)
             claims = msgspec.json.decode(payload, type=Claims)
@@ -232,7 +240,7 @@ class TokenVerifier:
             )
         payload, _ = self._verified(token, "permit", PERMIT_CHARACTERS_MAX, None)
         with naming_the_claim("permit"):
-            claims = msgspec.json.decode(payload, type=Claims)
+            claims = msgspec.json.decode(_mended(payload), type=Claims)
             claims.check("permit", audiences=[PERMIT_AUDIENCE], issuers=self._issuers)
             return claims.permit()
 
@@ -407,13 +415,28 @@ def _payload(token: str, keys: Iterable[Key]) -> bytes | None:
     return None
 
 
+def _mended(payload: bytes) -> bytes:
+    """Replace half a character in a profile. In an id, that could make two users one."""
+    if b"\\ud" not in payload.lower():
+        return payload
+    claims = json.loads(payload)
+    if isinstance(claims, dict) and PROFILE_FIELD in claims:
+        claims[PROFILE_FIELD] = with_whole_characters(claims[PROFILE_FIELD])
+    try:
+        return json.dumps(claims, ensure_ascii=False).encode()
+    except UnicodeEncodeError as error:
+        raise ValueError(LONE_SURROGATE) from error
+
+
 def _unverified(token: str) -> tuple[str | None, _Unverified] | None:
     """Return the ``kid`` and the claims of a token that may be signed with a private key."""
     with contextlib.suppress(msgspec.DecodeError, *_PARSE_ERRORS):
         parts = _SIGNATURES.decode_complete(token, options={"verify_signature": False})
         header = parts["header"]
         if header.get("alg") in PUBLIC_ALGORITHMS:
-            return header.get("kid"), msgspec.json.decode(parts["payload"], type=_Unverified)
+            return header.get("kid"), msgspec.json.decode(
+                _mended(parts["payload"]), type=_Unverified
+            )
     return None
 
 

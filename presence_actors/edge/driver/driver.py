@@ -276,6 +276,7 @@ class GatewayDriver:
         return await self.requests.ask(
             CommandResult,
             lambda request: ActRequested(request, namespace, command, identity, permits, due, made),
+            tenant=namespace,
         )
 
     def drain(

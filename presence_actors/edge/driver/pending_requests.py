@@ -39,12 +39,18 @@ class PendingRequests:
         self._ids = itertools.count(1)
         #: The number of pending requests, keyed by whether they are long polls.
         self._counts = Counter[bool]()
+        self._by_tenant = Counter[str]()
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     async def ask(
-        self, kind: type[Kind], event: Callable[[RequestId], GatewayEvent], *, wait_ms: int = 0
+        self,
+        kind: type[Kind],
+        event: Callable[[RequestId], GatewayEvent],
+        *,
+        tenant: str = "",
+        wait_ms: int = 0,
     ) -> Kind:
         """Post a request under a new id, and wait for its answer.
 
@@ -53,6 +59,7 @@ class PendingRequests:
         Args:
             kind: The expected type of the answer.
             event: Returns the request, given its id.
+            tenant: The namespace. One with few requests finds room if others have taken it all.
             wait_ms: How long to wait for changes. Such long polls are counted separately.
 
         Raises:
@@ -63,7 +70,8 @@ class PendingRequests:
             raise _unavailable("the gateway is stopping")
         limits = self._limits()
         limit = limits.long_polls_max if wait_ms else limits.queries_max
-        if self._counts[wait_ms > 0] >= limit:
+        has_few = self._by_tenant[tenant] < limit // 10
+        if self._counts[wait_ms > 0] >= (2 * limit if has_few else limit):
             raise GatewayBusy(
                 what=f"{limit} requests are already pending",
                 where="the gateway",
@@ -73,6 +81,7 @@ class PendingRequests:
         answer: asyncio.Future[Answer | CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[request] = answer
         self._counts[wait_ms > 0] += 1
+        self._by_tenant[tenant] += 1
         try:
             self._host.post(event(request))
             async with asyncio.timeout((wait_ms + limits.query_ms) / 1_000):
@@ -85,6 +94,9 @@ class PendingRequests:
             raise
         finally:
             self._counts[wait_ms > 0] -= 1
+            self._by_tenant[tenant] -= 1
+            if not self._by_tenant[tenant]:
+                del self._by_tenant[tenant]
             del self._waiting[request]
         if not isinstance(answered, kind):
             raise TypeError(answered)

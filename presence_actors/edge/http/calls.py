@@ -30,6 +30,7 @@ from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE, TokenRefused
 from presence_actors.edge.auth.headers import bearer
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.responses import refusal
+from presence_actors.edge.http.turns import Turns
 from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
 from presence_actors.wire.http_bodies import decode_body
 from presence_actors.wire.http_headers import DEADLINE_HEADER, MADE_HEADER, time_in
@@ -70,6 +71,9 @@ _DRIFT_S: Final = 60
 _BODY_S: Final = 10
 
 _RETRY_MS: Final = 1_000
+#: The work of any request, and the bytes of a body that count as one more unit; see `Turns`.
+_REQUEST_WORK: Final = 5
+_BYTES_PER_WORK: Final = 8
 
 #: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
 AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
@@ -102,6 +106,8 @@ class Api:
     driver: GatewayDriver
     gateway_name: str
     beat_ms: int
+    grace_ms: int
+    turns: Turns
     reads_need_scope: bool
     ask_seats: AskSeats | None
     ask_slice: AskSlice | None
@@ -118,13 +124,15 @@ class Api:
         request: web.Request,
         *,
         or_own: bool,
+        work: int,
     ) -> web.StreamResponse:
         """Authorize a request, allow only `parameters` unless that is None, and run the handler."""
         try:
             call = self.authorize(request, scope, or_own=or_own)
             if parameters is not None:
                 only(request.query, known=parameters)
-            return await handler(call)
+            async with call.turn(work):
+                return await handler(call)
         except REFUSALS as error:
             return refusal_of(error)
 
@@ -189,6 +197,16 @@ class Call:
         self._deadline = time_in(request.headers, DEADLINE_HEADER)
         #: For a repeated command, when it was first made.
         self.made = None if request.method == "GET" else time_in(request.headers, MADE_HEADER)
+
+    def turn(self, work_per_name: int = 1) -> contextlib.AbstractAsyncContextManager[None]:
+        """Wait for the caller's turn. The size is estimated, since parsing is part of the work."""
+        request = self.request
+        query = request.rel_url.raw_query_string
+        names = 1 + query.count(",") + query.count("&")
+        size = min(request.content_length or 0, CLIENT_FRAME_BYTES_MAX)
+        work = _REQUEST_WORK + work_per_name * names + size // _BYTES_PER_WORK
+        waits = request.path == EVENTS or "wait=" in query
+        return self.api.turns.taken(self.identity, work, waits=waits)
 
     def user(self) -> UserId:
         """Return the user that the path names."""

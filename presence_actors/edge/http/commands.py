@@ -231,6 +231,11 @@ async def beat(call: Call) -> web.Response:
     command = heartbeat_of(body, call.identity.user, lease_ms=_lease_ms(call))
     # For a token with the scope to publish, the machine reads only the command's profile.
     command = msgspec.structs.replace(command, profile=call.identity.profile)
+    if (expires := call.identity.expires) is not None:
+        # As on a socket, the grace period begins when the device learns that its token has expired.
+        left_ms = max(expires - SystemClock().now().wall, call.api.beat_ms) + call.api.grace_ms
+        lease_ms = min(command.lease_ms, max(left_ms, HTTP_LEASE_MS_MIN))
+        command = msgspec.structs.replace(command, lease_ms=lease_ms)
     return await _renew(call, body.session, command)
 
 

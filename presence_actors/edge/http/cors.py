@@ -10,6 +10,7 @@ from aiohttp import web
 
 from presence_actors.edge.auth.headers import origin_allowed
 from presence_actors.edge.http.responses import failure
+from presence_actors.wire.http_headers import TIME_HEADER
 
 __all__ = ["CorsPolicy"]
 
@@ -71,7 +72,7 @@ class CorsPolicy:
         origin = request.headers.get("Origin")
         if origin is not None and self.refusal(request) is None:
             response.headers[_ALLOW_ORIGIN] = origin
-            response.headers["Access-Control-Expose-Headers"] = "ETag, Retry-After"
+            response.headers["Access-Control-Expose-Headers"] = f"ETag, Retry-After, {TIME_HEADER}"
 
     async def preflight(self, request: web.Request) -> web.Response:
         """Answer a CORS preflight request."""
@@ -79,7 +80,7 @@ class CorsPolicy:
         if refusal is not None:
             return refusal
         headers = {
-            "Access-Control-Allow-Methods": "GET, POST",
+            "Access-Control-Allow-Methods": "GET, POST, PUT, PATCH, DELETE",
             "Access-Control-Allow-Headers": request.headers.get(
                 "Access-Control-Request-Headers", "authorization, content-type"
             ),

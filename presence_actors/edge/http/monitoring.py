@@ -38,7 +38,7 @@ class Health(msgspec.Struct, frozen=True):
     gateway: str
 
 
-class Readiness(msgspec.Struct, frozen=True):
+class Readiness(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the gateway is ready for clients. Includes its state if the caller may read."""
 
     ready: bool
@@ -59,7 +59,7 @@ class Edge(msgspec.Struct, frozen=True):
 
 
 class Stats(msgspec.Struct, frozen=True):
-    """The statistics of the gateway's edge and machine."""
+    """The statistics of the gateway's edge and machine. Without the scope they are blank."""
 
     gateway: str
     edge: Edge
@@ -84,8 +84,8 @@ class Probes:
         body: dict[str, object] = {"ready": reason is None, "gateway": name, "reason": reason}
         if not (self._api.driver.verifier.is_open and is_from_afar(request.headers)):
             with contextlib.suppress(*REFUSALS):
-                await _check_reader(self._api.authorize(request, Scope.READ))
-                body["machine"] = self._api.driver.inspect()
+                if await _sees_counters(self._api.authorize(request, Scope.READ)):
+                    body["machine"] = self._api.driver.inspect()
         if reason is None:
             return answer(body)
         return answer(body, status=503, headers={"Retry-After": "1"})
@@ -93,7 +93,8 @@ class Probes:
 
 async def stats(call: Call) -> web.Response:
     """Answer with the counters of the edge and the machine."""
-    await _check_reader(call)
+    if not await _sees_counters(call):
+        return answer(Stats(call.api.gateway_name, Edge(0, 0, {}, {}), {}))
     driver = call.driver
     edge = Edge(
         driver.connections,
@@ -104,16 +105,17 @@ async def stats(call: Call) -> web.Response:
     return answer({"gateway": call.api.gateway_name, "edge": edge, "machine": driver.inspect()})
 
 
-async def _check_reader(call: Call) -> None:
-    """Refuse a token that may not see the counters.
+async def _sees_counters(call: Call) -> bool:
+    """Return whether a token may see the counters. Refuse one that is limited or revoked.
 
-    They count all users, so on a quiet gateway they show when a hidden user comes and goes.
+    They count all tenants, and on a quiet gateway they show when a hidden user comes and goes.
     """
     if call.identity.grants is not None:
         call.require(Scope.READ)
     # A gateway that is starting cannot check revocations, and an operator needs to see why.
     if call.driver.unready != "starting":
         await call.check_access(CheckAccess())
+    return call.driver.verifier.is_open or Scope.READ in call.identity.scopes
 
 
 # --- the zone ------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from importlib.metadata import version
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -122,6 +122,12 @@ def describe(operations: Sequence[Operation]) -> dict[str, object]:
         schemas[name] |= COMBINATIONS.get(body, {})
         for field, rules in FIELDS.get(body, {}).items():
             schemas[name]["properties"][field] |= rules
+    requests = [one.body for one in operations]
+    for name, body in bodies.items():
+        if body in requests:
+            _describe_defaults(schemas[name])
+        else:
+            _describe_answer(msgspec.inspect.type_info(body), schemas)
     if status := schemas.get(StatusFrame.__name__):
         status["properties"]["certain"] = _CERTAIN
         status["required"].append("certain")
@@ -138,7 +144,7 @@ def describe(operations: Sequence[Operation]) -> dict[str, object]:
         },
         "paths": paths,
         "components": {
-            "schemas": schemas,
+            "schemas": _wide(schemas),
             "securitySchemes": {
                 "bearer": {
                     "type": "http",
@@ -149,6 +155,41 @@ def describe(operations: Sequence[Operation]) -> dict[str, object]:
             },
         },
     }
+
+
+def _describe_defaults(schema: dict[str, Any]) -> None:
+    """Put defaults into words. Generators take a field with `default` for one that is there."""
+    for field in schema["properties"].values():
+        if (default := field.pop("default", None)) is not None:
+            words = f"If absent: {msgspec.json.encode(default).decode()}."
+            field["description"] = f"{field.get('description', '')} {words}".lstrip()
+
+
+def _describe_answer(kind: object, schemas: dict[str, Any]) -> None:
+    """Say which fields of an answer, and of its parts, are always there, and which never null."""
+    if isinstance(kind, msgspec.inspect.StructType) and not kind.array_like:
+        schema = schemas[kind.cls.__name__]
+        for name, field in schema["properties"].items():
+            if "default" in field and not kind.cls.__struct_config__.omit_defaults:
+                del field["default"]
+                schema["required"].append(name)
+            elif field.get("default", ...) is None and "anyOf" in field:
+                others = [one for one in field.pop("anyOf") if one != {"type": "null"}]
+                field.update({"anyOf": others} if others[1:] else others[0])
+        _describe_defaults(schema)
+    if isinstance(kind, msgspec.Struct | tuple):
+        for part in kind if isinstance(kind, tuple) else msgspec.structs.astuple(kind):
+            _describe_answer(part, schemas)
+
+
+def _wide(schema: object) -> object:
+    """Give all integers 64 bits. Generators assume 32, which hold no time."""
+    if isinstance(schema, list):
+        return [*map(_wide, schema)]
+    if not isinstance(schema, dict):
+        return schema
+    bits = {"format": "int64"} if schema.get("type") == "integer" else {}
+    return {key: _wide(value) for key, value in schema.items()} | bits
 
 
 def _operation_object(operation: Operation) -> dict[str, object]:
@@ -200,8 +241,9 @@ def _headers_of(operation: Operation) -> Iterable[Parameter]:
 
 
 def _parameter_object(parameter: Parameter, place: str) -> dict[str, object]:
-    commas = {"explode": False} if parameter.schema["type"] == "array" else {}
-    return {**parameter._asdict(), "in": place, **commas}
+    # Generated clients would escape the commas of a list, which makes it one name.
+    repeated = {"explode": True} if parameter.schema["type"] == "array" else {}
+    return {**parameter._asdict(), "schema": _wide(parameter.schema), "in": place, **repeated}
 
 
 def _content(body: Body) -> dict[str, object]:

@@ -1,7 +1,7 @@
 """Serves the web page at ``/``, and the JavaScript client for pages of any origin.
 
-The client is the project's `js/presence.js` with the modules that it imports, symlinked into the
-package. It is served as one file, so that a copy of it, or a proxy for this one path, is enough.
+The client is the project's `js/presence.js` with the modules that it imports, which a wheel has
+in `page/`. It is served as one file, so that a copy of it, or a proxy for this path, is enough.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterable
 from importlib.resources import files
 from importlib.resources.abc import Traversable
+from pathlib import Path
 from typing import Final
 
 from aiohttp import web
@@ -70,7 +71,9 @@ class Pages:
         self._bodies = {
             one.name: one.read_bytes() for one in (*folder.iterdir(), *others) if one.is_file()
         }
-        self._bodies["presence.js"] = _with_imports(folder, "presence.js", set()).encode()
+        client = folder if "presence.js" in self._bodies else Path(__file__).parents[3] / "js"
+        self._bodies["presence.d.ts"] = (client / "presence.d.ts").read_bytes()
+        self._bodies["presence.js"] = _with_imports(client, "presence.js", set()).encode()
         self._tags = {name: hashlib.sha256(self._bodies[name]).hexdigest()[:16] for name in _CLIENT}
 
     async def page_file(self, request: web.Request) -> web.Response:

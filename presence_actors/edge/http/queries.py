@@ -157,7 +157,9 @@ async def _query(call: Call, topics: list[str], users: list[UserId], options: _O
         permits=call.permits(),
         **msgspec.structs.asdict(options),
     )
-    result = await call.driver.requests.ask(Answer, event, wait_ms=options.wait_ms)
+    result = await call.driver.requests.ask(
+        Answer, event, tenant=call.identity.namespace, wait_ms=options.wait_ms
+    )
     raise_refusal(result.refusal)
     return result
 

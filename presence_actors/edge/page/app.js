@@ -436,7 +436,9 @@ async function poll() {
   const headers = token === "dev:viewer" ? {} : { Authorization: `Bearer ${token}` }
   try {
     const response = await fetch(statsUrl, { headers, signal: AbortSignal.timeout(STATS_TIMEOUT_MS) })
-    if (response.ok) showStats(await response.json())
+    const stats = response.ok ? await response.json() : undefined
+    // A token without the scope gets no figures.
+    if (stats && Object.keys(stats.machine).length) showStats(stats)
   } catch {
     before = null
   }

@@ -220,6 +220,8 @@ class PortRouter:
         self.proxies = proxies
         self.on_expired = on_expired
         self.head_ms = head_ms
+        #: New connections read into this, and copy at once. No other thread may share it.
+        self.buffer = bytearray(CLIENT_FRAME_BYTES_MAX)
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
         #: The retry delays of stock clients that were not admitted, while aiohttp takes over.
@@ -242,9 +244,6 @@ class _Unrouted(asyncio.BufferedProtocol):
     that protocol's `data_received`.
     """
 
-    #: Shared by all instances, since data is copied out immediately.
-    _buffer: Final = bytearray(CLIENT_FRAME_BYTES_MAX)
-
     __slots__ = ("_data", "_head_complete", "_router", "_timer", "_transport")
 
     def __init__(self, router: PortRouter) -> None:
@@ -265,13 +264,13 @@ class _Unrouted(asyncio.BufferedProtocol):
 
     def get_buffer(self, _size: int) -> bytearray:
         """Return the shared read buffer."""
-        return self._buffer
+        return self._router.buffer
 
     def buffer_updated(self, size: int) -> None:
         """Collect data, and route the connection as soon as possible."""
         if self._transport is None:
             return
-        self._data = data = self._data + bytes(memoryview(self._buffer)[:size])
+        self._data = data = self._data + bytes(memoryview(self._router.buffer)[:size])
         if self._head_complete:
             # The client is sending data before its upgrade was answered.
             if len(data) > CLIENT_FRAME_BYTES_MAX:

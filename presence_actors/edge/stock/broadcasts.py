@@ -70,7 +70,8 @@ class Broadcasts:
             return failure(413, ErrorCode.TOO_BIG, error.reason)
         try:
             call = Call(self._api, request, self._identity(request))
-            return await self._broadcast(call, read, body)
+            async with call.turn():
+                return await self._broadcast(call, read, body)
         except REFUSALS as error:
             return refusal_of(error)
 

@@ -25,6 +25,7 @@ from presence_actors.lab.experiments.definition import Experiment, Strategy, Str
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule
 from presence_actors.lab.experiments.strategies import play_model
 from presence_actors.lab.experiments.strategies.model import ModelWorld, Site
+from presence_actors.runtime.operator_files import read_at_most
 
 __all__ = ["OwnStrategy", "StrategyFailed", "own_strategies"]
 
@@ -118,7 +119,7 @@ def own_strategies(experiment: Experiment) -> list[OwnStrategy]:
             reason = f"the label {file.label} has more than {_LABEL_CHARACTERS_MAX} characters"
             raise UsageError(reason, remedy=remedy)
         try:
-            found[file.label] = OwnStrategy(file, Path(file.path).expanduser().read_bytes())
+            found[file.label] = OwnStrategy(file, read_at_most(Path(file.path).expanduser(), 10))
         except OSError as error:
             reason = f"the strategy {file.path} cannot be read ({error.strerror})"
             raise UsageError(reason) from error

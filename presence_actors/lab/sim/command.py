@@ -21,6 +21,7 @@ from presence_actors.cli.output import console
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.gc_tuning import tune_collector
+from presence_actors.runtime.operator_files import read_at_most
 
 if TYPE_CHECKING:
     from presence_actors.lab.sim.journal import Journal
@@ -314,7 +315,7 @@ def read_seeds(path: Path) -> list[int]:
         UsageError: The file cannot be read, or a line does not begin with a seed.
     """
     try:
-        lines = path.read_text(encoding="utf-8").splitlines()
+        lines = read_at_most(path, 10).decode().splitlines()
     except (OSError, UnicodeDecodeError) as error:
         raise UsageError(f"cannot read {path}: {error}") from error
     found: list[int] = []

@@ -25,11 +25,11 @@ from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.examine.checks import check_ports, check_socket
-from presence_actors.cli.examine.survey_client import connection_to
 from presence_actors.config import ClusterConfig
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.links.cluster_secret import ClusterSecret
+from presence_actors.runtime.gateway_urls import get
 from presence_actors.runtime.timers import Ticker
 from presence_actors.signing.tokens import mint
 from tests.command_line import run_here
@@ -106,10 +106,7 @@ class Zone:
         return result.stderr.splitlines()
 
     def get(self, path: str, token: str) -> int:
-        connection, _ = connection_to(self.urls[0], timeout_s=60)
-        with contextlib.closing(connection):
-            connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-            return connection.getresponse().status
+        return get(self.urls[0], path, token, silence_s=60)[0]
 
 
 @pytest.fixture

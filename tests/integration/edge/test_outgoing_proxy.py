@@ -13,13 +13,14 @@ from contextlib import asynccontextmanager, closing, suppress
 import aiohttp.connector
 import pytest
 
-from presence_actors.backend import AsyncBackend, Backend, transports
+from presence_actors.backend import AsyncBackend, Backend
 from presence_actors.cli.act.gateways import get_topic
 from presence_actors.cli.examine.checks import check_socket
 from presence_actors.client import connect
 from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.errors import PresenceError
+from presence_actors.runtime import transports
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY
 from tests.integration.nginx import self_signed
@@ -111,8 +112,8 @@ async def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
         async with connect(url, token) as ann:
             await ann.join("lobby")
             await receiver.until([("ann", "online")])
-            assert b'"ann"' in await get_topic(url, "lobby", token, page=None)
             transports._tls.cache_clear()
+            assert b'"ann"' in await asyncio.to_thread(get_topic, url, "lobby", token, page=None)
             with Backend(url, key=KEY) as backend:
                 assert await asyncio.to_thread(backend.absent, ["ann", "bo"]) == ["bo"]
             assert await AsyncBackend(url, key=KEY).absent(["ann", "bo"]) == ["bo"]
@@ -129,5 +130,5 @@ async def test_keys_are_fetched_through_the_proxy(proxy):
 async def test_a_refusal_by_the_proxy_is_reported_without_the_password(proxy):
     async with proxy("https", "ann:secret"):
         with pytest.raises(PresenceError, match="Proxy Authentication") as raised:
-            await get_topic(f"wss://{HOST}", "lobby", None, page=None)
+            await asyncio.to_thread(get_topic, f"wss://{HOST}", "lobby", None, page=None)
         assert "secret" not in str(raised.value)

@@ -51,7 +51,6 @@ def test_commands_work_against_it_or_name_presence_up(operator, tmp_path):
         assert prints("pseudonym", "alice")
         for words in ("scale --nodes 3", "restart --rolling", "drain g0", "fault heal", "cut a b"):
             assert "presence up" in operator.is_refused_at_once(*words.split())
-        assert "presence up" in operator.is_refused_at_once("backup", str(tmp_path / "backup"))
         assert "presence down" in operator.is_refused_at_once("up")
         assert "already running" in operator.is_refused("serve")
         assert prints("down") == "cluster a is down\n"
@@ -72,7 +71,7 @@ def test_what_is_taken_or_needs_a_cluster_is_refused_in_one_line(operator, tmp_p
     assert "no cluster a" in operator.is_refused_at_once("status")
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_throwaway_server_answers_its_input_and_leaves_no_file(tmp_path, number):
     with serving("--nodes=2", folder=tmp_path, PRESENCE_STATE_DIR=str(tmp_path)) as served:
         assert [served.order(line) for line in ("cut", "Heal\r", "kill 1")] == 3 * ["ok"]
@@ -127,6 +126,40 @@ def test_down_cleans_up_after_a_crash_and_remembers_it(tmp_path):
     assert "no cluster a" in run_here("status", **states).stderr
     with serving(*flags, **states) as served, Backend(served.url) as backend:
         assert not backend.statuses(["bob"])["bob"].certain
+
+
+def test_a_flag_skips_the_wait_after_a_restart(tmp_path):
+    for flags, is_certain in (((), True), ((), False), (["--no-wait"], True)):
+        with serving("--data", tmp_path, *flags) as served, Backend(served.url) as backend:
+            assert backend.statuses(["bob"])["bob"].certain == is_certain
+            backend.publish("ann", "phone")
+
+
+def test_a_running_server_is_backed_up_and_restored(tmp_path):
+    backup, port = tmp_path / "backup.sqlite", first_of_free_ports(2)
+    # No socket can have the second as its path.
+    first, second = ({"PRESENCE_STATE_DIR": str(tmp_path / name)} for name in ("a", 120 * "b"))
+    (killed := tmp_path / ".partial-backup-killed").mkdir()
+    (killed / "backup").write_text("half")
+    with serving("--port", port, "--nodes=2", **first) as served, Backend(served.url) as backend:
+        backend.set_intent("bob", "invisible")
+        backend.publish("ann", "phone")
+        assert "intents: 1," in run_here("backup", str(backup), **first).stdout
+        assert (tmp_path / "a/a/control").stat().st_mode & 0o777 == 0o600
+        refused = run_here("restore", str(backup), f"--data={tmp_path}/a/a/data", **first)
+        assert "another server is using it" in refused.stderr
+    assert not list(tmp_path.glob(".partial*"))
+    with serving("--port", port, **second) as served, Backend(served.url) as backend:
+        assert "2 added" in run_here("restore", str(backup), **second).stdout
+        assert backend.intent("bob").status == "invisible"
+
+    (tmp_path / "damaged").mkdir()
+    (tmp_path / "damaged/a.w0.sqlite").touch()
+    for folder in (tmp_path / "new", tmp_path / "damaged"):
+        assert run_here("restore", str(backup), f"--data={folder}", **first).returncode == 0
+        with Server(data=folder) as server:
+            assert server.backend.intent("bob").status == "invisible"
+            assert not server.backend.statuses(["ann"])["ann"].certain
 
 
 def test_an_empty_file_stops_the_start_until_a_flag_accepts_the_loss(operator, tmp_path):

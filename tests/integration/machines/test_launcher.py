@@ -59,9 +59,11 @@ def running_releases(servers: list[SshServer]) -> set[str]:
     return until(releases, within_s=60, what="each node at home, and no trouble")
 
 
-def test_the_launcher_starts_upgrades_and_stops_all_machines(tmp_path: Path, wheels: Path) -> None:
+def test_the_launcher_starts_upgrades_and_stops_all_machines(
+    hosts_folder: Path, wheels: Path
+) -> None:
     require_programs("/usr/sbin/sshd", "ssh", "rsync", "redis-server", "pgrep")
-    with Network(tmp_path) as network:
+    with Network(hosts_folder) as network:
         servers = [SshServer(network, name, wheels) for name in ("head", "second", "third")]
         head, laptop = servers[0], Laptop(network)
         laptop.run(*section("Set up"), "cp jwt.key deploy/")

@@ -124,12 +124,12 @@ async def hold_clients(address: str, key: bytes, certificate: Path) -> None:
 
 
 def test_the_page_sets_up_a_server_that_holds_5000_clients(
-    tmp_path: Path, wheels: Path, cgroup: Path
+    hosts_folder: Path, wheels: Path, cgroup: Path
 ) -> None:
     require_programs("nginx", "systemctl", "apt-get", "pgrep")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with Network(tmp_path) as network:
+    with Network(hosts_folder) as network:
         server, laptop = SystemdServer(network, wheels, cgroup), Laptop(network)
         certificate, _ = self_signed(server.machine.disk, "presence.example")
         server.run(

@@ -16,11 +16,11 @@ import pytest
 
 from presence_actors import Connected, Interrupted, Join, Leave, Refused, Snapshot, View
 from presence_actors.backend import AsyncBackend, Backend, RequestRefused
-from presence_actors.backend.transports import Reply
 from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.routes import ROUTES
 from presence_actors.errors import ConfigError, Unavailable, UsageError
+from presence_actors.runtime.transports import Reply
 from tests.project_files import ROOT
 
 KEY = "a secret of thirty-two characters"

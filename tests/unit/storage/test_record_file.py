@@ -130,7 +130,7 @@ def test_rules_are_kept_with_their_holders_and_tied_to_their_kinds(tmp_path: Pat
         assert not file.is_empty()
         assert as_changes(file.read().shards)[0].records == RULES
     execute(tmp_path / "file", "UPDATE rules SET kind = 'hides/eve' WHERE kind = 'hides/alice'")
-    assert "wrong checksum" in read_only(tmp_path / "file").damage
+    assert "invalid records: 1 block" in read_only(tmp_path / "file").damage
 
 
 def test_the_page_on_the_format_has_every_table_and_column(tmp_path: Path) -> None:
@@ -205,11 +205,15 @@ def test_an_open_file_is_locked_and_private(tmp_path: Path) -> None:
         "UPDATE sessions SET origin = x'00'",
     ],
 )
-def test_damage_to_one_shard_is_found_and_spares_the_other(folder: Path, change: str) -> None:
+def test_damage_is_found_and_spares_the_other_records(folder: Path, change: str) -> None:
     execute(folder / "closed.sqlite", change)
     shards, damage = read_only(folder / "closed.sqlite")
     assert damage is not None
-    assert as_changes(shards) == CHANGES[1:]
+    damaged, *others = as_changes(shards)
+    assert others == CHANGES[1:]
+    assert not damaged.vector
+    assert {row for row in CHANGES[0].records if row.key[1] != "alice"} <= {*damaged.records}
+    assert {*damaged.records} <= {*CHANGES[0].records}
 
 
 def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:

@@ -312,7 +312,8 @@ def test_a_moved_file_and_its_name_are_synced_before_the_source_goes(tmp_path, m
 
     def fsync(descriptor: int) -> None:
         assert source.exists()
-        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        paths, inode = (tmp_path, *tmp_path.rglob("*")), os.fstat(descriptor).st_ino
+        path = next(one for one in paths if one.stat().st_ino == inode)
         synced.append((path.suffix or path, [one.suffix for one in tmp_path.glob("x/*")]))
 
     monkeypatch.setattr(os, "fsync", fsync)

@@ -188,8 +188,8 @@ class UserQuotas:
                 del self._open[account]
                 self._rests_until.pop(account, None)
 
-    def request(self, account: str | None) -> Err | None:
-        """Check a request on a socket.
+    def request(self, account: str | None, count: int = 1) -> Err | None:
+        """Check a frame on a socket as `count` requests.
 
         After a refusal, all requests are refused for a while, so that their retries keep the order.
         """
@@ -198,7 +198,7 @@ class UserQuotas:
         now = self._context.now.instant
         wait_ms = self._rests_until.get(account, now) - now
         if wait_ms <= 0:
-            wait_ms = self._requests.wait_ms(account, now)
+            wait_ms = self._requests.wait_ms(account, now, count=count)
             if not wait_ms:
                 return None
             wait_ms = max(wait_ms, REQUESTS_COOLDOWN_MS)

@@ -40,7 +40,7 @@ _SCAN_INTERVAL_MS: Final = 500
 _CHECKS_PER_REQUEST: Final = 20
 _TOO_OFTEN: Final = Err(
     code=ErrorCode.RATE_LIMITED,
-    message="the token's permissions change too often; the previous token still applies",
+    message="the token is renewed too often; the previous token still applies",
     retry_after_ms=REQUESTS_COOLDOWN_MS,
 )
 _USERS_AT_ONCE: Final = 2 * DUE_AT_ONCE
@@ -84,13 +84,13 @@ class Permissions:
         return not is_revoked
 
     def may_renew(self, connection: Connection, token: Identity) -> bool:
-        """Return whether a token is unrevoked and the check that it causes is within the limit."""
+        """Return whether a token is unrevoked and its renewal is within the limit."""
         now = self._gateway.now
         if not self.admits(connection.id, token):
             return False
         cost = 1 + (connection.subscriptions + len(connection.listening)) // _CHECKS_PER_REQUEST
-        is_free = Credentials(token, now.wall).opens_all_of(connection.credentials)
-        if is_free or connection.allow_request(now.instant, count=cost):
+        is_plain = Credentials(token, now.wall).opens_all_of(connection.credentials)
+        if connection.allow_request(now.instant, count=1 if is_plain else cost):
             return True
         self._gateway.send(connection.id, _TOO_OFTEN)
         return False

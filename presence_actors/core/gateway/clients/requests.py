@@ -27,6 +27,7 @@ from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     META_BYTES_MAX,
+    NAMES_PER_REQUEST,
     REQUESTS_COOLDOWN_MS,
     REQUESTS_PER_SECOND_MAX,
     ROOMS_PER_SESSION_MAX,
@@ -101,7 +102,7 @@ class ClientRequests:
         is_exempt = type(message) in _EXEMPT or (
             not session.is_native and isinstance(message, Listen)  # It is part of a stock join.
         )
-        if not is_exempt and (err := self._rate_refusal(connection)):
+        if not is_exempt and (err := self._rate_refusal(connection, message)):
             request = getattr(message, "id", None)
             gateway.send(connection_id, msgspec.structs.replace(err, id=request))
             return
@@ -147,11 +148,12 @@ class ClientRequests:
             case Hello() | Ping() | ShowPermit():
                 pass  # Taken earlier: by `on_frame`, by the machine, and by the driver.
 
-    def _rate_refusal(self, connection: Connection) -> Err | None:
+    def _rate_refusal(self, connection: Connection, message: ClientMessage | Talk) -> Err | None:
         """Count a request. Return the error if the connection or its user sends too many."""
         quotas = self._gateway.quotas
         if connection.allow_request(self._gateway.now.instant):
-            return quotas.request(connection.account)
+            names = len(message.topics) + len(message.users) if isinstance(message, Sub) else 0
+            return quotas.request(connection.account, max(1, names // NAMES_PER_REQUEST))
         quotas.note_refusal("connection_requests", connection.identity)
         error = f"a client may send {REQUESTS_PER_SECOND_MAX} requests a second; slow down"
         return Err(code=ErrorCode.RATE_LIMITED, message=error, retry_after_ms=REQUESTS_COOLDOWN_MS)

@@ -26,8 +26,10 @@ from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicVi
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.limits import NAMES_PER_REQUEST
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable, Timer
+from presence_actors.core.shared.round_robin import RoundRobin
 from presence_actors.core.vocabulary import (
     Doubt,
     Err,
@@ -91,8 +93,8 @@ class Queries:
         self._waiting: dict[RequestId, _Query] = {}
         #: The waiting queries of each topic.
         self._by_topic: dict[Topic, dict[RequestId, None]] = {}
-        #: The queries to evaluate, in turn.
-        self._due: dict[RequestId, None] = {}
+        #: The queries to evaluate, by tenant.
+        self._due: RoundRobin[RequestId] = RoundRobin()
         self.timer = Timer(waiters=self._due)
         self._deadlines: LeaseTable[RequestId] = LeaseTable(self.timer)
 
@@ -106,7 +108,9 @@ class Queries:
             until=gateway.after(event.wait_ms),
         )
         quotas, account = gateway.quotas, query.account
-        query.over_limit = quotas.read(account, max(1, len(event.topics)))
+        query.over_limit = quotas.read(
+            account, max(1, len(event.topics) + len(event.users) // NAMES_PER_REQUEST)
+        )
         is_refused = query.over_limit is not None or self._refusal(query) is not None
         if not is_refused:
             query.over_limit = quotas.watch(account, event.users)
@@ -127,20 +131,25 @@ class Queries:
 
     def review_statuses(self) -> None:
         """Evaluate the waiting queries again, after the mark of doubt has come or gone."""
-        self._due.update(dict.fromkeys(self._waiting))
+        self._make_due(self._waiting)
 
     def note_ticked(self, topics: Iterable[Topic]) -> None:
         """Evaluate the queries of these topics again."""
+        requests: dict[RequestId, None] = {}
         for topic in topics if self._waiting else ():
-            self._due.update(self._by_topic.get(topic, {}))
+            requests.update(self._by_topic.get(topic, {}))
+        self._make_due(requests)
+
+    def _make_due(self, requests: Iterable[RequestId]) -> None:
+        for request in requests:
+            self._due.add(self._waiting[request].event.namespace, request)
 
     def run_due(self) -> None:
         """Answer the queries that have loaded topics with changes, or have waited long enough."""
         scheduler, due = self._gateway.scheduler, self._due
-        due.update(dict.fromkeys(self._deadlines.take_expired(self._gateway.now.instant)))
+        self._make_due(self._deadlines.take_expired(self._gateway.now.instant))
         while due and scheduler.work > 0:
-            query = self._waiting[next(iter(due))]
-            del due[query.event.request]
+            query = self._waiting[due.take()]
             scheduler.work -= TOPIC_WORK * (2 + len(query.pinned))
             self._evaluate(query)
         if due:
@@ -285,7 +294,7 @@ class Queries:
     def _drop(self, query: _Query) -> None:
         request = query.event.request
         del self._waiting[request]
-        self._due.pop(request, None)
+        self._due.discard(query.event.namespace, request)
         self._gateway.quotas.closed(query.account)
         self._deadlines.release(request)
         for topic in query.pinned:

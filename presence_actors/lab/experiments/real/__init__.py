@@ -11,13 +11,13 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from presence_actors.actors.local.local_ray import raise_descriptor_limit
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Target
 from presence_actors.lab.experiments.real import hosts, loopback
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule
 from presence_actors.lab.experiments.topologies import layout_of
+from presence_actors.runtime.process import raise_descriptor_limit
 
 __all__ = ["play", "why_left_out"]
 

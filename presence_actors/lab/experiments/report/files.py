@@ -17,13 +17,14 @@ from presence_actors.lab.experiments.results import (
     estimate,
     right_share,
 )
-from presence_actors.runtime.operator_files import plain_pem
+from presence_actors.runtime.operator_files import plain_pem, read_at_most
 
 __all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
 
 JSON_NAME: Final = "report.json"
 
 _NAME_A_REPORT: Final = "name a folder that `presence experiment --out` wrote, or its report.json"
+_MEGABYTES_MAX: Final = 500
 _RUN_AGAIN: Final = "run the experiment again"
 #: An indented list of numbers. A JSON string has no raw line break, so no text matches.
 _NUMBERS: Final = re.compile(rb"\[\n[-+\d.eE,\s]+\]")
@@ -50,7 +51,7 @@ def read_report(path: Path) -> Report:
     """
     try:
         path = path / JSON_NAME if path.is_dir() else path
-        data = plain_pem(path.read_bytes())
+        data = plain_pem(read_at_most(path, _MEGABYTES_MAX))
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}", remedy=_NAME_A_REPORT) from error
     foreign = UsageError(f"{path} is not the JSON of a report", remedy=_NAME_A_REPORT)

@@ -1,12 +1,12 @@
-"""Sends one HTTP request, in asyncio or blocking, and never sends it again by itself.
+"""Sends one HTTP request, for the kit and the commands, and never sends it again by itself.
 
-Both transports offer coroutines, so that the code above them exists once. Those of the blocking
-one never suspend: `finish` and `iterate` run them without an event loop.
+A transport offers coroutines, so that the code above it exists once for asyncio and for blocking
+callers. Those of the blocking one never suspend: `finish` and `iterate` run them without a loop.
+This module does without aiohttp, so that `presence status` starts quickly.
 """
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import functools
@@ -20,14 +20,12 @@ import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
-import aiohttp
 import yarl
 
 from presence_actors.errors import InvariantBroken
-from presence_actors.runtime.http_proxy import proxy_for, via_proxy
+from presence_actors.runtime.http_proxy import proxy_for
 
 __all__ = [
-    "AsyncTransport",
     "BlockingTransport",
     "NotConnected",
     "Reply",
@@ -39,13 +37,13 @@ __all__ = [
 
 T = TypeVar("T")
 
-_CONNECT_S: Final = 3.0
+CONNECT_S: Final = 3.0
 #: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
-_IDLE_S: Final = 15.0
+IDLE_S: Final = 15.0
 _CHUNK_BYTES: Final = 64 * 1024
 #: The calls under way in one loop or process. Thousands at once would use up its open files, and
 #: keep it so busy that it takes the gateways for silent.
-_CALLS_MAX: Final = 64
+CALLS_MAX: Final = 64
 
 #: Idle connections, each with the time of its last use.
 _Idle = list[tuple[http.client.HTTPConnection, float]]
@@ -90,7 +88,7 @@ class Transport(Protocol):
     """Everything that a call waits for."""
 
     def turn(self) -> contextlib.AbstractAsyncContextManager[object]:
-        """Wait until fewer than `_CALLS_MAX` calls are under way, and count as one in the block."""
+        """Wait until fewer than `CALLS_MAX` calls are under way, and count as one in the block."""
         ...
 
     def open(self, request: Request) -> contextlib.AbstractAsyncContextManager[Reply]:
@@ -104,85 +102,6 @@ class Transport(Protocol):
     async def call(self, function: Callable[[], T]) -> T:
         """Call a function that blocks."""
         ...
-
-
-class AsyncTransport:
-    """Uses aiohttp. A loop keeps its connections only after `start_pooling`."""
-
-    def __init__(self) -> None:
-        self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
-        #: Only a loop's calls keep its entry, so that a finished loop leaves nothing behind.
-        self._turns = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return type(self), ()
-
-    def start_pooling(self) -> None:
-        """Keep the connections of the running loop open, until `close`."""
-        loop = asyncio.get_running_loop()
-        if loop not in self._sessions:
-            self._sessions[loop] = _session()
-
-    async def close(self) -> None:
-        """Close the connections of the running loop."""
-        if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
-            await session.close()
-
-    def turn(self) -> asyncio.Semaphore:
-        """Return the queue of the running loop; see `Transport`."""
-        return self._turns.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_CALLS_MAX))
-
-    @contextlib.asynccontextmanager
-    async def open(self, request: Request) -> AsyncIterator[Reply]:
-        """Send a request; see `Transport`."""
-        kept = None if request.is_retry else self._sessions.get(asyncio.get_running_loop())
-        silence_s = request.silence_s
-        timeout = aiohttp.ClientTimeout(connect=min(_CONNECT_S, silence_s), sock_read=silence_s)
-        try:
-            async with (
-                _session() if kept is None else contextlib.nullcontext(kept) as session,
-                session.request(
-                    request.method,
-                    yarl.URL(request.url, encoded=True),
-                    headers=request.headers,
-                    data=request.body,
-                    timeout=timeout,
-                    allow_redirects=False,
-                ) as response,
-            ):
-                yield Reply(response.status, response.headers.get, response.content.readany)
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            raise NotConnected(str(error)) from error
-        except aiohttp.ClientError as error:
-            # The text of a response's error has the URL, and so the names of users.
-            is_response = isinstance(error, aiohttp.ClientResponseError)
-            raise ConnectionError("no valid HTTP" if is_response else str(error)) from error
-
-    async def sleep(self, seconds: float) -> None:
-        """Wait."""
-        await asyncio.sleep(seconds)
-
-    async def call(self, function: Callable[[], T]) -> T:
-        """Call a function in a thread."""
-        return await asyncio.to_thread(function)
-
-
-def _session() -> aiohttp.ClientSession:
-    # Without a limit, since event streams would otherwise use up the connections of the calls.
-    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_IDLE_S)
-    return aiohttp.ClientSession(connector=connector, middlewares=[_once, via_proxy])
-
-
-async def _once(
-    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
-) -> aiohttp.ClientResponse:
-    """Replace the errors after which aiohttp would repeat a PUT or DELETE, without its date."""
-    try:
-        return await send(request)
-    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        if isinstance(error, aiohttp.ClientConnectorError):
-            raise
-        raise aiohttp.ClientConnectionError(str(error)) from error
 
 
 class BlockingTransport:
@@ -205,7 +124,7 @@ class BlockingTransport:
     @contextlib.asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Block until it is this thread's turn; see `Transport`."""
-        with self._turns.setdefault(os.getpid(), threading.Semaphore(_CALLS_MAX)):
+        with self._turns.setdefault(os.getpid(), threading.Semaphore(CALLS_MAX)):
             yield
 
     @contextlib.asynccontextmanager
@@ -252,12 +171,13 @@ def _send(
     target = request.url if is_relayed else url.raw_path_qs
     if request.is_retry:
         _close(idle)
-    connection = _take(idle) or _connection(url, proxy, min(_CONNECT_S, request.silence_s))
+    connection = _take(idle) or _connection(url, proxy, min(CONNECT_S, request.silence_s))
     try:
         if connection.sock is None:
             _connect(connection)
         connection.sock.settimeout(request.silence_s)
-        connection.request(request.method, target, request.body, headers)
+        encoded = {name: value.encode() for name, value in headers.items()}
+        connection.request(request.method, target, request.body, encoded)
         return connection, connection.getresponse()
     except BaseException:
         connection.close()
@@ -269,7 +189,7 @@ def _connect(connection: http.client.HTTPConnection) -> None:
     try:
         connection.connect()
     except OSError as error:
-        raise NotConnected(str(error)) from error
+        raise NotConnected(error.strerror or str(error)) from error
 
 
 def _take(idle: _Idle) -> http.client.HTTPConnection | None:
@@ -277,7 +197,7 @@ def _take(idle: _Idle) -> http.client.HTTPConnection | None:
     with contextlib.suppress(IndexError):
         while True:
             connection, used = idle.pop()
-            if time.monotonic() - used < _IDLE_S and not _is_closed(connection):
+            if time.monotonic() - used < IDLE_S and not _is_closed(connection):
                 return connection
             connection.close()
     return None

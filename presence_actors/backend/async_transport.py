@@ -1,0 +1,105 @@
+"""Sends one HTTP request in asyncio. `runtime.transports` has the blocking counterpart."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import weakref
+from collections.abc import AsyncIterator, Callable
+from typing import TypeVar
+
+import aiohttp
+import yarl
+
+from presence_actors.runtime.http_proxy import via_proxy
+from presence_actors.runtime.transports import (
+    CALLS_MAX,
+    CONNECT_S,
+    IDLE_S,
+    NotConnected,
+    Reply,
+    Request,
+)
+
+__all__ = ["AsyncTransport"]
+
+T = TypeVar("T")
+
+
+class AsyncTransport:
+    """Uses aiohttp. A loop keeps its connections only after `start_pooling`."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
+        #: Only a loop's calls keep its entry, so that a finished loop leaves nothing behind.
+        self._turns = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), ()
+
+    def start_pooling(self) -> None:
+        """Keep the connections of the running loop open, until `close`."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._sessions:
+            self._sessions[loop] = _session()
+
+    async def close(self) -> None:
+        """Close the connections of the running loop."""
+        if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
+            await session.close()
+
+    def turn(self) -> asyncio.Semaphore:
+        """Return the queue of the running loop; see `Transport`."""
+        return self._turns.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(CALLS_MAX))
+
+    @contextlib.asynccontextmanager
+    async def open(self, request: Request) -> AsyncIterator[Reply]:
+        """Send a request; see `Transport`."""
+        kept = None if request.is_retry else self._sessions.get(asyncio.get_running_loop())
+        silence_s = request.silence_s
+        timeout = aiohttp.ClientTimeout(connect=min(CONNECT_S, silence_s), sock_read=silence_s)
+        try:
+            async with (
+                _session() if kept is None else contextlib.nullcontext(kept) as session,
+                session.request(
+                    request.method,
+                    yarl.URL(request.url, encoded=True),
+                    headers=request.headers,
+                    data=request.body,
+                    timeout=timeout,
+                    allow_redirects=False,
+                ) as response,
+            ):
+                yield Reply(response.status, response.headers.get, response.content.readany)
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            raise NotConnected(str(error)) from error
+        except aiohttp.ClientError as error:
+            # The text of a response's error has the URL, and so the names of users.
+            is_response = isinstance(error, aiohttp.ClientResponseError)
+            raise ConnectionError("no valid HTTP" if is_response else str(error)) from error
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait."""
+        await asyncio.sleep(seconds)
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function in a thread."""
+        return await asyncio.to_thread(function)
+
+
+def _session() -> aiohttp.ClientSession:
+    # Without a limit, since event streams would otherwise use up the connections of the calls.
+    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=IDLE_S)
+    return aiohttp.ClientSession(connector=connector, middlewares=[_once, via_proxy])
+
+
+async def _once(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Replace the errors after which aiohttp would repeat a PUT or DELETE, without its date."""
+    try:
+        return await send(request)
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        if isinstance(error, aiohttp.ClientConnectorError):
+            raise
+        raise aiohttp.ClientConnectionError(str(error)) from error

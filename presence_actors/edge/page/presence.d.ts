@@ -1,1 +1,0 @@
-../../../js/presence.d.ts
