@@ -40,6 +40,7 @@ __all__ = ["Server"]
 #: The default of a key, for which each server draws its own.
 _RANDOM: Final[Any] = msgspec.UNSET
 _POLL_SECONDS: Final = 0.02
+_DAY_SECONDS: Final = 86_400
 
 
 class Server:
@@ -104,6 +105,8 @@ class Server:
         self._metrics_urls: list[str] = []
         self._backend: Backend | None = None
         self._clients = contextlib.ExitStack()
+        #: The time of day at the start.
+        self._began = 0.0
 
     def start(self) -> Self:
         """Start the server, and wait until it is ready.
@@ -114,7 +117,9 @@ class Server:
         """
         if self._thread.ident is not None or self._stopping.done():
             raise UsageError("a server runs only once", remedy="create a new Server")
+        self._require_sound_clock()
         raise_descriptor_limit()
+        self._began = time.time()
         self._thread.start()
         try:
             self._started.result()
@@ -196,11 +201,12 @@ class Server:
     @property
     def backend(self) -> Backend:
         """The backend kit with this server's keys. It asks node 0 as long as that answers."""
+        self._require_sound_clock()
         return self._require_running()
 
     def token(self, user: str, **claims: Any) -> str:  # noqa: ANN401  # by claim
         """Return a token for a user. Takes the arguments of `Backend.token`."""
-        return self.backend.token(user, **claims)
+        return self._require_running().token(user, **claims)
 
     def connect(
         self,
@@ -270,6 +276,16 @@ class Server:
     def kill_gateway(self, node: int) -> None:
         """Drop a node's connections and close its port for good, as a crash would."""
         self._call(partial(self._zone.kill_gateway, node))
+
+    def _require_sound_clock(self) -> None:
+        """Refuse the two kinds of faked time under which a test would hang, or see only doubt."""
+        if abs(time.monotonic() - time.time()) < _DAY_SECONDS:
+            reason = "the monotonic clock is faked, as freezegun does, and no timer works then"
+        elif time.time() < self._began - self._config.knobs.drift_ms_max / 1_000:
+            reason = "the clock was set back after the server's start"
+        else:
+            return
+        raise UsageError(reason, remedy="use time-machine, and travel before the server starts")
 
     def _require_running(self) -> Backend:
         self.check()

@@ -19,7 +19,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 300
     # The scripts install Debian's packages, and some tests make namespaces, which needs privileges.
     container:
       image: python:3.11-bookworm
@@ -36,6 +36,8 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
+      - uses: mamba-org/setup-micromamba@v2 # for the compilers of the stage `phones`
+        if: env.LONG == 'true'
       - name: Gate
         if: env.LONG == 'false'
         timeout-minutes: 40

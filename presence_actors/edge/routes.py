@@ -429,6 +429,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("Done.", commands.BlocksChanged)} | _USUAL | _errors(413),
         scope=Scope.PRIVACY,
         body=http_bodies.BlocksBody,
+        work=20,
         handler=commands.change_blocks,
     ),
     ApiRoute(
@@ -452,6 +453,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("Done.", commands.Revoked)} | _USUAL | _errors(413),
         scope=Scope.REVOKE,
         body=http_bodies.RevocationBody,
+        work=20,
         handler=commands.revoke,
     ),
     # Forgetting and explaining a user.

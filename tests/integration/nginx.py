@@ -113,6 +113,7 @@ def _documented(*, prefix: bool) -> str:
     text = "".join((_DOCUMENTS / name).read_text() for name in ("production.md", "operating.md"))
     blocks: list[str] = re.findall(r"```nginx\n(.*?)```", text, re.DOTALL)
     at_root, added_map, location = blocks
+    at_root = re.sub(r"(.*127.0.0.1:)4000(.*\n)", r"\g<0>\g<1>4001\2", at_root)  # "Move to Ray"
     if not prefix:
         return at_root
     return added_map + re.sub(r"location / \{\n.*\n", location, at_root)

@@ -95,3 +95,9 @@ def test_no_pod_has_root_or_privileges() -> None:
             assert (context["runAsNonRoot"], context["allowPrivilegeEscalation"]) == (True, False)
             assert context["capabilities"] == {"drop": ["ALL"]}
             assert context["seccompProfile"] == {"type": "RuntimeDefault"}
+
+
+def test_a_lack_of_memory_neither_picks_the_nodes_nor_ends_them_all() -> None:
+    assert RAY_SETTINGS["RAY_worker_oom_score_adjustment"] == "0"
+    for unit in ("presence", "presence-ray-head", "presence-ray-worker"):
+        assert "\nOOMPolicy=continue\n" in text_of(DEPLOY / f"systemd/{unit}.service")

@@ -22,12 +22,12 @@ Like any tombstone, the request is dropped after the horizon.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 import msgspec
 
-from crdt import REMOVED, Origin, Row, Stamp
+from crdt import REMOVED, Key, Origin, Row, Stamp
 from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
@@ -37,6 +37,7 @@ __all__ = [
     "EndRequest",
     "end_request_of",
     "end_request_row",
+    "end_requests_for",
     "end_requests_in",
     "is_end_request",
     "is_goodbye",
@@ -104,6 +105,14 @@ def is_end_request(row: Row) -> bool:
 def end_requests_in(rows: Iterable[Row]) -> list[EndRequest]:
     """Return the end requests among the rows of a user's topic."""
     return [_DECODER.decode(row.value) for row in rows if is_end_request(row)]
+
+
+def end_requests_for(
+    rows: Mapping[Key, Row], own: Topic, user: UserId, session: SessionId, topics: Iterable[Topic]
+) -> list[EndRequest]:
+    """Look up the end requests that may match one session, among the rows of its user's topic."""
+    names = [_MARK, *(f"{_MARK}/{entry_ref((topic, user, session))}" for topic in topics)]
+    return end_requests_in(filter(None, (rows.get((own, user, name)) for name in names)))
 
 
 def end_request_of(

@@ -171,6 +171,8 @@ class Client:
     bad_frames: int = 0
     #: The number of frames that wait for the next batch.
     batched: int = 0
+    #: Equal for the connections of one user; see `FrameShares`.
+    sender: int = 0
     #: Created for the first permit of a native client. A dialog has its own.
     permit_gate: PermitGate | None = None
     #: The timeout for `hello`, until it arrives.

@@ -73,6 +73,7 @@ from presence_actors.edge.driver.admission import AdmissionGate, Lane, Load
 from presence_actors.edge.driver.arrivals import FairQueue, UnauthenticatedClients
 from presence_actors.edge.driver.connection import Adapter, Client, Conn, Dialog
 from presence_actors.edge.driver.delivery import Delivery
+from presence_actors.edge.driver.frame_shares import FrameShares
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.pending_requests import PendingRequests
 from presence_actors.edge.driver.refusals import Refusals
@@ -161,6 +162,7 @@ class GatewayDriver:
         #: Interleaves connects and disconnects with the traffic of open connections.
         self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
         self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_frame)
+        self._shares = FrameShares(self._handle_batched)
         #: Runs the queries and commands of HTTP requests.
         self.requests = PendingRequests(self.host, lambda: self.limits)
         self._ids = itertools.count(1)
@@ -385,7 +387,7 @@ class GatewayDriver:
             self._handle_frame(client, frame)
         else:
             client.batched += 1
-            self._ticker.submit(partial(self._handle_batched, client, frame))
+            self._ticker.submit(partial(self._share, client, frame))
 
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
         """Refuse a frame that the connection could not read, such as an oversized one."""
@@ -397,6 +399,8 @@ class GatewayDriver:
     def closed(self, connection: ConnectionId, *, orderly: bool = False) -> None:
         """Remove a connection that either side closed. `orderly` means a deliberate leave."""
         self._catch_up()
+        if connection in self._clients:
+            self._shares.flush(self._clients[connection])
         client = self._clients.pop(connection, None)
         if client is None:
             return
@@ -410,6 +414,10 @@ class GatewayDriver:
             self.fair_queue.add(partial(self._report_disconnect, client, orderly=orderly))
 
     # --- from connections to the machine --------------------------------------------------------
+
+    def _share(self, client: Client, frame: str | bytes) -> None:
+        if not self._shares.take(client, frame):
+            self._disconnect(client, CloseCode.TOO_MANY, "this user sends too many frames at once")
 
     def _handle_batched(self, client: Client, frame: str | bytes) -> None:
         client.batched -= 1
@@ -504,6 +512,7 @@ class GatewayDriver:
         if client.closing:
             return False
         client.registered, client.awaits_admission = True, False
+        client.sender = hash((identity.namespace, identity.user))
         client.heartbeat = client.codec.heartbeat
         client.authorization = None
         self.counts["greeted"] += 1
@@ -554,6 +563,9 @@ class GatewayDriver:
         client.registered = True
         self.counts["greeted"] += 1
         *fields, is_shared = msgspec.structs.astuple(introduction)
+        client.sender = client.sender or (
+            client.id if is_shared else hash((identity.namespace, identity.user))
+        )
         guest = GuestConnected(client.id, identity, *fields)
         if is_shared:
             guest = msgspec.structs.replace(guest, shared_at=client.limited_address)

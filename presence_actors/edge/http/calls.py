@@ -71,9 +71,9 @@ _DRIFT_S: Final = 60
 _BODY_S: Final = 10
 
 _RETRY_MS: Final = 1_000
-#: The work of any request, and the bytes of a body that count as one more unit; see `Turns`.
+#: The work of any request, and the bytes of a body that count as one more name; see `Turns`.
 _REQUEST_WORK: Final = 5
-_BYTES_PER_WORK: Final = 8
+_BYTES_PER_NAME: Final = 64
 
 #: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
 AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
@@ -204,7 +204,7 @@ class Call:
         query = request.rel_url.raw_query_string
         names = 1 + query.count(",") + query.count("&")
         size = min(request.content_length or 0, CLIENT_FRAME_BYTES_MAX)
-        work = _REQUEST_WORK + work_per_name * names + size // _BYTES_PER_WORK
+        work = _REQUEST_WORK + work_per_name * (names + size // _BYTES_PER_NAME)
         waits = request.path == EVENTS or "wait=" in query
         return self.api.turns.taken(self.identity, work, waits=waits)
 

@@ -26,6 +26,11 @@ for name in ("ann", "ben", "cho"):
     print("sessionid=" + browser.cookies["sessionid"].value)
 Group.objects.create(name="team").user_set.add(1, 2)
 """
+_LOG_OUT = """
+from django.contrib.auth import logout
+urlpatterns += [path("online/out", lambda request: logout(request) or online.HttpResponse("out"))]
+"""
+_LOGIN_REQUIRED = "django.contrib.auth.middleware.LoginRequiredMiddleware"
 
 
 @pytest.fixture
@@ -38,6 +43,8 @@ def reader(tmp_path):
         reader.runs(add_app)
         for block in files:
             reader.saves(block.split()[1], block)
+        reader.saves("mysite/settings.py", f"MIDDLEWARE += [{_LOGIN_REQUIRED!r}]\n")
+        reader.saves("mysite/urls.py", _LOG_OUT)
         reader.starts(run, ready="Quit the server")
         yield reader
 
@@ -74,6 +81,8 @@ def test_colleagues_see_each_other_and_the_model_keeps_the_newest_status(reader)
         assert client.watch(["1"], permit=permit).statuses["1"].status == "online"
         with pytest.raises(UsageError, match="allows"):
             client.watch(["3"], permit=permit)
+        assert ask("out", Cookie=ann) == "out"
+        until(lambda: stored() == {1: "offline", 2: "online"}, within_s=10, what="ann is out")
     until(lambda: stored() == {1: "offline", 2: "offline"}, within_s=10, what="both have left")
     assert report_late("1") == report_late("99") == report_late("viewer") == 204
     assert stored() == {1: "offline", 2: "offline"}

@@ -22,6 +22,7 @@ class App:
         self.webhooks: dict[tuple[str, str, bool], float] = {}
         #: The users that a friend has seen as certainly offline.
         self.seen_offline: set[str] = set()
+        self.seen_present: set[str] = set()
         #: The users that have lost a connection, and those whom a lapsed gateway has sent away.
         self.interrupted: set[str] = set()
         self.sent_away: set[str] = set()
@@ -63,6 +64,8 @@ class App:
         async for event in self.clients[user].events():
             if isinstance(event, Status) and event.status == "offline" and event.certain:
                 self.seen_offline.add(event.user)
+            elif isinstance(event, Status) and event.status not in ("offline", "unknown"):
+                self.seen_present.add(event.user)
             elif isinstance(event, Interrupted):
                 self.interrupted.add(user)
                 if LAPSED in event.reason:

@@ -1,31 +1,39 @@
 """Follows docs/production.md block by block, on a machine with a real systemd and nginx."""
 
 import asyncio
-import contextlib
 import os
+import random
 import resource
 import shlex
 import shutil
-import ssl
+import socket
+import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import aiohttp
 import psutil
 import pytest
 
+from presence_actors.backend import AsyncBackend
+from presence_actors.client import connect
 from presence_actors.lab.experiments.real.network import Network
 from presence_actors.signing.tokens import mint
-from presence_actors.wire.native import SUBPROTOCOL
+from tests.integration.machines.app import App, eventually
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.hosts import Laptop, Server, steps
+from tests.integration.machines.zone import WEBHOOK_PORT
 from tests.integration.nginx import self_signed
+from tests.packages import source_of
 
-pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(1_800)]
 
-CLIENTS = 5_000
+CLIENTS, HIDDEN, FRIENDS = 5_000, 150, 20
+URL, DATA = "wss://presence.example", "~presence/.local/state/presence-actors/a/data"
 section = partial(steps, "docs/production.md")
 
 #: Boots systemd as a container does. It gets no device or setting of the kernel to change, and of
@@ -81,50 +89,40 @@ def cgroup(wheels: Path) -> Iterator[Path]:
         Path(group).rmdir()
 
 
-async def hold_clients(address: str, key: bytes, certificate: Path) -> None:
-    """Connect all clients. Then each must see that its neighbour is online, without a reconnect."""
-    tls = ssl.create_default_context(cafile=certificate)
-    arrivals, all_connected, all_served = (
-        asyncio.Semaphore(20),
-        asyncio.Barrier(CLIENTS),
-        asyncio.Barrier(CLIENTS),
-    )
+async def live_through(events: dict[str, list[str]], server: Server, laptop: Laptop) -> None:
+    """Keep a crowd connected. Nobody may seem to leave, and no invisible user may show."""
+    key = server.run("cat /etc/presence/jwt.key").strip().encode()
+    users, draw = [f"user{number}" for number in range(CLIENTS)], random.Random(0)
+    hidden, groups = {*users[:HIDDEN]}, [users[n : n + 20] for n in range(0, CLIENTS, 20)]
 
-    async def ping_until(barrier: asyncio.Barrier, socket: aiohttp.ClientWebSocketResponse) -> None:
-        passed = asyncio.create_task(barrier.wait())
-        while not (await asyncio.wait([passed], timeout=25))[0]:
-            await socket.send_json({"type": "ping"})
+    async def sign_in(user: str) -> None:
+        token = mint(user, key=key, users=["*"])
+        app.clients[user] = await connect(URL, token, timeout_s=60).open()
 
-    async def client(http: aiohttp.ClientSession, number: int) -> None:
-        friends = [f"user{(number + 1) % CLIENTS}"]
-        token = mint(f"user{number}", key=key, users=friends)
-        async with contextlib.AsyncExitStack() as stack:
-            async with arrivals:
-                socket = await stack.enter_async_context(
-                    http.ws_connect(
-                        f"wss://{address}/ws",
-                        protocols=[SUBPROTOCOL],
-                        origin="https://app.example",
-                        server_hostname="presence.example",
-                    )
-                )
-                await socket.send_json({"type": "hello", "token": token})
-                assert (await socket.receive_json())["type"] == "welcome"
-            await ping_until(all_connected, socket)
-            await socket.send_json({"type": "sub", "users": friends})
-            while (await socket.receive_json()).get("status") != "online":
-                pass
-            await ping_until(all_served, socket)
-            await socket.send_json({"type": "bye"})
-
-    connector = aiohttp.TCPConnector(limit=0, ssl=tls)
-    async with aiohttp.ClientSession(connector=connector) as http, asyncio.TaskGroup() as tasks:
-        for number in range(CLIENTS):
-            tasks.create_task(client(http, number))
+    async with App(SimpleNamespace(outside=laptop.machine)).running() as app:
+        for user in hidden:  # By the backend, since a client would say it again after a loss.
+            await AsyncBackend(URL, key=key).set_intent(user, "invisible")
+        for group in groups:
+            await asyncio.gather(*map(sign_in, group))
+        for group in groups:
+            await asyncio.gather(*(app.befriend(one, draw.sample(users, FRIENDS)) for one in group))
+        await eventually(app.is_certain, within_s=90, what="no marks at first")
+        for name, scripts in events.items():
+            began = time.monotonic()
+            app.interrupted.clear()
+            await asyncio.to_thread(server.run, *scripts)
+            await asyncio.sleep(5)
+            await eventually(app.is_certain, within_s=180, what=f"all are back after {name}")
+            sys.stdout.write(f"\n{name}: certain after {time.monotonic() - began:.0f} s\n")
+            await asyncio.sleep(5)  # For the webhooks.
+            assert len(app.interrupted) == (0 if "running" in name else CLIENTS)
+            assert (app.seen_offline | app.reported("offline")) - hidden - {"bob"} == set()
+            assert (app.seen_present | app.reported("online")) & hidden == set()
+        assert app.reported("online") >= {*users} - hidden
 
 
 def test_the_page_sets_up_a_server_that_holds_5000_clients(
-    hosts_folder: Path, wheels: Path, cgroup: Path
+    hosts_folder: Path, wheels: Path, cgroup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_programs("nginx", "systemctl", "apt-get", "pgrep")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -147,22 +145,52 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         checked = server.run(*section("6. Check it"))
         assert "wss://presence.example" in checked
         assert "alice is offline" in checked
-        server.run(*section("Upgrade"))
 
-        key = server.run("cat /etc/presence/jwt.key").strip().encode()
+        # Back to 0.2.0, with webhooks. All clients have the laptop's address, as behind a proxy.
+        source_of("91bcf197", laptop.clone)
+        laptop.run("source/deploy/pack")
+        server.run("mv presence.tar new.tar")
+        shutil.copy(laptop.clone / "source/build/release/presence.tar", server.machine.disk)
+        address, ready = laptop.machine.address, start.splitlines()[-1]
+        server.run(
+            "cd /etc/presence; cp -p jwt.key hook.key; openssl rand -hex 32 >hook.key",
+            f"sed -i 's|^proxy = .|&\"{address}/32\", |' presence.toml",
+            f"echo 'webhook = \"http://{address}:{WEBHOOK_PORT}/\"' >>presence.toml",
+            "echo 'webhook_key_file = \"hook.key\"' >>presence.toml",
+        )
+        assert "is 0.2.0-" in server.run(*section("Upgrade"), ready, "mv new.tar presence.tar")
+
+        look_up = socket.getaddrinfo
+        monkeypatch.setattr(
+            socket,
+            "getaddrinfo",
+            lambda host, *rest: look_up(server.machine.address if host in URL else host, *rest),
+        )
+        monkeypatch.setenv("no_proxy", "*")
+        aiohttp.connector._SSL_CONTEXT_VERIFIED.load_verify_locations(certificate)
+        events = {
+            "an upgrade": section("Upgrade"),
+            "a backup and a restore while running": [
+                *section("7. Take backups"),
+                "su - presence -c 'presence restore /var/backups/presence/*.sqlite'",
+            ],
+            "kill -9": ["systemctl kill --signal KILL presence-serve"],
+            "the loss of all files": [
+                f"systemctl stop presence-serve; rm -r $(dirname {DATA})",
+                *section("Restore a backup"),
+            ],
+        }
         with laptop.machine.entered():
-            asyncio.run(hold_clients(server.machine.address, key, certificate))
-        server.run(*section("7. Take backups"))
+            asyncio.run(live_through(events, server, laptop))
+        server.run("sed -i /^webhook/d /etc/presence/presence.toml", *section("Change the key"))
 
-        # The power fails, and the records are gone. The service must start by itself.
-        server.machine.power_off()
-        shutil.rmtree(server.machine.disk / "var/lib/presence/.local/state/presence-actors/a/data")
         server.reboot()
-        server.run(start.splitlines()[-1], "systemctl is-active presence-backup.timer")
-        server.run(*section("Restore a backup"))
-        counts = server.run("su - presence -c 'presence backup restored.sqlite'")
-        assert f"last-seen times: {CLIENTS + 1:,}" in counts
+        server.run(ready, "systemctl is-active presence-backup.timer", *section("Stop"))
+        assert "success" in server.run("systemctl show --property Result presence-serve")
+        assert server.service_processes() == ""
 
-        server.run(*section("Stop"))
+        server.run(*section("Move to Ray"))
+        assert f"intents: {HIDDEN}," in server.run("su - presence -c 'presence backup all.sqlite'")
+        server.run("systemctl stop presence")
         assert "success" in server.run("systemctl show --property Result presence")
         assert server.service_processes() == ""

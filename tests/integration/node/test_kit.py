@@ -6,6 +6,8 @@ import subprocess
 
 import pytest
 
+from presence_actors.edge.routes import document
+from presence_actors.embedded import Server
 from tests.integration.node.conftest import JS_FOLDER
 from tests.integration.node.stock_client import FOLDER
 from tests.integration.node.test_js_package import _run
@@ -69,3 +71,34 @@ def test_thousands_of_calls_at_once_all_succeed(js_package):
 def test_the_kit_works_with_the_gateway_of_0_2_0(js_package, tmp_path):
     older = str(source_of("91bcf197", tmp_path))
     _run("node", "test/server.test.mjs", PYTHONPATH=older, PRESENCE_IS_OLDER="1")
+
+
+_WITH_GENERATED_TYPES = """
+import assert from "node:assert"
+import { Backend } from "presence-actors/server"
+import type { components } from "./api.js"
+
+type Schemas = components["schemas"]
+const [url, headers] = [process.argv[2], { Authorization: "Bearer dev:ann" }]
+const beat: Schemas["HeartbeatBody"] = { session: "phone", device: "mobile" }
+await fetch(`${url}/v1/heartbeat`, { method: "POST", headers, body: JSON.stringify(beat) })
+const answer = (await (await fetch(`${url}/v1/users?ids=ann&ids=bob`)).json()) as Schemas["Users"]
+const mark: number | undefined = answer.users[0].as_of
+const bob: Schemas["StatusFrame"] =
+  { type: "status", user: "bob", status: "offline", certain: true }
+assert.deepStrictEqual([answer.users[0].status, mark, answer.users[1]], ["online", undefined, bob])
+assert.deepStrictEqual(await new Backend(`${url}/live`).absent(["ann", "bob"]), ["bob"])
+"""
+
+
+def test_a_program_with_types_from_the_openapi_document_compiles_and_runs(app):
+    text, tools = json.dumps(document()), JS_FOLDER / "node_modules/.bin"
+    assert '"explode": false' not in text
+    assert text.count('"type": "integer"') == text.count('"format": "int64"')
+    (app / "api.json").write_text(text)
+    (app / "main.ts").write_text(_WITH_GENERATED_TYPES)
+    _run("node", tools / "openapi-typescript", "api.json", "-o", "api.d.ts", folder=app)
+    flags = ("--strict", "--skipLibCheck", "--module", "nodenext", "--types", "node")
+    _run("node", tools / "tsc", *flags, "main.ts", folder=app)
+    with Server(token_key=None) as server:
+        _run("node", "main.js", server.http_url, folder=app)

@@ -144,8 +144,9 @@ def test_a_file_that_is_lost_while_it_is_open_is_made_again(disk, harm, incident
 def test_a_damaged_file_is_set_aside_and_its_intact_shards_are_handed_over(disk, name) -> None:
     written(disk.path.with_name(name), "UPDATE users SET user = 'alicf' WHERE user = 'alice'")
     found = disk.read([])
-    assert (found.own, as_changes(found.strays), found.files) == ([], CHANGES[1:], [])
-    assert "wrong checksum" in disk.incidents[0]
+    assert (found.own, as_changes(found.strays)[1:], found.files) == ([], CHANGES[1:], [])
+    assert not found.strays[0].vector
+    assert "invalid records: 1 intent" in disk.incidents[0]
     disk.close()
     assert names(disk.path.parent) == [f"{name}.damaged"]
 

@@ -68,6 +68,7 @@ from presence_actors.core.limits import (
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import (
     end_request_row,
+    end_requests_for,
     end_requests_in,
     matching_end_request,
 )
@@ -482,7 +483,9 @@ class Commands:
         if row is not None and row.live:
             since = decode_entry(row.value).since
         topics = [topic, *command.topics(event.namespace)]
-        end_requests = end_requests_in(view.rows[PRESENCE].values())
+        end_requests = end_requests_for(
+            view.rows[PRESENCE], topic, command.user, command.session, topics
+        )
         matched = matching_end_request(
             end_requests, topics, command.user, command.session, since=since
         )

@@ -172,7 +172,7 @@ class RuleCommands:
     def _running(self, namespace: str, user: UserId) -> list[TimedActivity]:
         """Return a user's activities, without erased ones that the sweep has yet to reach."""
         subscriptions = self._gateway.subscriptions
-        records = subscriptions.want(user_topic(namespace, user)).rows[DURABLE].values()
+        records = subscriptions.want_user(user_topic(namespace, user)).status_records
         kept = (
             row for row in records if is_activity(row) and not subscriptions.markers.erases(row)
         )
@@ -190,12 +190,12 @@ class RuleCommands:
         if not hide.hidden:
             lifted = [self._off(key, at) for key in (*applied, *listed)]
             return self._write(lifted, made) if is_loaded else _RULES_NOT_LOADED
-        watchers = {*self._privacy(namespace, hide.user).hidden_from, *hide.watchers}
-        if len(watchers) > BLOCKS_PER_USER_MAX:
+        view = self._gateway.subscriptions.want_user(user_topic(namespace, hide.user))
+        added = {one for one in hide.watchers if one not in view.hidden_from}
+        if len(view.hidden_from) + len(added) > BLOCKS_PER_USER_MAX:
             error = f"a user may be hidden from {BLOCKS_PER_USER_MAX} watchers"
             return Err(code=ErrorCode.TOO_MANY, message=error)
-        rows = self._gateway.subscriptions.want(user_topic(namespace, hide.user)).rows
-        entries, records = rows[PRESENCE].values(), rows[DURABLE].values()
+        entries, records = view.rows[PRESENCE].values(), view.status_records
         wall = self._gateway.now.wall
         goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
         frozen = tuple(one for one in self._running(namespace, hide.user) if one.offline)
@@ -224,13 +224,11 @@ class RuleCommands:
         return self._write([revocation(key, up_to, ends=ends) for key in keys], at=up_to)
 
     def _privacy(self, namespace: str, user: UserId) -> Privacy:
-        records = self._gateway.subscriptions.want(user_topic(namespace, user)).rows[DURABLE]
-        kinds = [key[2] for key, row in records.items() if is_on(row)]
+        view = self._gateway.subscriptions.want_user(user_topic(namespace, user))
+        private = view.rows[DURABLE].get(rule_key(namespace, user, LAST_SEEN_PRIVATE))
         return Privacy(
-            hidden_from=sorted(
-                UserId(kind[len(HIDDEN_FROM) :]) for kind in kinds if kind.startswith(HIDDEN_FROM)
-            ),
-            shares_last_seen=LAST_SEEN_PRIVATE not in kinds,
+            hidden_from=sorted(UserId(one) for one in view.hidden_from),
+            shares_last_seen=not is_on(private),
         )
 
     def _off(self, key: Key, at: WallMs) -> Row:

@@ -13,10 +13,11 @@ from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from crdt.rows import order_of
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import complete_until
-from presence_actors.core.shared.rules import HIDES, goodbye_in, is_on
+from presence_actors.core.shared.rules import HIDDEN_FROM, HIDES, activities_in, goodbye_in, is_on
 from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
@@ -60,16 +61,47 @@ class Blocks(NamedTuple):
 NO_BLOCKS: Final = Blocks({}, 0, 0)
 
 
-def _blocks_in(records: Iterable[Row]) -> Blocks:
-    """Return the blocks among the durable records of a watcher."""
-    rows = [row for row in records if row.key[2].startswith(HIDES)]
-    if not rows:
-        return NO_BLOCKS
-    return Blocks(
-        hidden={row.key[2][len(HIDES) :]: goodbye_in(row) for row in rows if is_on(row)},
-        changed_at=max(stamp_wall(row.stamp) for row in rows),
-        version=sum(row.epoch for row in rows if is_on(row)),
-    )
+class _SortedRecords:
+    """Sorts a user's records as they arrive. She may have thousands, and one must not cost all."""
+
+    __slots__ = ("changed_at", "epochs", "hidden", "hidden_from", "shown")
+
+    def __init__(self, records: Iterable[Row]) -> None:
+        #: The records that her status depends on.
+        self.shown: dict[str, Row] = {}
+        self.hidden_from: dict[str, None] = {}
+        #: The parts of her `Blocks`, each by the hidden user.
+        self.hidden: dict[str, Goodbye] = {}
+        self.epochs: dict[str, int] = {}
+        self.changed_at: dict[str, int] = {}
+        for row in records:
+            self.put(row.key[2], row)
+
+    def put(self, kind: str, row: Row | None) -> None:
+        """Replace or remove the record of a kind."""
+        name = kind.partition("/")[2]
+        if kind.startswith(HIDES):
+            self.hidden.pop(name, None)
+            self.epochs.pop(name, None)
+            self.changed_at.pop(name, None)
+            if row is not None:
+                self.changed_at[name] = stamp_wall(row.stamp)
+                if is_on(row):
+                    self.hidden[name], self.epochs[name] = goodbye_in(row), row.epoch
+        elif kind.startswith(HIDDEN_FROM):
+            self.hidden_from.pop(name, None)
+            if is_on(row):
+                self.hidden_from[name] = None
+        elif row is not None and (not name or activities_in([row], WallMs(0))):
+            self.shown[kind] = row
+        else:
+            self.shown.pop(kind, None)
+
+    def blocks(self) -> Blocks:
+        """Return the present blocks. Later changes leave the result as it is."""
+        if not self.changed_at:
+            return NO_BLOCKS
+        return Blocks(self.hidden.copy(), max(self.changed_at.values()), sum(self.epochs.values()))
 
 
 _USER: Final = "user:"
@@ -160,6 +192,7 @@ class UserView(TopicView):
 
     __slots__ = (
         "_blocks",
+        "_many",
         "apart",
         "has_blocks",
         "is_outdated",
@@ -183,6 +216,8 @@ class UserView(TopicView):
         self.is_outdated = False
         #: None from a change of a block until `blocks` is read.
         self._blocks: Blocks | None = NO_BLOCKS
+        #: None until the user has a rule, as most never do.
+        self._many: _SortedRecords | None = None
         #: Set once the blocks have come from a synced replica, and never cleared.
         self.has_blocks = False
 
@@ -190,8 +225,18 @@ class UserView(TopicView):
     def blocks(self) -> Blocks:
         """The users that are hidden from this one."""
         if self._blocks is None:
-            self._blocks = _blocks_in(self.rows[DURABLE].values())
+            self._blocks = NO_BLOCKS if self._many is None else self._many.blocks()
         return self._blocks
+
+    @property
+    def hidden_from(self) -> Collection[str]:
+        """The watchers from which this user is hidden."""
+        return () if self._many is None else self._many.hidden_from
+
+    @property
+    def status_records(self) -> Collection[Row]:
+        """The records without blocks, revocations of rooms and cleared activities."""
+        return self.rows[DURABLE].values() if self._many is None else self._many.shown.values()
 
     @property
     def is_wanted(self) -> bool:
@@ -212,5 +257,11 @@ class UserView(TopicView):
         self._note_changed(which, key)
 
     def _note_changed(self, which: int, key: Key) -> None:
-        if which == DURABLE and key[2].startswith(HIDES):
+        if which != DURABLE:
+            return
+        if self._many is not None:
+            self._many.put(key[2], self.rows[DURABLE].get(key))
+        elif "/" in key[2]:
+            self._many = _SortedRecords(self.rows[DURABLE].values())
+        if key[2].startswith(HIDES):
             self._blocks = None

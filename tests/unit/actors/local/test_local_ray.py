@@ -13,3 +13,8 @@ def test_a_ray_that_has_not_written_its_address_yet_has_none(tmp_path: Path) -> 
     assert local_ray.written_address(tmp_path) is None
     file.write_text("127.0.0.1:6379")
     assert local_ray.written_address(tmp_path) == "127.0.0.1:6379"
+
+
+def test_rays_sockets_stay_out_of_a_temporary_folder_as_long_as_a_macs(monkeypatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", "/" + 47 * "t")
+    assert len(local_ray._short_temporary_folder()) < 10

@@ -140,3 +140,10 @@ def test_a_failed_write_names_the_file_and_leaves_nothing(tmp_path):
         write_file(tmp_path / "report.html", b"page")
 
     assert [path.name for path in tmp_path.iterdir()] == ["report.html"]
+
+
+def test_a_file_of_gigabytes_is_refused_without_reading_it(tmp_path):
+    with (tmp_path / "report.json").open("wb") as file:
+        file.truncate(2 * 10**9)
+    with pytest.raises(UsageError, match="more than 500 MB"):
+        read_report(tmp_path)
