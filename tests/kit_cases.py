@@ -173,6 +173,8 @@ def _claims(token, name):
 
 def _described(request, name):
     method, url, headers, body = request
+    if not headers:
+        return {"without_token": url}
     claims = _claims(headers["Authorization"].removeprefix("Bearer "), name)
     times = {key: int(value) for key, value in headers.items() if key.startswith("Presence-")}
     return {

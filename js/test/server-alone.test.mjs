@@ -108,7 +108,7 @@ test("the mistakes that only JavaScript allows are named before anything is sent
     [() => presence.token("x", { rooms: ["a"] }), /no option "rooms"; give { join, watch/],
     [() => presence.token("x", Promise.resolve({ join: ["a"] })), /options are no object/],
     [() => presence.token("x", { join: null }), /join is no list/],
-    [() => presence.token("x", { profile: { name: "😀".slice(0, 1) } }), /half a character/],
+    [() => presence.token("x", { profile: { name: "x", avatar: "x".repeat(1_100) } }), /leave out "avatar"/],
     [() => presence.token("x", { profile: { id: 2 ** 60 } }), /inexact/],
     [() => presence.setIntent("x", "invisible"), /options are no object/],
     [() => presence.setIntent("x", { until: new Date("soon") }), /give a Date/],

@@ -38,7 +38,7 @@ _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 #: The clients in a header `Forwarded` (RFC 7239).
 _FORWARDED_CLIENT: Final = re.compile(r'\bfor="?([^",;\s]+)', re.IGNORECASE)
-_ORIGIN: Final = re.compile(r"(?!wss?:|file:)[a-z][a-z0-9+.-]*://[^\s/\\?#@*,;$%\"'<>{}]+")
+_ORIGIN: Final = re.compile(r"(?!wss?:|file:|ftp:)[a-z][a-z0-9+.-]*://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
 @functools.lru_cache(maxsize=_CACHED_MAX)

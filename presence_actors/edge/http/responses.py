@@ -30,7 +30,7 @@ _RETRIED: Final = (429, 503)
 HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
-class Failure(msgspec.Struct, frozen=True):
+class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     """An error, with a machine-readable code and a human-readable message."""
 
     code: str

@@ -62,7 +62,7 @@ _UNAVAILABLE: Final = 503
 _Client = tuple[Namespace, UserId, str]
 
 
-class Polled(msgspec.Struct, frozen=True):
+class Polled(msgspec.Struct, frozen=True, omit_defaults=True):
     """A Phoenix long-poll response. As in Phoenix, the status is in the body."""
 
     status: int

@@ -21,6 +21,9 @@ _READ = """
   fetch("{url}/v1/topics/lobby", {{ headers }})
     .then((answer) => [answer.status, answer.headers.get("ETag") !== null], failed)
     .then((read) => {{ window.read = read }})
+  const own = ["POST heartbeat", "DELETE heartbeat", "PUT users/a/intent", "PATCH users/a/intent"]
+  const send = ([method, path]) => fetch(`{url}/v1/${{path}}`, {{ method, headers, body: "?" }})
+  Promise.all(own.map((one) => send(one.split(" ")))).then(() => {{ window.sent = true }}, failed)
   const events = new EventSource("{url}/v1/events?topics=lobby&token={token}")
   events.addEventListener("snap", () => {{ window.heard = true }})
 """
@@ -40,7 +43,7 @@ async def test_a_page_reads_from_a_gateway_that_allows_its_origin(
         await page.look(_READ.format(url=gateway.url, token=token))
         connection = (await gateway.machine.until(ClientConnected)).connection
         gateway.perform(Deliver([connection], Snap(topic="room:lobby", state=[])))
-        await page.until("the page has read both", "window.read && window.heard")
+        await page.until("the page has read both", "window.read && window.heard && window.sent")
         assert await page.look("window.read") == [200, True]
         await page.open(f"{home.url}/healthz")
         await page.look(_READ.format(url=closed.url, token=token))

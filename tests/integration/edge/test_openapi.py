@@ -101,6 +101,8 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("options", "/v1/topics"): ("/v1/topics", None),
     ("options", "/v1/users"): ("/v1/users", None),
     ("options", "/v1/events"): ("/v1/events", None),
+    ("options", "/v1/heartbeat"): ("/v1/heartbeat", None),
+    ("options", "/v1/users/{user}/intent"): ("/v1/users/alice/intent", None),
     ("options", "/v1/stats"): ("/v1/stats", None),
     ("get", "/v1/presence.js"): ("/v1/presence.js", None),
     ("get", "/v1/presence.d.ts"): ("/v1/presence.d.ts", None),

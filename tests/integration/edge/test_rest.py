@@ -347,7 +347,7 @@ async def test_readiness_omits_the_machine_state_without_a_token(play: Play) -> 
     async with Gateway(key=KEY, gateway_name="a/g0") as gateway:
         ready = {"ready": True, "gateway": "a/g0", "reason": None}
         assert await _status(gateway, "/readyz") == (200, ready)
-        assert "machine" in (await gateway.get("/readyz", Authorization=BEARER))[1]
+        assert "machine" not in (await gateway.get("/readyz", Authorization=BEARER))[1]
         gateway.driver.drain("as the test has it")
         drained = {"ready": False, "gateway": "a/g0", "reason": "draining"}
         assert await _status(gateway, "/readyz") == (503, drained)

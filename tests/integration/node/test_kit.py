@@ -88,6 +88,9 @@ const bob: Schemas["StatusFrame"] =
   { type: "status", user: "bob", status: "offline", certain: true }
 assert.deepStrictEqual([answer.users[0].status, mark, answer.users[1]], ["online", undefined, bob])
 assert.deepStrictEqual(await new Backend(`${url}/live`).absent(["ann", "bob"]), ["bob"])
+const signer = new Backend(url, { key: "k".repeat(32) })
+const token = await signer.token("ann", { profile: { name: "Anna😀".slice(0, 5) } })
+assert.match(Buffer.from(token.split(".")[1], "base64url").toString(), /"Anna\ufffd"/)
 """
 
 

@@ -122,6 +122,14 @@ def test_s_rate_renewals_that_change_the_permissions_count_as_requests() -> None
         assert (ErrorCode.RATE_LIMITED in codes) != same
 
 
+def test_plain_renewals_have_the_limit_of_all_requests() -> None:
+    stage = AccessStage()
+    alice = stage.opens(token("alice"))
+    effects = [e for _ in range(501) for e in stage.happens(TokenRenewed(alice, token("alice")))]
+    codes = [getattr(frame, "code", None) for frame in told(effects, alice)]
+    assert codes == [*500 * [None], ErrorCode.RATE_LIMITED]
+
+
 def test_a_session_keeps_its_permits_but_not_its_token_when_it_resumes() -> None:
     stage = AccessStage()
     alice = in_team(stage, stage.opens(token("alice")))
