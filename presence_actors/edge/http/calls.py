@@ -205,8 +205,10 @@ class Call:
         names = 1 + query.count(",") + query.count("&")
         size = min(request.content_length or 0, CLIENT_FRAME_BYTES_MAX)
         work = _REQUEST_WORK + work_per_name * (names + size // _BYTES_PER_NAME)
+        if request.method != "GET" and not self.identity.scopes:
+            work = _REQUEST_WORK  # Or a user could hold the lane with a body that never comes.
         waits = request.path == EVENTS or "wait=" in query
-        return self.api.turns.taken(self.identity, work, waits=waits)
+        return self.api.turns.taken(self.identity, work, waits=waits, reads=request.method == "GET")
 
     def user(self) -> UserId:
         """Return the user that the path names."""

@@ -3,6 +3,9 @@
 Quotas bound what a user does in a minute, but not at once, and app servers have none. A thousand
 large reads that arrive together would stop the process for seconds. So each tenant has only so much
 work under way, and the rest waits, while its callers take turns. A unit is the read of one user.
+
+A tenant has four such *lanes*: reads and writes, of users and of app servers. Otherwise a user
+could slow the backend down, and polls could keep heartbeats waiting until their sessions end.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["Turns"]
 
-#: The work of a tenant that may be under way. Beyond: requests wait.
+#: The work of a lane that may be under way. Beyond: requests wait.
 _WORK_MAX: Final = 1_000
 #: The longest wait. With the 2 s for the answer, it is the time that the kits allow. Beyond: 429.
 _WAIT_S: Final = 1.0
@@ -31,7 +34,7 @@ _BUSY: Final = "this tenant sends more requests at once than the gateway can ser
 
 
 @dataclass
-class _Tenant:
+class _Lane:
     work: int = 0
     waiting: RoundRobin[_Turn] = field(default_factory=RoundRobin)
 
@@ -47,24 +50,27 @@ class Turns:
 
     def __init__(self, report: Callable[[str, str], None]) -> None:
         self._report = report
-        #: All and only the tenants with work under way.
-        self._tenants: dict[str, _Tenant] = {}
+        #: All and only the lanes with work under way.
+        self._lanes: dict[str, _Lane] = {}
 
     @contextlib.asynccontextmanager
-    async def taken(self, caller: Identity, work: int, *, waits: bool) -> AsyncIterator[None]:
+    async def taken(
+        self, caller: Identity, work: int, *, waits: bool, reads: bool = True
+    ) -> AsyncIterator[None]:
         """Run the block in the caller's turn, or raise `FrameRefused` if none comes in time."""
         loop, turn = asyncio.get_running_loop(), _Turn(work)
-        tenant = self._tenants.setdefault(caller.namespace, _Tenant())
-        tenant.waiting.add(caller.user, turn)
-        self._admit(caller.namespace)
+        name = f"{caller.namespace} {reads} {bool(caller.scopes)}"
+        lane = self._lanes.setdefault(name, _Lane())
+        lane.waiting.add(caller.user, turn)
+        self._admit(name)
         with contextlib.ExitStack() as stack:
             # In the next iteration, so that the sockets are read in between.
-            stack.callback(loop.call_soon, self._end, caller.namespace, turn)
-            stack.callback(tenant.waiting.discard, caller.user, turn)
+            stack.callback(loop.call_soon, self._end, name, turn)
+            stack.callback(lane.waiting.discard, caller.user, turn)
             if not turn.has_come.is_set():
                 await self._wait(caller, turn)
             span_s = min(_WORKS_S, work * _POLL_WORKS_S) if waits else _WORKS_S
-            stack.callback(loop.call_later(span_s, self._end, caller.namespace, turn).cancel)
+            stack.callback(loop.call_later(span_s, self._end, name, turn).cancel)
             yield
 
     async def _wait(self, caller: Identity, turn: _Turn) -> None:
@@ -75,17 +81,17 @@ class Turns:
             self._report("tenant_work", f"{caller.namespace}/{caller.user}")
             raise FrameRefused(ErrorCode.RATE_LIMITED, _BUSY) from error
 
-    def _end(self, namespace: str, turn: _Turn) -> None:
+    def _end(self, name: str, turn: _Turn) -> None:
         if turn.has_come.is_set():
             turn.has_come.clear()
-            self._tenants[namespace].work -= turn.work
-            self._admit(namespace)
+            self._lanes[name].work -= turn.work
+            self._admit(name)
 
-    def _admit(self, namespace: str) -> None:
-        tenant = self._tenants[namespace]
-        while tenant.waiting and tenant.work < _WORK_MAX:
-            turn = tenant.waiting.take()
-            tenant.work += turn.work
+    def _admit(self, name: str) -> None:
+        lane = self._lanes[name]
+        while lane.waiting and lane.work < _WORK_MAX:
+            turn = lane.waiting.take()
+            lane.work += turn.work
             turn.has_come.set()
-        if not tenant.work:
-            del self._tenants[namespace]
+        if not lane.work:
+            del self._lanes[name]

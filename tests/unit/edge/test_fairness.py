@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from presence_actors.core.grants import Scope
 from presence_actors.core.vocabulary import Identity
 from presence_actors.edge.driver.connection import Client
 from presence_actors.edge.driver.frame_shares import FrameShares
@@ -21,7 +22,7 @@ async def test_large_requests_let_other_tenants_and_callers_pass():
 
     await asyncio.gather(*map(request, [*4 * ["a/eve"], "a/ann", "b/bob"]))
     assert served == ["a/eve", "b/bob", "a/eve", "a/ann", "a/eve", "a/eve"]
-    assert not gate._tenants
+    assert not gate._lanes
 
 
 async def test_a_request_without_a_turn_is_refused_and_a_long_poll_gives_its_turn_up(monkeypatch):
@@ -31,8 +32,12 @@ async def test_a_request_without_a_turn_is_refused_and_a_long_poll_gives_its_tur
         monkeypatch.setattr(turns, "_WAIT_S", 0)
         with pytest.raises(FrameRefused, match="rate_limited"):
             await gate.taken(eve, 1, waits=False).__aenter__()
+        # Neither heartbeats nor the backend wait behind the reads of users.
+        for caller, reads in ((eve, False), (Identity("a", "app", scopes=(Scope.READ,)), True)):
+            async with gate.taken(caller, 1, waits=False, reads=reads):
+                assert len(refusals) == 1
     await asyncio.sleep(0)
-    assert (refusals, gate._tenants) == ([("tenant_work", "a/eve")], {})
+    assert (refusals, gate._lanes) == ([("tenant_work", "a/eve")], {})
 
 
 async def test_a_users_further_frames_wait_in_order_and_a_goodbye_is_not_lost():
