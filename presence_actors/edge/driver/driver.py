@@ -161,7 +161,7 @@ class GatewayDriver:
         self._clients: dict[ConnectionId, Client] = {}
         #: Interleaves connects and disconnects with the traffic of open connections.
         self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
-        self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_frame)
+        self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_early)
         self._shares = FrameShares(self._handle_batched)
         #: Runs the queries and commands of HTTP requests.
         self.requests = PendingRequests(self.host, lambda: self.limits)
@@ -415,6 +415,14 @@ class GatewayDriver:
 
     # --- from connections to the machine --------------------------------------------------------
 
+    def _handle_early(self, client: Client, frame: str | bytes) -> None:
+        """Handle a frame that came before the welcome."""
+        if client.registered and self._ticker is not None:
+            client.batched += 1
+            self._share(client, frame)
+        else:
+            self._handle_frame(client, frame)
+
     def _share(self, client: Client, frame: str | bytes) -> None:
         if not self._shares.take(client, frame):
             self._disconnect(client, CloseCode.TOO_MANY, "this user sends too many frames at once")
@@ -449,6 +457,8 @@ class GatewayDriver:
         if not client.registered:
             self._fail(client, Err(code=ErrorCode.UNAUTHORIZED, message="send hello first"))
             return
+        if isinstance(message, Sub):
+            self._shares.note_subscription(client, len(message.topics) + len(message.users))
         if isinstance(message, _WithPermit) and message.permit is not None:
             self._handle_permit(client, message, message.permit)
             return

@@ -1,7 +1,7 @@
 """Keeps one user's frames from taking the whole process.
 
-Her quota for a minute may arrive at once, on a thousand sockets. So she gets a slice of time, and
-her further frames wait for the next round. No ordinary client comes near that.
+Her quota for a minute may arrive at once, on a thousand sockets. So she gets a share of the time,
+and her further frames wait. No ordinary client comes near that.
 """
 
 from __future__ import annotations
@@ -17,9 +17,14 @@ from presence_actors.edge.driver.connection import Client
 
 __all__ = ["FrameShares"]
 
-#: The time for one user's frames in a round. Ticks take as much again for what these have caused.
-_SLICE_S: Final = 0.01
-_ROUND_S: Final = 0.05
+#: A user's frames take one part in this many of the time, and may be this far ahead of that.
+_PARTS: Final = 5
+_AHEAD_S: Final = 0.05
+#: A frame that takes longer has met a stall, which is not its sender's doing.
+_FRAME_S_MAX: Final = 0.02
+#: What later ticks spend on each name of a subscription.
+_NAME_S: Final = 0.000_02
+_LOOK_S, _SWEEP_S = 0.02, 1.0
 #: The memory for one user's waiting frames. Beyond: close 4529.
 _HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 _FRAME_OVERHEAD_BYTES: Final = 64
@@ -41,21 +46,20 @@ class FrameShares:
     ) -> None:
         self._handle = handle
         self._clock = clock
-        #: By `Client.sender`: the time used in this round, and the frames that wait.
-        self._used_s: dict[int, float] = {}
+        #: By `Client.sender`: when the time that she has used is paid for, and the frames that wait.
+        self._paid_at: dict[int, float] = {}
         self._held: dict[int, _Held] = {}
-        self._round_ends = 0.0
+        self._sweep_at = 0.0
         self._is_armed = False
 
     def take(self, client: Client, frame: str | bytes) -> bool:
         """Handle a frame now or later. Return False, and drop it, if too many wait."""
         sender, began = client.sender, self._clock()
-        if began >= self._round_ends:
-            self._used_s, self._round_ends = {}, began + _ROUND_S
-        used_s = self._used_s.get(sender, 0.0)
-        if used_s < _SLICE_S and sender not in self._held:
-            self._handle(client, frame)
-            self._used_s[sender] = used_s + self._clock() - began
+        if began >= self._sweep_at:
+            self._paid_at = {one: at for one, at in self._paid_at.items() if at > began}
+            self._sweep_at = began + _SWEEP_S
+        if self._has_time(sender, began) and sender not in self._held:
+            self._run(client, frame, began)
             return True
         held = self._held.setdefault(sender, _Held())
         if held.size > _HELD_BYTES_MAX:
@@ -65,22 +69,36 @@ class FrameShares:
         self._arm()
         return True
 
+    def note_subscription(self, client: Client, names: int) -> None:
+        """Count the work that a frame leaves to later ticks."""
+        self._charge(client.sender, names * _NAME_S, self._clock())
+
     def flush(self, client: Client) -> None:
         """Handle the waiting frames of a connection that ends, since one may be its goodbye."""
         held = self._held.get(client.sender)
         while held is not None and client in held.frames:
             self._handle_next(held, client)
 
+    def _has_time(self, sender: int, now: float) -> bool:
+        return self._paid_at.get(sender, now) < now + _AHEAD_S
+
+    def _run(self, client: Client, frame: str | bytes, began: float) -> None:
+        self._handle(client, frame)
+        now = self._clock()
+        self._charge(client.sender, min(now - began, _FRAME_S_MAX), now)
+
+    def _charge(self, sender: int, cost_s: float, now: float) -> None:
+        self._paid_at[sender] = max(self._paid_at.get(sender, now), now) + _PARTS * cost_s
+
     def _arm(self) -> None:
         if self._held and not self._is_armed:
             self._is_armed = True
-            asyncio.get_running_loop().call_later(_ROUND_S - _SLICE_S, self._run_round)
+            asyncio.get_running_loop().call_later(_LOOK_S, self._run_round)
 
     def _run_round(self) -> None:
         self._is_armed = False
         for sender, held in list(self._held.items()):
-            until = self._clock() + _SLICE_S
-            while held.frames and self._clock() < until:
+            while held.frames and self._has_time(sender, self._clock()):
                 self._handle_next(held, next(iter(held.frames)))
             if not held.frames:
                 del self._held[sender]
@@ -92,4 +110,4 @@ class FrameShares:
         held.size -= len(frame) + _FRAME_OVERHEAD_BYTES
         if frames:
             held.frames[client] = frames  # Behind her other connections.
-        self._handle(client, frame)
+        self._run(client, frame, self._clock())

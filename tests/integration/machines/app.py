@@ -46,7 +46,8 @@ class App:
 
     async def _take(self, request: web.BaseRequest) -> web.Response:
         data = (await request.json())["data"]
-        self.webhooks.setdefault((data["user"], data["status"], data["certain"]), time.monotonic())
+        is_certain = data.get("certain", False)  # 0.2.0 does not say.
+        self.webhooks.setdefault((data["user"], data["status"], is_certain), time.monotonic())
         return web.Response()
 
     def reported(self, status: str) -> set[str]:

@@ -1,6 +1,7 @@
 """Follows docs/production.md block by block, on a machine with a real systemd and nginx."""
 
 import asyncio
+import gc
 import os
 import random
 import resource
@@ -20,7 +21,7 @@ import psutil
 import pytest
 
 from presence_actors.backend import AsyncBackend
-from presence_actors.client import connect
+from presence_actors.client import connect, connector
 from presence_actors.lab.experiments.real.network import Network
 from presence_actors.signing.tokens import mint
 from tests.integration.machines.app import App, eventually
@@ -106,7 +107,11 @@ async def live_through(events: dict[str, list[str]], server: Server, laptop: Lap
             await asyncio.gather(*map(sign_in, group))
         for group in groups:
             await asyncio.gather(*(app.befriend(one, draw.sample(users, FRIENDS)) for one in group))
+        await eventually(
+            lambda: app.reported("online") >= {*users} - hidden, within_s=60, what="webhooks"
+        )
         await eventually(app.is_certain, within_s=90, what="no marks at first")
+        gc.freeze()
         for name, scripts in events.items():
             began = time.monotonic()
             app.interrupted.clear()
@@ -116,9 +121,8 @@ async def live_through(events: dict[str, list[str]], server: Server, laptop: Lap
             sys.stdout.write(f"\n{name}: certain after {time.monotonic() - began:.0f} s\n")
             await asyncio.sleep(5)  # For the webhooks.
             assert len(app.interrupted) == (0 if "running" in name else CLIENTS)
-            assert (app.seen_offline | app.reported("offline")) - hidden - {"bob"} == set()
+            assert len((app.seen_offline | app.reported("offline")) - hidden - {"bob"}) == 0
             assert (app.seen_present | app.reported("online")) & hidden == set()
-        assert app.reported("online") >= {*users} - hidden
 
 
 def test_the_page_sets_up_a_server_that_holds_5000_clients(
@@ -168,6 +172,14 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         )
         monkeypatch.setenv("no_proxy", "*")
         aiohttp.connector._SSL_CONTEXT_VERIFIED.load_verify_locations(certificate)
+        # One process plays all devices. Of 5,000 handshakes at once, it would finish none in time.
+        dial, dials = connector._Connection._dial, asyncio.Semaphore(100)
+
+        async def dial_in_turn(*arguments):
+            async with dials:
+                return await dial(*arguments)
+
+        monkeypatch.setattr(connector._Connection, "_dial", dial_in_turn)
         events = {
             "an upgrade": section("Upgrade"),
             "a backup and a restore while running": [

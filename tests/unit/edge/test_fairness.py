@@ -42,23 +42,22 @@ async def test_a_request_without_a_turn_is_refused_and_a_long_poll_gives_its_tur
 
 async def test_a_users_further_frames_wait_in_order_and_a_goodbye_is_not_lost():
     handled = asyncio.Queue()
-    # Each frame takes 6 ms.
-    shares = FrameShares(lambda _, one: handled.put_nowait(one), lambda: 0.006 * handled.qsize())
+    # Each frame takes 6 ms, and no other time passes until `idle_s` does.
+    idle_s = 0
+    shares = FrameShares(
+        lambda _, one: handled.put_nowait(one), lambda: idle_s + 0.006 * handled.qsize()
+    )
     tab, phone, bob = (Client(n, None, address="", sender=n // 2) for n in range(3))
     for client, frame in [*zip(4 * [tab], "1234", strict=True), (phone, "bye"), (bob, "bob")]:
         assert shares.take(client, frame)
     shares.flush(phone)
     assert shares.take(phone, 17_000_000 * "x")
     assert not shares.take(phone, "too many")
-    assert [(await handled.get())[:3] for _ in range(7)] == [
-        "1",
-        "2",
-        "bob",
-        "bye",
-        "3",
-        "xxx",
-        "4",
-    ]
+    found = [handled.get_nowait() for _ in range(handled.qsize())]
+    assert found == ["1", "2", "bob", "bye"]
+    for expected in "3x4":
+        idle_s += 1
+        assert (await handled.get())[0] == expected
 
 
 def test_two_servers_of_a_process_read_into_their_own_buffers():
