@@ -8,11 +8,12 @@ import resource
 import shlex
 import shutil
 import socket
+import ssl
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -90,6 +91,40 @@ def cgroup(wheels: Path) -> Iterator[Path]:
         Path(group).rmdir()
 
 
+def be_browsers(monkeypatch: pytest.MonkeyPatch, address: str, certificate: Path) -> None:
+    """Let this one process play all devices.
+
+    Full TLS handshakes for all would keep both cores busy for as long as the service awaits its
+    clients. So they resume a recent session, as browsers do, and dial a hundred at a time.
+    """
+    tls, look_up = aiohttp.connector._SSL_CONTEXT_VERIFIED, socket.getaddrinfo
+    dial, dials = connector._Connection._dial, asyncio.Semaphore(100)
+    tls.load_verify_locations(certificate)
+
+    @cache
+    def session_of(_minute: int) -> ssl.SSLSession:
+        plain = socket.create_connection((address, 443))
+        with tls.wrap_socket(plain, server_hostname="presence.example") as first:
+            return first.session
+
+    def resume(*buffers, **options):
+        session = session_of(time.monotonic() // 60)
+        return ssl.SSLContext.wrap_bio(tls, *buffers, **options, session=session)
+
+    async def dial_in_turn(*arguments):
+        async with dials:
+            return await dial(*arguments)
+
+    monkeypatch.setattr(tls, "maximum_version", ssl.TLSVersion.TLSv1_2)
+    monkeypatch.setattr(tls, "wrap_bio", resume)
+    monkeypatch.setattr(connector._Connection, "_dial", dial_in_turn)
+    monkeypatch.setattr("asyncio.sslproto.SSLProtocol.max_size", 4_096)  # Or 1.3 GB of buffers.
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda host, *rest: look_up(address if host in URL else host, *rest)
+    )
+    monkeypatch.setenv("no_proxy", "*")
+
+
 async def live_through(events: dict[str, list[str]], server: Server, laptop: Laptop) -> None:
     """Keep a crowd connected. Nobody may seem to leave, and no invisible user may show."""
     key = server.run("cat /etc/presence/jwt.key").strip().encode()
@@ -164,22 +199,7 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         )
         assert "is 0.2.0-" in server.run(*section("Upgrade"), ready, "mv new.tar presence.tar")
 
-        look_up = socket.getaddrinfo
-        monkeypatch.setattr(
-            socket,
-            "getaddrinfo",
-            lambda host, *rest: look_up(server.machine.address if host in URL else host, *rest),
-        )
-        monkeypatch.setenv("no_proxy", "*")
-        aiohttp.connector._SSL_CONTEXT_VERIFIED.load_verify_locations(certificate)
-        # One process plays all devices. Of 5,000 handshakes at once, it would finish none in time.
-        dial, dials = connector._Connection._dial, asyncio.Semaphore(100)
-
-        async def dial_in_turn(*arguments):
-            async with dials:
-                return await dial(*arguments)
-
-        monkeypatch.setattr(connector._Connection, "_dial", dial_in_turn)
+        be_browsers(monkeypatch, server.machine.address, certificate)
         events = {
             "an upgrade": section("Upgrade"),
             "a backup and a restore while running": [
