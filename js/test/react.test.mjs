@@ -57,7 +57,7 @@ const witness = async (name) => {
 }
 
 const subscriptions = async () => {
-  const headers = { Authorization: `Bearer ${sign("operator")}` }
+  const headers = { Authorization: `Bearer ${sign("operator", { scope: "presence:read" })}` }
   const answer = await fetch(`${cluster.urls[0].replace("ws", "http")}/v1/stats`, { headers })
   return (await answer.json()).machine.subscriptions
 }

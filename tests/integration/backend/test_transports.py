@@ -11,9 +11,10 @@ from functools import partial
 import pytest
 import yarl
 
-from presence_actors.backend import AsyncBackend, Backend, transports
+from presence_actors.backend import AsyncBackend, Backend, async_transport
 from presence_actors.backend.gateways import Call
 from presence_actors.errors import Unavailable
+from presence_actors.runtime import transports
 
 pytestmark = pytest.mark.sockets
 
@@ -43,7 +44,8 @@ class Nat:
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 @pytest.mark.parametrize(("idle_s", "lost"), [(60, 1), (0, 0)], ids=["recent", "expired"])
 async def test_forgotten_connections_cost_at_most_one_attempt(kind, idle_s, lost, monkeypatch):
-    monkeypatch.setattr(transports, "_IDLE_S", idle_s)
+    for module in (transports, async_transport):
+        monkeypatch.setattr(module, "IDLE_S", idle_s)
     nat, loop = Nat(), asyncio.get_running_loop()
     async with (
         await asyncio.start_server(nat.serve, "127.0.0.1", 0) as server,
@@ -111,7 +113,8 @@ async def calling(kind, counter, *, others=(), is_entered=True):
     ("kind", "is_entered"), [(Backend, True), (AsyncBackend, True), (AsyncBackend, False)]
 )
 async def test_many_calls_at_once_wait_for_their_turn(kind, is_entered, monkeypatch):
-    monkeypatch.setattr(transports, "_CALLS_MAX", 2)
+    for module in (transports, async_transport):
+        monkeypatch.setattr(module, "CALLS_MAX", 2)
     counter = Counter()
     async with calling(kind, counter, is_entered=is_entered) as call:
         await asyncio.gather(*(call("kick", "x") for _ in range(CALLERS)))

@@ -240,8 +240,8 @@ def test_doctor_passes_a_healthy_zone_without_a_session_and_finds_an_open_secret
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        (("--url", "nonsense"), "must look like ws://HOST:PORT"),
-        (("--url", "ws://h:99999"), "must look like ws://HOST:PORT"),
+        (("--url", "nonsense"), "write ws://HOST:PORT"),
+        (("--url", "ws://h:99999"), "write ws://HOST:PORT"),
         (("--url", "ws://h", "--address", "auto"), "exclude each other"),
         (("--timeout", "2m"), "between 1ms and 1m"),
     ],
