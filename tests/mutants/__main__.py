@@ -23,7 +23,7 @@ from rich.table import Table
 from tests.mutants.seeded import MUTANTS, Mutant
 from tests.project_files import ROOT
 
-_COPIED = ("crdt", "presence_actors", "tests", "pyproject.toml")
+_COPIED = ("crdt", "presence_actors", "js", "tests", "pyproject.toml")
 #: Concurrent tests install packages and write bytecode under temporary names.
 _CHANGING = shutil.ignore_patterns("node_modules", "*.pyc.*")
 #: The exit status of pytest for failed tests. Other nonzero values mean that it could not run them.

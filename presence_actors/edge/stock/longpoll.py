@@ -67,7 +67,7 @@ class Polled(msgspec.Struct, frozen=True, omit_defaults=True):
 
     status: int
     #: The session token.
-    token: str | None = None
+    token: str | msgspec.UnsetType | None = msgspec.UNSET
     #: The frames for the client.
     messages: list[str] = []
 

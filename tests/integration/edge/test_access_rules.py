@@ -144,13 +144,13 @@ async def test_a_cache_does_not_reuse_an_answer_without_its_permit() -> None:
         assert "Presence-Permit" in ",".join(response.headers.getall("Vary"))
 
 
-async def test_counters_need_the_read_scope_if_the_token_is_limited() -> None:
+async def test_counters_need_the_read_scope() -> None:
     reader = mint("monitor", key=KEY, scopes=[Scope.READ], users=[])
 
     async with cluster_api() as api:
         for token, may in ((LIMITED, False), (BOB, True), (reader, True)):
             assert (await api.ask("GET /v1/stats", token=token))[0] == (200 if may else 403)
-            assert ("machine" in await api.done("GET /readyz", token=token)) == may
+            assert ("machine" in await api.done("GET /readyz", token=token)) == (token is reader)
 
 
 async def test_a_block_hides_a_user_from_one_watcher_until_it_is_lifted() -> None:

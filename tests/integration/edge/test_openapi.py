@@ -212,7 +212,7 @@ def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[
     bodies: dict[int, object] = {413: BIG}
     tokens = {401: WRONG}
     headers: dict[int, dict[str, str]] = {304: {"If-None-Match": "*"}}
-    if path == "/v1/heartbeat":
+    if path == "/v1/heartbeat" and method != "options":
         bodies[403] = {"session": "door", "rooms": {"user:x": {}}}
     elif path == POLL:
         headers[403], bodies[413] = FOREIGN, 22 * BIG[:50_000]

@@ -25,6 +25,7 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
 from tests.integration.ray.crowd import Crowd
+from tests.packages import build
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.ray, pytest.mark.slow]
@@ -76,8 +77,7 @@ class OtherRelease:
         self._python, self._states = folder / "bin/python", states
         packages = next(folder.glob("lib/*/site-packages"))
         (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-        for name in ("crdt", "presence_actors"):
-            shutil.copytree(ROOT / name, packages / name)
+        shutil.unpack_archive(build(ROOT, folder), packages, "zip")
         self.actors = actors = packages / "presence_actors/actors"
         _insert(actors / "node.py", "        self._settings = settings\n", f"        {on_start}\n")
         # Fields in the middle of the structs that the two releases exchange.
