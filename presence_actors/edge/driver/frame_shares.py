@@ -46,7 +46,7 @@ class FrameShares:
     ) -> None:
         self._handle = handle
         self._clock = clock
-        #: By `Client.sender`: when the time that she has used is paid for, and the frames that wait.
+        #: By `Client.sender`: when her used time is paid for, and the frames that wait.
         self._paid_at: dict[int, float] = {}
         self._held: dict[int, _Held] = {}
         self._sweep_at = 0.0
