@@ -214,10 +214,12 @@ async def a_cut(office):
     await bob.sees("alice", "Unreachable")
     await office.leave("erin", Agent.close_tab)
     await office.leave("felix", Agent.end_shift)
-    for name in ("erin", "felix"):
-        await soon(f"{name}'s marked offline", lambda n=name: office.file.status(n) == "offline")
-        assert office.file.tickets(name)
-    await alice.sees("erin", "May have left")
+    await soon("felix's marked offline", lambda: office.file.status("felix") == "offline")
+    await bob.sees("felix", "May have left")
+    # A closed tab says no goodbye, so Erin may have moved to the other side.
+    await alice.sees("erin", "Unreachable", within_s=30)
+    assert office.file.status("erin") != "offline"
+    assert all(map(office.file.tickets, ("erin", "felix")))
     await alice.photograph(office.folder / "desk-cut.png")
     await asyncio.to_thread(office.cluster.heal)
     await office.until_reassigned("erin", "felix", within_s=60)
