@@ -16,6 +16,7 @@ import selectors
 import ssl
 import threading
 import time
+import traceback
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
@@ -189,6 +190,8 @@ def _connect(connection: http.client.HTTPConnection) -> None:
     try:
         connection.connect()
     except OSError as error:
+        # Early releases of Python 3.11 leave a proxy's refusal open, in a frame of this error.
+        traceback.clear_frames(error.__traceback__)
         raise NotConnected(error.strerror or str(error)) from error
 
 
