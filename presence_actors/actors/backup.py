@@ -27,7 +27,7 @@ from presence_actors.core.shared.rules import is_marker
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
-from presence_actors.storage.folders import make_folder, replace_durably
+from presence_actors.storage.folders import replace_durably
 from presence_actors.storage.moving import add_file
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
 from presence_actors.storage.worker_disk import files_of_zone
@@ -170,14 +170,13 @@ def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Co
 
 
 def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
-    """Put records into a data folder. The next start merges them before it shows any user.
+    """Put records into an existing data folder. A start merges them before it shows any user.
 
     Raises:
         UsageError: The folder cannot be written.
     """
     try:
         with translated_errors():
-            make_folder(folder)
             # A new folder would not know that clients are waiting to return.
             write_end(end_file_in(folder, zone), WallMs(0))
             with _scratch_folder(folder) as scratch:

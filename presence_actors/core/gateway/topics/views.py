@@ -62,7 +62,7 @@ NO_BLOCKS: Final = Blocks({}, 0, 0)
 
 
 class _SortedRecords:
-    """Sorts a user's records as they arrive. She may have thousands, and one must not cost all."""
+    """Sorts a user's records by their use, so that a change need not decode thousands of them."""
 
     __slots__ = ("changed_at", "epochs", "hidden", "hidden_from", "shown")
 
