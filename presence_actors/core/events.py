@@ -210,11 +210,13 @@ class GuestConnected(msgspec.Struct, frozen=True, tag=True):
     shared_at: str | None = None
 
 
-class ClientSent(msgspec.Struct, frozen=True, tag=True):
+class ClientSent(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A client sent a message. Its `Hello` comes right after `ClientConnected`."""
 
     connection: ConnectionId
     message: ClientMessage | Talk
+    #: Whether a message to a room waits for the next tick, to share a frame between servers.
+    is_batched: bool = False
 
 
 class HeartbeatsReceived(msgspec.Struct, frozen=True, tag=True):

@@ -152,13 +152,15 @@ class Ticker:
 
         return create
 
-    def submit(self, read_frame: Callable[[], None]) -> None:
+    def submit(
+        self, read_frame: Callable[[], None], *, is_message: bool = False, is_behind: bool = False
+    ) -> None:
         """Read a client's frame at once or, if the process is busy, with the next batch."""
         now = self._clock.now()
         if not self._submitted % _SAMPLED_EVERY:
             read_frame = partial(self._read_sampled, read_frame, now.instant)
         self._submitted += 1
-        if not self._schedule.holds(read_frame, now):
+        if not self._schedule.holds(read_frame, now, is_message=is_message, is_behind=is_behind):
             read_frame()
         elif len(self._schedule.frames) == 1:
             self._arm()
@@ -168,6 +170,11 @@ class Ticker:
     def _read_sampled(self, read_frame: Callable[[], None], submitted: Instant) -> None:
         self.waits.add(self._clock.now().instant - submitted)
         read_frame()
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether messages to rooms go in batches too."""
+        return self._schedule.is_overloaded
 
     @property
     def waiting(self) -> int:

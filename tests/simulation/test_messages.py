@@ -166,3 +166,62 @@ def test_a_message_names_the_entry_of_the_device_that_sent_it() -> None:
     entries, frames = bob.machine.entries(ROOM), [one.frame for one in told(bob, MessageCame)]
     senders = {frame.payload: entries[frame.ref].meta["tab"] for frame in frames}
     assert senders == {"first": "first", "second": "second"}
+
+
+def busy_nodes() -> tuple[World, Client, Client, list[Client]]:
+    world = World(ClusterConfig(nodes=2, shards=2), seed=1)
+    world.input_ms = 1
+    world.run(3_000)
+    others = [enter(world, f"u{at}", f"a/g{at % 2}") for at in range(20)]
+    return world, enter(world, "ann", "a/g0"), enter(world, "bob", "a/g1"), others
+
+
+def delays(world: World, ann: Client, bob: Client, meanwhile) -> list[int]:
+    """Return how long Ann's messages took, after a second in which the load sets in."""
+    bob.told.clear()
+    for step in range(2_000):
+        meanwhile(step)
+        if step >= 1_000 and step % 37 == 0:
+            say(ann, str(world.instant))
+        world.run(1)
+    world.run(100)
+    came = [(at, one.frame) for at, one in bob.told if isinstance(one, MessageCame)]
+    return [at - int(frame.payload) for at, frame in came if frame.user == "ann"]
+
+
+def test_a_message_is_as_quick_among_batched_changes_as_on_an_idle_node() -> None:
+    world, ann, bob, others = busy_nodes()
+    idle = delays(world, ann, bob, lambda _step: None)
+
+    def change(step: int) -> None:
+        if step % 3 == 0:
+            others[step % 20].ask(Set(topic=ROOM, meta={"x": step}))
+        waiting.append(len(world.processes["a/g0"].ticker.schedule.frames))
+
+    waiting: list[int] = []
+    busy = delays(world, ann, bob, change)
+    assert max(waiting) >= 4
+    assert len(busy) == len(idle) == 27
+    assert max(busy) <= max(idle)
+
+
+def test_a_flood_of_messages_goes_in_batches_until_it_ends_and_causes_no_mark() -> None:
+    world, ann, bob, others = busy_nodes()
+    idle = delays(world, ann, bob, lambda _step: None)
+    flooded = delays(world, ann, bob, lambda step: say(others[2 * step % 20], "x"))
+    assert len(flooded) == 27
+    assert max(idle) + 20 <= max(flooded) <= max(idle) + 40
+    assert {type(event) for _, event in bob.told} == {MessageCame}
+    assert max(delays(world, ann, bob, lambda _step: None)) <= max(idle)
+
+
+def test_a_message_does_not_overtake_the_wish_to_be_invisible() -> None:
+    world, ann, bob, others = busy_nodes()
+    for step in range(300):
+        others[step % 20].ask(Set(topic=ROOM, meta={"x": step}))
+        world.run(3)
+    say(ann, "before")
+    ann.ask(Intent(status="invisible"))
+    say(ann, "after")
+    world.run(500)
+    assert heard(bob) == [("ann", "before")]

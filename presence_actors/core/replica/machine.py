@@ -25,11 +25,11 @@ The main rules (see the invariants in ARCHITECTURE.md):
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from crdt import KeyHasher, LWWMap, Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.effects import ReplicaEffect
+from presence_actors.core.effects import ReplicaEffect, Send
 from presence_actors.core.epochs import attachment_of
 from presence_actors.core.events import (
     ClusterChanged,
@@ -221,8 +221,6 @@ class ReplicaMachine:
                     return False
             case GossipAck():
                 self._gossip.note_ack(sender, message, now)
-            case Broadcasts():
-                self._on_broadcasts(sender, message)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
         has_webhooks = self._records.notifications is not None
@@ -347,8 +345,8 @@ class ReplicaMachine:
             awaited = [*self.erasure.awaited(marker.key, peers), *self._context.reach.hiding]
             attachment.gather_erasure(ErasureReport(marker.key, WallMs(marker.epoch), awaited))
 
-    def _on_broadcasts(self, sender: NodeId, message: Broadcasts) -> None:
-        """Forward broadcasts to all gateways that watch the room, without storing them.
+    def forward(self, sender: NodeId, message: Broadcasts) -> Iterator[Send]:
+        """Forward broadcasts to all gateways that watch the room, without a tick or a record.
 
         A gateway is attached to one replica, so it receives each broadcast once: from us, or from a
         peer that we forward to. This includes other zones, since every pair of workers has a link.
@@ -356,12 +354,12 @@ class ReplicaMachine:
         names = [name for name, _ in self._gossip]
         if self._attached.get(sender) is not None:
             for name in names:
-                self._context.send(name, message)
+                yield Send(name, [message])
         elif name_of(sender) not in names:
             return
         recipients = self._attached.recipients_of(message.said, besides=sender)
         for gateway, broadcasts in recipients.items():
-            self._context.send(name_of(gateway), Broadcasts(self._context.shard, broadcasts))
+            yield Send(name_of(gateway), [Broadcasts(self._context.shard, broadcasts)])
 
     # Periodic work.
 

@@ -475,8 +475,8 @@ class WorkerMachine:
                     self._on_gossip([message.shard], message.sender or sender, message)
                 case GossipAck():
                     self._receive([message.shard], message.sender or sender, message)
-                case Broadcasts():
-                    self._receive([message.shard], sender, message)
+                case Broadcasts(shard=shard) if shard in self._replicas:
+                    batch.take(self._replicas[shard].forward(sender, message))
                 case Segment():
                     self._on_segment(sender, message, batch)
                 case GossipPromise():

@@ -11,6 +11,9 @@ cold caches and is several times slower than in a loop. A batch is read when the
 a multiple of `batch_ms`, so all processes write at the same moment. The next tick waits briefly for
 the peers' frames, and publishes all changes together. A change thus waits for one batch, not for
 one in each process. Late frames and clocks that differ cost a few additional ticks per batch.
+
+A message to a room, such as a cursor, changes no state and needs no tick. It skips the batch,
+unless the process is *overloaded* or an earlier frame of its client waits there.
 """
 
 from __future__ import annotations
@@ -28,12 +31,14 @@ Role = Literal["gateway", "worker"]
 
 #: The *load* is the share of this time, or more, in which the process ran or waited for a core.
 _WINDOW_MS: Final = 250
-#: Above this load a process is busy.
+#: Above this load a process is busy, and overloaded.
 _HIGH_LOAD: Final = 0.7
 #: Above this load it is busy if a batch would have so many frames. Fewer save too little CPU.
 #: It lies below the load of a process that batches, which would otherwise stop and start in turns.
 _LOW_LOAD: Final = 0.1
 _BATCH_FRAMES_MIN: Final = 4
+#: What a batch saves on a message. Overload ends only if the process can spend that again.
+_MESSAGE_MS: Final = 0.5
 
 
 def busy_above(frames_per_batch: float) -> float:
@@ -60,6 +65,9 @@ class TickSchedule(Generic[Frame]):
         self._gap_ms = min(knobs.flush_ms, max(1, knobs.stall_ms // 4))
         self._batch_ms = min(knobs.batch_ms, knobs.stall_ms)
         self._is_busy = False
+        #: Whether messages wait for the batch too, and how many did since `note_load`.
+        self.is_overloaded = False
+        self._held_messages = 0
         #: When `note_load` is due, its last arguments, and the clients' frames since then.
         self.load_due = self._measured_at = self._active_ms = self._arrived = 0
         #: When the last batch was read, and the earliest time for the next tick.
@@ -74,8 +82,11 @@ class TickSchedule(Generic[Frame]):
         """Decide whether the process is busy, given its total time on a core or waiting for one."""
         span_ms = now - self._measured_at
         load_max = busy_above(self._arrived * self._batch_ms / max(1, span_ms))
-        self._is_busy = active_ms - self._active_ms > load_max * span_ms
-        self._measured_at, self._active_ms, self._arrived = now, active_ms, 0
+        used_ms = active_ms - self._active_ms
+        self.is_overloaded = used_ms + self._held_messages * _MESSAGE_MS > _HIGH_LOAD * span_ms
+        self._is_busy = self.is_overloaded or used_ms > load_max * span_ms
+        self._measured_at, self._active_ms = now, active_ms
+        self._arrived = self._held_messages = 0
         self.load_due = now + _WINDOW_MS
 
     def note_input(self, now: Instant) -> None:
@@ -85,8 +96,17 @@ class TickSchedule(Generic[Frame]):
         elif not self._is_busy:
             self._not_before = min(self._not_before, now)
 
-    def holds(self, frame: Frame, now: Now) -> bool:
-        """Add a client's frame to the next batch, or return False if it is to be read at once."""
+    def holds(
+        self, frame: Frame, now: Now, *, is_message: bool = False, is_behind: bool = False
+    ) -> bool:
+        """Add a client's frame to the next batch, or return False if it is to be read at once.
+
+        `is_behind` says that an earlier frame of the same client still waits.
+        """
+        if is_message and self.is_overloaded:
+            self._held_messages += 1
+        elif is_message and not is_behind:
+            return False
         self._arrived += 1
         if not self.frames:
             if not self._is_busy:

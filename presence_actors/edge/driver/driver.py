@@ -65,6 +65,7 @@ from presence_actors.core.vocabulary import (
     ShowPermit,
     Speak,
     Sub,
+    Talk,
 )
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.tokens import PermitGate, TokenVerifier
@@ -83,6 +84,7 @@ from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native_messages import closing_code
 from presence_actors.wire.stock.channels import Introduction, Turn
+from presence_actors.wire.urgency import may_be_message, may_be_ping
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["GatewayDriver"]
@@ -383,11 +385,15 @@ class GatewayDriver:
             self._unauthenticated.received(client, frame)
             if self._unauthenticated.is_overflowing(client):
                 self._refuse_admission(client, self.admission.assign_retry())
-        elif self._ticker is None or (not client.batched and _may_be_ping(frame)):
+        elif self._ticker is None or (not client.batched and may_be_ping(frame)):
             self._handle_frame(client, frame)
         else:
             client.batched += 1
-            self._ticker.submit(partial(self._share, client, frame))
+            self._ticker.submit(
+                partial(self._share, client, frame),
+                is_message=may_be_message(frame),
+                is_behind=client.batched > 1,
+            )
 
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
         """Refuse a frame that the connection could not read, such as an oversized one."""
@@ -462,9 +468,13 @@ class GatewayDriver:
         if isinstance(message, _WithPermit) and message.permit is not None:
             self._handle_permit(client, message, message.permit)
             return
-        self.host.post(ClientSent(client.id, message))
+        self._post_sent(client, message)
         if isinstance(message, Bye):
             self._disconnect(client, CloseCode.NORMAL, "bye", orderly=True)
+
+    def _post_sent(self, client: Client, message: ClientMessage | Talk) -> None:
+        is_overloaded = self._ticker is not None and self._ticker.is_overloaded
+        self.host.post(ClientSent(client.id, message, is_overloaded))
 
     def _handle_permit(self, client: Client, message: _WithPermit, text: str) -> None:
         """Verify a permit, and post it before the request that carries it."""
@@ -482,7 +492,7 @@ class GatewayDriver:
             return
         self.host.post(PermitShown(client.id, permit))
         # Strip the text, because events are kept in the flight recorder.
-        self.host.post(ClientSent(client.id, msgspec.structs.replace(message, permit=None)))
+        self._post_sent(client, msgspec.structs.replace(message, permit=None))
 
     def _handle_hello(self, client: Client, hello: Hello) -> None:
         """Authenticate a client. A later hello renews the token, or changes nothing if refused."""
@@ -558,7 +568,7 @@ class GatewayDriver:
             for permit, request in turn.permits:
                 self.host.post(PermitShown(client.id, permit, request))
             for message in turn.messages:
-                self.host.post(ClientSent(client.id, message))
+                self._post_sent(client, message)
             if from_client and not turn.messages:
                 # Every frame counts as a heartbeat.
                 self.host.post(ClientSent(client.id, Ping(quiet=True)))
@@ -707,8 +717,3 @@ class _HeartbeatBatch:
             connections, self._connections = self._connections, []
             self._counts["frames_in"] += len(connections)
             self._post(HeartbeatsReceived(connections))
-
-
-def _may_be_ping(frame: str | bytes) -> bool:
-    """Guess whether a frame needs no tick, and so no batch. A wrong guess costs only time."""
-    return '"ping"' in frame[:16] if isinstance(frame, str) else b"\xa4ping" in frame[:16]

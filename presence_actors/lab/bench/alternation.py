@@ -12,12 +12,11 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Final, NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
-from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.figures import Figure, medians_of
 from presence_actors.lab.bench.meters import Meter, Usage, in_turn
 from presence_actors.lab.bench.plan import Plan, Turns
 from presence_actors.lab.bench.programs import allow_clients
@@ -53,6 +52,8 @@ def alternate(
     """
     allow_clients(plan.clients, "--clients")
     sections = _sections(plan, turns, skip)
+    if "messages" in turns.parts:
+        system, baseline = (replace(one, dialect="messages") for one in (system, baseline))
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="presence-bench-")))
         start = partial(_started, plan=plan, folder=folder, generator=build_generator(folder))
@@ -65,24 +66,14 @@ def alternate(
         step("warming up")
         for side in sides:
             side.crowd.warm_up()
-        found: list[dict[str, list[Figure]]] = [{} for _ in sides]
+        found: list[list[Figure]] = [[] for _ in sides]
         for run in range(turns.runs):
             for name, section in sections.items():
                 step(f"run {run + 1} of {turns.runs}: {name}")
                 for side, figures in in_turn(run, zip(sides, found, strict=True)):
                     for figure in section(side):
-                        figures.setdefault(f"{name}, {figure.name}", []).append(figure)
-    ours, theirs = found[0], found[1] if len(found) > 1 else {}
-    return [
-        msgspec.structs.replace(
-            runs[0],
-            name=name,
-            n=sum(one.n for one in runs),
-            value=median(one.value for one in runs),
-            baseline=median(one.value for one in theirs[name]) if name in theirs else None,
-        )
-        for name, runs in ours.items()
-    ]
+                        figures.append(replace(figure, name=f"{name}, {figure.name}"))
+    return medians_of(*found)
 
 
 class _Side(NamedTuple):
@@ -108,11 +99,12 @@ def _sections(plan: Plan, turns: Turns, skip: Callable[[str], None]) -> dict[str
     sections: dict[str, _Section] = {}
     if "idle" in turns.parts:
         sections["idle"] = partial(_idle, min(plan.seconds, _IDLE_S_MAX))
-    for rate in plan.rates if "changes" in turns.parts else ():
+    noun = "message" if "messages" in turns.parts else "change"
+    for rate in plan.rates if f"{noun}s" in turns.parts else ():
         if rate > plan.rate_max:
-            skip(f"{rate:,g} changes/s: {plan.clients:,} clients are too few")
+            skip(f"{rate:,g} {noun}s/s: {plan.clients:,} clients are too few")
         else:
-            sections[f"{rate:,g} changes/s"] = partial(_changes, rate, plan.seconds)
+            sections[f"{rate:,g} {noun}s/s"] = partial(_changes, noun, rate, plan.seconds)
     if "heartbeats" in turns.parts:
         interval_s = plan.clients / turns.heartbeat_rate
         sections["heartbeat"] = partial(_heartbeats, interval_s, plan.short_s)
@@ -131,13 +123,14 @@ def _idle(seconds: float, side: _Side) -> Iterator[Figure]:
     yield Figure("Ray's CPU", 1, 100 * ray.share, "%")
 
 
-def _changes(rate: float, seconds: float, side: _Side) -> Iterator[Figure]:
+def _changes(noun: str, rate: float, seconds: float, side: _Side) -> Iterator[Figure]:
     one = side.crowd.change(rate, seconds)
-    yield Figure("CPU per change", one.changes, one.cpu_s * 1e6 / one.changes, "us")
-    yield Figure("Ray's CPU per change", one.changes, one.ray_cpu_s * 1e6 / one.changes, "us")
+    yield Figure(f"CPU per {noun}", one.changes, one.cpu_s * 1e6 / one.changes, "us")
+    yield Figure(f"Ray's CPU per {noun}", one.changes, one.ray_cpu_s * 1e6 / one.changes, "us")
     yield Figure("p50", one.deliveries, one.p50_ms, "ms")
     yield Figure("p99", one.deliveries, one.p99_ms, "ms")
-    yield Figure("merged", one.deliveries, 100 * one.merged / one.deliveries, "%")
+    missing = "merged" if noun == "change" else "lost"
+    yield Figure(missing, one.deliveries, 100 * one.merged / one.deliveries, "%")
     yield Figure("the load, late by, p99", one.changes, one.load_lag_p99_ms, "ms")
     yield Figure("the load, busy", one.changes, one.load_cpu_s / one.seconds, "cores")
 

@@ -1,7 +1,9 @@
 """`presence bench`: measures this service beside other presence systems."""
 
+import contextlib
 import os
 import shlex
+from collections.abc import Callable, Iterator
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
@@ -14,6 +16,7 @@ from presence_actors.cli.output import console, say, stages
 from presence_actors.errors import Unavailable, UsageError
 
 if TYPE_CHECKING:
+    from presence_actors.lab.bench.figures import Figure
     from presence_actors.lab.bench.plan import DayPlan, Plan, Turns
     from presence_actors.lab.bench.results import Comparison
     from presence_actors.lab.bench.systems import System
@@ -23,9 +26,20 @@ _ONLY: Final = typer.Option(
     metavar="SYSTEM",
     help="Measure only this system, such as ours or node-redis. Can be repeated.",
 )
-_WORKLOAD: Final = typer.Option(help="Measure only the day, or only busy rooms. Default: both.")
+_WORKLOAD: Final = typer.Option(
+    help="Measure only this. Default: the day and busy rooms. The capacity is the highest multiple "
+    "of the day's events that one core carries. Messages are measured as with --alternate."
+)
 _USERS: Final = typer.Option(help="Online users of the day. Default: 5000, or 1000 with --quick.")
-_NODES: Final = typer.Option(min=2, max=8, help="Servers of each system in the day. Default: 2.")
+_NODES: Final = typer.Option(
+    min=1,
+    max=8,
+    help="Servers of each system in the day. Default: 2. With 1, ours is presence serve, and "
+    "--together applies.",
+)
+_TOGETHER: Final = typer.Option(
+    "--together", help="Play only the day, against both systems at once, and kill no server."
+)
 _FRIENDS: Final = typer.Option(min=1, max=500, help="Friends of each user. Default: 100.")
 _CELEBRITY: Final = typer.Option("--celebrity", help="All watch one user, who changes every 5 s.")
 _REPEAT: Final = typer.Option(min=1, help="Run the day this many times, and report medians.")
@@ -59,6 +73,8 @@ class Workload(StrEnum):
 
     DAY = "day"
     ROOMS = "rooms"
+    MESSAGES = "messages"
+    CAPACITY = "capacity"
 
 
 def register(app: typer.Typer) -> None:
@@ -73,6 +89,7 @@ def bench(  # noqa: PLR0913  # one per option
     workload: Annotated[Workload | None, _WORKLOAD] = None,
     users: Annotated[int | None, _USERS] = None,
     nodes: Annotated[int | None, _NODES] = None,
+    together: Annotated[bool, _TOGETHER] = False,
     friends: Annotated[int | None, _FRIENDS] = None,
     celebrity: Annotated[bool, _CELEBRITY] = False,
     repeat: Annotated[int | None, _REPEAT] = None,
@@ -101,17 +118,20 @@ def bench(  # noqa: PLR0913  # one per option
     files, rates = _Files(json_file, markdown), rate or []
     of_day = _words(users=users, nodes=nodes, friends=friends, repeat=repeat, watch=watch)
     of_day += ["--celebrity"] * celebrity + ["--no-caps"] * no_caps + ["--profiles"] * profiles
-    if alternate:
-        _refuse(of_day + _words(workload=workload), "--alternate")
+    of_day += ["--together"] * together
+    if alternate or workload is Workload.MESSAGES:
         usual = plans.QUICK_ALTERNATING if quick else plans.FULL_ALTERNATING
         plan = _plan(usual, clients=clients, rates=rates, seed=seed, seconds=seconds)
-        turns = _turns(only or [], runs=runs or (1 if quick else None), heartbeats=heartbeats)
+        runs = runs or (1 if quick else None)
+        turns = _turns(workload, only or [], of_day, runs=runs, heartbeats=heartbeats)
         _alternate(plan, turns, files, apart=apart)
         return
     if unused := _words(runs=runs, seconds=seconds, heartbeats=heartbeats) + ["--apart"] * apart:
         raise UsageError(f"{unused[0]} needs --alternate", remedy="add that, or leave it out")
     of_rooms = [word for one in rates for word in _words(rate=one)]
-    rooms = workload is not Workload.DAY
+    together = together or nodes == 1
+    workload = workload or (Workload.DAY if together else None)
+    rooms = workload in (None, Workload.ROOMS)
     if workload:
         _refuse(of_day if rooms else of_rooms + _words(clients=clients), f"--workload {workload}")
     systems = _systems(only or [], rooms=rooms)
@@ -132,6 +152,10 @@ def bench(  # noqa: PLR0913  # one per option
         )
     plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
     files.require_writable()
+    if day_plan and (together or workload is Workload.CAPACITY):
+        _refuse(_words(watch=watch), "a day without a kill")
+        _without_kill(systems, day_plan, seed, files, is_capacity=workload is Workload.CAPACITY)
+        return
     words = ["presence", "bench", *["--quick"] * quick]
     words += [word for name in only or [] for word in ("--only", name)]
     words += [*_words(workload=workload), *of_day, *of_rooms]
@@ -175,31 +199,73 @@ def _report(found: "Comparison", files: _Files) -> None:
 
 def _alternate(plan: "Plan", turns: "Turns", files: _Files, *, apart: bool) -> None:
     from presence_actors.lab.bench.alternation import alternate
-    from presence_actors.lab.bench.figures import grid_of, json_of
-    from presence_actors.lab.bench.results import InvalidRun, Skipped
     from presence_actors.lab.bench.systems import BASELINE, OURS, OURS_APART
 
     files.require_writable()
     ours = OURS_APART if apart else OURS
+    with _measuring() as step:
+        figures = alternate(
+            ours, BASELINE, plan, turns, step=step, skip=lambda what: say(f"Left out: {what}")
+        )
+    title = f"{plan.clients:,} clients in rooms of {plan.room_size}, against {BASELINE.title}"
+    _report_figures(title, turns.runs, figures, files)
+
+
+def _without_kill(
+    chosen: "list[System]", plan: "DayPlan", seed: int, files: _Files, *, is_capacity: bool
+) -> None:
+    from presence_actors.lab.bench.day_capacity import measure_capacity
+    from presence_actors.lab.bench.day_together import measure_together
+    from presence_actors.lab.bench.figures import medians_of
+    from presence_actors.lab.bench.programs import allow_clients
+    from presence_actors.lab.bench.systems import DAY_SYSTEMS
+
+    allow_clients(plan.users, "--users", spare=plan.users)
+    systems = [one for one in DAY_SYSTEMS if one.name in {each.name for each in chosen}]
+    with _measuring() as step:
+        found = (measure_capacity if is_capacity else measure_together)(systems, plan, seed, step)
+    servers = "one server" if plan.nodes == 1 else f"{plan.nodes} servers"
+    title = f"{' against '.join(one.title for one in systems)}: {plan.users:,} users on {servers}"
+    _report_figures(f"{title}, with right checksums", plan.repeats, medians_of(*found), files)
+
+
+@contextlib.contextmanager
+def _measuring() -> Iterator[Callable[[str], None]]:
+    from presence_actors.lab.bench.results import InvalidRun, Skipped
+
     try:
         with stages("Preparing the load") as step:
-            figures = alternate(
-                ours, BASELINE, plan, turns, step=step, skip=lambda what: say(f"Left out: {what}")
-            )
+            yield step
     except (InvalidRun, Skipped) as error:
         raise Unavailable(what=str(error), where="") from error
-    title = f"{plan.clients:,} clients in rooms of {plan.room_size}, against {BASELINE.title}"
-    grid = grid_of(title + (f"; medians of {turns.runs} runs" if turns.runs > 1 else ""), figures)
+
+
+def _report_figures(title: str, runs: int, figures: "list[Figure]", files: _Files) -> None:
+    from presence_actors.lab.bench.figures import grid_of, json_of
+
+    grid = grid_of(title + (f"; medians of {runs} runs" if runs > 1 else ""), figures)
     try:
         files.write(json_of(figures), grid.as_markdown() + "\n")
     finally:
         console().print(grid.title, grid.as_table(wraps_labels=True), soft_wrap=False)
 
 
-def _turns(parts: list[str], *, runs: int | None, heartbeats: int | None) -> "Turns":
+def _turns(
+    workload: Workload | None,
+    parts: list[str],
+    of_day: list[str],
+    *,
+    runs: int | None,
+    heartbeats: int | None,
+) -> "Turns":
     from presence_actors.lab.bench.plan import Turns
 
     usual = Turns()
+    if workload is Workload.MESSAGES:
+        unused = of_day + ["--only"] * len(parts) + _words(heartbeats=heartbeats)
+        _refuse(unused, f"--workload {workload}")
+        return Turns(parts=(workload,), runs=runs or usual.runs)
+    _refuse(of_day + _words(workload=workload), "--alternate")
     for part in parts:
         if part not in usual.parts:
             raise UsageError(

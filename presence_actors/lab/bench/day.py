@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import math
 import os
-import secrets
 import signal
 import statistics
-import subprocess
-import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Final
 
-import msgspec
-
 from presence_actors.errors import PresenceError
+from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.day_schedule import Schedule
-from presence_actors.lab.bench.meters import Meter, Processes, busy_cpu_s, in_turn
-from presence_actors.lab.bench.programs import SOURCES, child_process, require_program
+from presence_actors.lab.bench.meters import Meter, busy_cpu_s, in_turn
 from presence_actors.lab.bench.results import (
     Day,
     DayFigures,
@@ -38,75 +30,6 @@ from presence_actors.lab.bench.systems import BASELINE, DaySystem, Running
 
 __all__ = ["measure_day"]
 
-# --- the generator --------------------------------------------------------------------------------
-
-_PROGRAM: Final = SOURCES / "day_load" / "main.cjs"
-
-
-class Tally(msgspec.Struct, frozen=True, kw_only=True):
-    """What the clients have seen since the command `reset`."""
-
-    pong_ms_max: float
-    #: The clients that now lack a connection or a complete list, and when the last list was done.
-    waiting: int
-    listed_s: float
-    lists_ms: list[float]
-    changes_ms: list[float]
-    #: Lost connections, failed attempts and refused requests, by cause.
-    setbacks: dict[str, int]
-    #: The online users that a client saw as offline, or saw leave a room.
-    offline_unmarked: int
-    offline_marked: int
-    left: int
-    #: The frames with a mark of doubt, since the first connect.
-    marks: int
-
-
-class DayLoad:
-    """A running load generator, whose commands `raw/day_load/main.cjs` describes.
-
-    Each method raises `InvalidRun` if the generator has failed.
-    """
-
-    def __init__(self, process: subprocess.Popen[bytes]) -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._commands, self._replies = process.stdin, process.stdout
-        self.cpu = Processes([process.pid], may_exit=True)
-
-    def run(self, command: str, *arguments: object) -> bytes:
-        """Run a command, and return its result as JSON."""
-        with contextlib.suppress(BrokenPipeError):
-            self._commands.write(msgspec.json.encode([command, *arguments]) + b"\n")
-            self._commands.flush()
-        reply = self._replies.readline()
-        _, failed, cause = reply.decode(errors="replace").strip().partition("error: ")
-        if failed or not reply.endswith(b"\n"):
-            raise InvalidRun(f"the load generator failed: {cause or 'it has exited'}")
-        return reply
-
-    def tally(self) -> Tally:
-        """Return what the clients have seen."""
-        return msgspec.json.decode(self.run("tally"), type=Tally)
-
-    def checksums(self) -> list[int]:
-        """Return the checksum of what each online client believes."""
-        return msgspec.json.decode(self.run("checksums"), type=list[int])
-
-
-@contextlib.contextmanager
-def running_day_load(deadline: float) -> Iterator[DayLoad]:
-    """Run the generator, and stop it on exit or at a time on the monotonic clock."""
-    command = [require_program("node"), str(_PROGRAM)]
-    with child_process(command, own_session=True, deadline=deadline) as process:
-        yield DayLoad(process)
-
-
-# --- the runs -------------------------------------------------------------------------------------
-
-_CONNECT_S_MAX: Final = 300.0
-#: Ends a run that hangs. It is longer than all limits of the sections together.
-_RUN_S_MAX: Final = 1_200.0
 _POLL_S: Final = 0.5
 _OUT_OF_TIME: Final = "the time of --quick ran out; measure it without --quick"
 
@@ -188,20 +111,8 @@ class _Run:
         if time.monotonic() > deadline:
             raise Skipped(_OUT_OF_TIME)
         self._begin("starting")
-        plan, sessions = self._plan, self._schedule.sessions
-        key = secrets.token_hex(32)
-        with (
-            tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
-            # Ray prints a notice of the killed process, which would precede the report.
-            contextlib.redirect_stdout(io.StringIO()),
-            contextlib.ExitStack() as servers,
-            # It starts first, since Node.js may be missing, and stops first, to spare a drain.
-            running_day_load(min(deadline, time.monotonic() + _RUN_S_MAX)) as load,
-        ):
-            running = servers.enter_context(system.run(Path(folder), key.encode(), plan.nodes))
+        with started(system, self._plan, self._schedule.sessions, deadline) as (running, load):
             self._outcome.versions = running.versions
-            load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles)
-            time.sleep(plan.warm_up_s)
             return self._measure(running, load)
 
     def _measure(self, running: Running, load: DayLoad) -> DayRun:
@@ -209,8 +120,7 @@ class _Run:
         self._begin(f"{plan.users:,} users connect")
         meter = Meter(running)
         empty_bytes = meter.resident_bytes()
-        if late := int(load.run("connect", plan.users, _CONNECT_S_MAX)):
-            raise InvalidRun(f"{late:,} clients had no list after {_CONNECT_S_MAX:g} s")
+        load.connect(plan.users)
         connects, _ = meter.used()
 
         self._begin("the day")
@@ -223,9 +133,7 @@ class _Run:
         (used, ray), generator = meter.used(), load.cpu.used()
         other_s = busy_cpu_s() - busy_s - used.cpu_s - generator.cpu_s
         full_bytes = meter.resident_bytes()
-        before = self._settle(load, schedule.after_day)
-        if before != schedule.after_day:
-            raise WrongState(before, schedule.after_day)
+        before = load.verify(schedule.after_day, plan.patience_s)
         day = load.tally()
 
         self._begin("a server is killed")
@@ -274,12 +182,5 @@ class _Run:
         end = killed_at + max(plan.watch_s, load.tally().listed_s + plan.calm_s)
         time.sleep(max(0, end - time.monotonic()))
         if not int(load.run("waiting")):
-            self._settle(load, self._schedule.after_storm)
+            load.settle(self._schedule.after_storm, plan.patience_s)
         return time.monotonic() - killed_at, cpu_s
-
-    def _settle(self, load: DayLoad, expected: list[int]) -> list[int]:
-        """Return the clients' checksums, once they are as expected or the patience has ended."""
-        end = time.monotonic() + self._plan.patience_s
-        while (found := load.checksums()) != expected and time.monotonic() < end:
-            time.sleep(_POLL_S)
-        return found

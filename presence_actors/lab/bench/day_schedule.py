@@ -8,23 +8,25 @@ from __future__ import annotations
 import functools
 import math
 import random
-from collections import Counter
+from collections import Counter, deque
 from typing import Final, Literal
 
 import msgspec
 
 from presence_actors.lab.bench.plan import DayPlan
 
-__all__ = ["Event", "Period", "Schedule", "Session", "make_schedule"]
+__all__ = ["Event", "Period", "Population", "Schedule", "Session", "make_schedule"]
 
 _OFFLINE, _ONLINE, _AWAY = 1, 2, 3
 _MODULUS: Final = 2**32
 #: At a server that survives the kill.
 _CELEBRITY_SEAT: Final = 1
+#: The share of the seats that one period may use.
+_SEATS_MAX: Final = 0.8
 
 
 class Session(msgspec.Struct, frozen=True, kw_only=True):
-    """One visit. Users are numbers, and each has at most one session."""
+    """One visit. Users are numbers, and each has at most one session at a time."""
 
     user: int
     server: int
@@ -63,7 +65,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
 def make_schedule(plan: DayPlan, seed: int) -> Schedule:
     """Return the schedule of a plan."""
-    world = _World(plan, seed)
+    world = Population(plan, seed)
     warm_up = world.advance(plan.warm_up_s)
     day = world.advance(plan.seconds, dropped_share=plan.dropped_share)
     after_day = world.checksums()
@@ -80,14 +82,14 @@ def make_schedule(plan: DayPlan, seed: int) -> Schedule:
     )
 
 
-class _World:
+class Population:
     """The true state. A seat is a server and two rooms, which pass from session to session."""
 
     def __init__(self, plan: DayPlan, seed: int) -> None:
         self._plan = plan
         self._rng = rng = random.Random(seed)
         self._everyone = list(range(plan.users * plan.accounts_per_user))
-        self._unseen = rng.sample(self._everyone, len(self._everyone))
+        self._unseen = deque(rng.sample(self._everyone, len(self._everyone)))
         self._celebrities = [self._unseen[-1 - _CELEBRITY_SEAT]] * plan.celebrity
         self._statuses = [_OFFLINE] * len(self._everyone)
         self._second_seats = rng.sample(range(plan.users), plan.users)
@@ -108,6 +110,7 @@ class _World:
     def advance(
         self, seconds: float, *, has_churn: bool = True, dropped_share: float = 0
     ) -> Period:
+        """Return the next events. A seat has at most one, so the period must be short."""
         plan, rng = self._plan, self._rng
         changes = math.ceil(plan.users * seconds / plan.change_interval_s)
         ends = math.ceil(plan.users * seconds / plan.session_s) if has_churn else 0
@@ -128,6 +131,7 @@ class _World:
                 events.append(Event(at_s, "drop" if drops > 0 else "bye", session))
                 drops -= 1
                 self._statuses[user] = _OFFLINE
+                self._unseen.appendleft(user)
                 self._seats[seat] = self._start(seat)
                 events.append(Event(at_s, "start", self._seats[seat]))
             else:
@@ -135,7 +139,19 @@ class _World:
                 self._statuses[user] = _AWAY if self._statuses[user] == _ONLINE else _ONLINE
         return Period(seconds, events)
 
+    def rush(self, seconds: float, multiple: float) -> Period:
+        """Return a period with this multiple of the usual events. All sessions end with `bye`."""
+        usual_s, plan = seconds * multiple, self._plan
+        parts = math.ceil(usual_s * (1 / plan.change_interval_s + 1 / plan.session_s) / _SEATS_MAX)
+        events = [
+            Event((part * usual_s / parts + one.at_s) / multiple, one.action, one.session)
+            for part in range(parts)
+            for one in self.advance(usual_s / parts).events
+        ]
+        return Period(seconds, events)
+
     def checksums(self) -> list[int]:
+        """Return what each online client must believe, in the order of their starts."""
         hashes = [_hash(user * 8 + status) for user, status in enumerate(self._statuses)]
         online = [self.sessions[at] for at in sorted(self._seats)]
         rooms: Counter[str] = Counter()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from statistics import median
 from typing import Final
 
 import msgspec
 from rich import box
 from rich.table import Table
 
-__all__ = ["Figure", "Grid", "grid_of", "json_of", "number"]
+__all__ = ["Figure", "Grid", "grid_of", "json_of", "medians_of", "number"]
 
 _INTEGER_MIN: Final = 100
 
@@ -42,6 +43,23 @@ class Figure(msgspec.Struct, frozen=True):
         """Whether the target is met. None without a target, or without the ratio that it needs."""
         measured = self.value if self.baseline is None else self.ratio
         return None if self.aim is None or measured is None else measured <= self.aim
+
+
+def medians_of(ours: Sequence[Figure], theirs: Sequence[Figure] = ()) -> list[Figure]:
+    """Return the median of our figures of each name, with that of theirs as its baseline."""
+    found = []
+    for name in dict.fromkeys(one.name for one in ours):
+        runs = [one for one in ours if one.name == name]
+        others = [one.value for one in theirs if one.name == name]
+        found.append(
+            msgspec.structs.replace(
+                runs[0],
+                n=sum(one.n for one in runs),
+                value=median(one.value for one in runs),
+                baseline=median(others) if others else None,
+            )
+        )
+    return found
 
 
 class Grid(msgspec.Struct, frozen=True):

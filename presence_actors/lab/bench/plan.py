@@ -79,6 +79,7 @@ QUICK_ALTERNATING: Final = msgspec.structs.replace(FULL_ALTERNATING, seconds=0.5
 class Turns(msgspec.Struct, frozen=True, kw_only=True):
     """The sections in which running systems take turns, and how often."""
 
+    #: These, or else "messages" alone, for which the clients behave differently.
     parts: tuple[str, ...] = ("idle", "changes", "heartbeats")
     runs: int = 3
     #: Heartbeats per second, of all clients together.
@@ -120,7 +121,11 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     calm_s: float = 5.0
     #: How long a wrong state may last. It exceeds the grace period of a dead gateway's sessions.
     patience_s: float = 90.0
+    #: A step of the search for the capacity.
+    rush_s: float = 6.0
 
 
 FULL_DAY: Final = DayPlan()
-QUICK_DAY: Final = DayPlan(users=1_000, seconds=8.0, dropped_share=0.0, storm_s=3.0, calm_s=2.0)
+QUICK_DAY: Final = DayPlan(
+    users=1_000, seconds=8.0, dropped_share=0.0, storm_s=3.0, calm_s=2.0, rush_s=1.0
+)

@@ -136,6 +136,29 @@ def _running_ours(**options: Any) -> Iterator[Running]:  # noqa: ANN401
         yield running_of(cluster)
 
 
+@contextlib.contextmanager
+def _running_serve(folder: Path, token_key: bytes) -> Iterator[Running]:
+    key_file = folder / "token.key"
+    key_file.touch(0o600)
+    key_file.write_bytes(token_key)
+    command = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json"]
+    command += [f"--data={folder / 'data'}", f"--jwt-key-file={key_file}", "--log-level=error"]
+    with child_process(command) as process:
+        line = wait_for_line(process, "presence serve", containing=b'"url"')
+        yield Running(
+            ports=[int(re.findall(rb":(\d+)", line)[0])],
+            process_ids=[process.pid],
+            server_ids=[process.pid],
+            versions={"Python": _python_build()},
+        )
+
+
+def _running_our_day(folder: Path, token_key: bytes, nodes: int) -> AbstractContextManager[Running]:
+    if nodes == 1:
+        return _running_serve(folder, token_key)
+    return _running_ours(token_key=token_key, nodes=nodes)
+
+
 def running_of(cluster: ScratchCluster) -> Running:
     """Describe a cluster of ours as a system under test."""
     gateways = cluster.gateways()
@@ -185,7 +208,7 @@ OURS_DAY: Final = DaySystem(
     name=OURS.name,
     title=OURS.title,
     setup="The defaults of presence up, with a node per server. Ray restarts the killed node.",
-    run=lambda _build_dir, token_key, nodes: _running_ours(token_key=token_key, nodes=nodes),
+    run=_running_our_day,
 )
 
 

@@ -1,8 +1,8 @@
 """Delivers broadcasts to the current listeners of a room, and never stores them.
 
-The gateway delivers a broadcast to its own listeners at once. It batches the broadcasts of a shard
-until its next tick and sends them to the attached replica. The replica forwards them to its other
-gateways that watch the room, and to its peers, which forward them to their gateways.
+The gateway delivers a broadcast to its own listeners, and sends it to the attached replica. The
+replica forwards it to its other gateways that watch the room, and to its peers, which forward it to
+their gateways. No step waits for a tick, but an overloaded gateway sends them in batches.
 
 Broadcasts use the interest and the links of presence, but have no sequence numbers,
 acknowledgements or retries. A listener misses a broadcast if it reads too slowly, or if it is
@@ -229,7 +229,7 @@ class Broadcaster:
                 self.timer.wake(until)
 
     def take(self) -> Iterator[tuple[NodeName, Broadcasts]]:
-        """Yield the broadcasts since the last tick, with the worker of each shard."""
+        """Yield the broadcasts since the last call, with the worker of each shard."""
         batches, self.batches = self.batches, {}
         for shard, batch in batches.items():
             upstream = self._gateway.upstreams.at(shard)

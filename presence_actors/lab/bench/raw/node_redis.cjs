@@ -95,6 +95,12 @@ function serve(socket) {
         await write(topic, "updates", entry);
         break;
       }
+      case "say": {
+        const { event, payload } = request;
+        const frame = JSON.stringify({ type: "message", topic, event, payload, user: key, ref });
+        await redis.publish(topic, frame);
+        break;
+      }
       case "sub":
         for (const name of request.topics) topics.add(name);
         await Promise.all(request.topics.map((name) => subscribe(socket, name)));

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
@@ -158,6 +159,8 @@ class Process:
     alive: bool = True
     #: Clients by connection, for a gateway.
     clients: dict[ConnectionId, Client] = field(default_factory=dict)
+    #: How many frames of each connection wait for a batch.
+    batched: Counter[ConnectionId] = field(default_factory=Counter)
     #: Events queued while the process is paused; None while it runs.
     inbox: list[GatewayEvent | WorkerEvent] | None = None
     #: Events handled since the machine was last checked.

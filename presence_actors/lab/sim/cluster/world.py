@@ -97,6 +97,7 @@ from presence_actors.lab.sim.cluster.process import (
 from presence_actors.lab.sim.cluster.supervisors import Hosts, Supervisor
 from presence_actors.wire.native import decode_client, decode_server, encode_server
 from presence_actors.wire.native_broadcasts import message_frame
+from presence_actors.wire.urgency import may_be_message
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["Client", "World"]
@@ -720,12 +721,18 @@ class World:
 
         def arrive() -> None:
             ticker, now = process.ticker, self.now_at(process.name)
-            if process.inbox is None and ticker.schedule.holds(read, now):
+            process.batched[connection] += 1
+            is_message, is_behind = may_be_message(frame), process.batched[connection] > 1
+            if process.inbox is None and ticker.schedule.holds(
+                read, now, is_message=is_message, is_behind=is_behind
+            ):
                 self._rewake(ticker)
             else:
+                ticker.active_ms += self.input_ms if is_message else 0  # It needs no tick.
                 read()
 
         def read() -> None:
+            process.batched[connection] -= 1
             if connection not in process.clients:
                 return
             try:
@@ -734,7 +741,8 @@ class World:
                 self._post(process, ClientRefused(connection))
                 return
             if message is not None:
-                self._post(process, ClientSent(connection, message))
+                is_batched = process.ticker.schedule.is_overloaded
+                self._post(process, ClientSent(connection, message, is_batched))
             if bye:
                 process.clients.pop(connection, None)
                 self._post(process, ClientDisconnected(connection, orderly=True))

@@ -61,7 +61,8 @@ def test_a_tick_sends_each_worker_one_frame() -> None:
     alice = stage.enters()
     stage.at = KNOBS.gateway_beat_ms
     stage.says(alice, Set(topic="room:lobby"))
-    stage.says(alice, Broadcast(topic="room:lobby", event="wave", payload=b"{}"))
+    wave = Broadcast(topic="room:lobby", event="wave", payload=b"{}")
+    stage.happens(ClientSent(alice, wave, is_batched=True))
     sends = stage.machine.handle(DeadlineReached(), at(stage.at))
     assert [(send.to, [type(message) for message in send.messages]) for send in sends] == [
         (name(stage.replica.node), [Beat, Segment, Broadcasts]),

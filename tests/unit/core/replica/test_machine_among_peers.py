@@ -622,6 +622,10 @@ BROADCASTS = Broadcasts(
 )
 
 
+def forwarded(stage, sender):
+    return [(send.to, *send.messages) for send in stage.machine.forward(sender, BROADCASTS)]
+
+
 def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() -> None:
     """A gateway receives only those for its rooms, and the sender receives none."""
     stage = Stage(peers=[W1, W2])
@@ -629,7 +633,7 @@ def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() ->
     stage.hears(G1, attach(gateway=G1, topics=[LOBBY]))
     stage.ticks()
     before = stage.machine.maps()[PRESENCE].log_position
-    assert stage.replies(G0, BROADCASTS) == [
+    assert forwarded(stage, G0) == [
         (name_of(W1), BROADCASTS),
         (name_of(W2), BROADCASTS),
         (name_of(G1), Broadcasts(SHARD, BROADCASTS.said[:1])),
@@ -641,14 +645,14 @@ def test_broadcasts_from_a_peer_go_only_to_gateways() -> None:
     """Otherwise they would circulate forever."""
     stage = Stage(peers=[W1, W2])
     stage.replies(G0, attach(topics=[LOBBY]))
-    assert stage.replies(W1, BROADCASTS) == [(name_of(G0), Broadcasts(SHARD, BROADCASTS.said[:1]))]
+    assert forwarded(stage, W1) == [(name_of(G0), Broadcasts(SHARD, BROADCASTS.said[:1]))]
 
 
 def test_broadcasts_from_an_unattached_gateway_are_ignored() -> None:
     """Its own replica forwards them."""
     stage = Stage(peers=[W1])
     stage.replies(G0, attach(topics=[LOBBY]))
-    assert stage.replies(G1, BROADCASTS) == []
+    assert forwarded(stage, G1) == []
 
 
 def test_broadcasts_are_not_sent_to_a_silent_gateway() -> None:
@@ -656,4 +660,4 @@ def test_broadcasts_are_not_sent_to_a_silent_gateway() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY]))
     stage.passes(KNOBS.gateway_lease_ms + 500)
-    assert stage.replies(W1, BROADCASTS) == []
+    assert forwarded(stage, W1) == []

@@ -556,8 +556,7 @@ def test_broadcasts_are_rate_limited_per_link() -> None:
     large = Broadcasts(ALL[0], [Said(Topic("default/room:a"), "e", b"x" * 65_536)])
 
     def relayed(now: int) -> int:
-        hear(machine, G0, *[large] * 200, now=now)
-        effects = machine.handle(DeadlineReached(), at(now))
+        effects = machine.handle(MessagesReceived(G0, [large] * 200), at(now))
         return sum(
             isinstance(message, Broadcasts)
             for effect in effects

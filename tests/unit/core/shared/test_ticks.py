@@ -136,3 +136,12 @@ def test_the_tick_after_a_batch_waits_for_a_peer_and_later_ticks_are_rare() -> N
     schedule.end_tick(Instant(end + 2))
     schedule.note_input(Instant(end + 2))
     assert schedule.next_tick(end) == end + 2 + KNOBS.batch_ms // 4
+
+
+@pytest.mark.parametrize(("messages", "stays"), [(60, False), (250, True)])
+def test_overload_ends_only_if_the_messages_would_fit_without_batches(messages, stays) -> None:
+    schedule, now = TickSchedule(KNOBS), Now(Instant(250), WallMs(250))
+    schedule.note_load(now.instant, active_ms=180)
+    assert all(schedule.holds("say", now, is_message=True) for _ in range(messages))
+    schedule.note_load(Instant(500), active_ms=280)
+    assert schedule.holds("say", now, is_message=True) == stays

@@ -373,6 +373,31 @@ async def test_frames_that_wait_for_a_batch_are_read_before_their_connection_end
     assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
 
 
+async def test_a_message_skips_the_batch_but_not_its_clients_frames_nor_an_overload() -> None:
+    machine, log, ticker = Machine(), [], Ticker(Knobs(batch_ms=3_600_000))
+    driver = GatewayDriver(
+        machine,
+        verifier=TokenVerifier(None),
+        send_peer=lambda _to, _messages: None,
+        on_broken=log.append,
+        ticker=ticker,
+    )
+    ann, bob = (greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "ab")
+    await asyncio.sleep(0)
+    ticker._schedule._is_busy = True
+    machine.events.clear()
+    say = '{"topic": "room:a", "event": "x", "type": "say"}'
+    for connection, frame in [(ann, '{"type":"sub","topics":["room:a"]}'), (ann, say), (bob, say)]:
+        driver.received(connection, frame)
+    ticker._schedule.is_overloaded = True
+    driver.received(bob, say)
+    assert [(one.connection, one.is_batched) for one in machine.events] == [(bob, False)]
+    ticker.catch_up()
+    read = [(one.connection, type(one.message).__name__, one.is_batched) for one in machine.events]
+    assert read[1:] == [(ann, "Sub", True), (ann, "Speak", True), (bob, "Speak", True)]
+    driver.stop("end of the story")
+
+
 @pytest.mark.parametrize("count", [20, 40])
 async def test_frames_behind_a_waiting_hello_keep_their_order_up_to_a_limit(count: int) -> None:
     machine, log = Machine(), list[str]()

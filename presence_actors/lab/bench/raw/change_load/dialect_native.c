@@ -38,6 +38,9 @@ static void on_text(int client, struct json frame) {
     struct json type = json_get(frame, "type");
     if (json_is(type, "diff")) {
         on_diff(client, frame);
+    } else if (json_is(type, "message")) {
+        state_put(client, json_get(frame, "ref"), json_get(frame, "user"),
+                  json_get(frame, "payload"));
     } else if (json_is(type, "snap")) {
         on_snapshot(client, frame);
     } else if (json_is(type, "pong")) {
@@ -63,6 +66,36 @@ const struct dialect native_dialect = {
     .on_open = on_open,
     .on_text = on_text,
     .send_change = send_change,
+    .send_heartbeat = send_heartbeat,
+    .heartbeats_only_when_silent = true,
+};
+
+/* The same with messages in place of changes. A listener keeps the last one of each member. */
+
+static void on_open_listening(int client) {
+    on_open(client);
+    send_text(client, "{\"type\":\"listen\",\"topic\":\"room:bench-%d\"}", room_of(client));
+}
+
+static void on_text_listening(int client, struct json frame) {
+    if (json_get(frame, "as_of").at) fail("client %d got a mark of doubt", client);
+    on_text(client, frame);
+}
+
+static void send_message(int client, long sequence) {
+    send_text(client,
+              "{\"type\":\"say\",\"topic\":\"room:bench-%d\",\"event\":\"cursor\",\"echo\":true,"
+              "\"payload\":{\"mood\":\"measured\",\"sequence\":%ld}}",
+              room_of(client), sequence);
+}
+
+const struct dialect messages_dialect = {
+    .name = "messages",
+    .path = "/ws",
+    .subprotocol = "presence.v1.json",
+    .on_open = on_open_listening,
+    .on_text = on_text_listening,
+    .send_change = send_message,
     .send_heartbeat = send_heartbeat,
     .heartbeats_only_when_silent = true,
 };

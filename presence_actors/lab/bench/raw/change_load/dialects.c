@@ -3,9 +3,10 @@
 
 #include "dialect.h"
 
-extern const struct dialect native_dialect, phoenix_dialect, socket_io_dialect;
+extern const struct dialect messages_dialect, native_dialect, phoenix_dialect, socket_io_dialect;
 
 static const struct dialect *const dialects[] = {
+    &messages_dialect,
     &native_dialect,
     &phoenix_dialect,
     &socket_io_dialect,

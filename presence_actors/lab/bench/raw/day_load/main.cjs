@@ -26,7 +26,7 @@ const newTally = () => ({
 
 let tally = newTally();
 let marks = 0;
-let clients = [];
+const clients = [];
 let tokenKey;
 let probe;
 
@@ -80,12 +80,13 @@ function tokenOf(sub) {
 
 /** Gives each client one heartbeat per interval, evenly spread. */
 function startHeartbeats() {
-  const beganAt = performance.now();
-  let sent = 0;
+  crowd.tickedAt = performance.now();
+  let [due, next] = [0, 0];
   setInterval(() => {
-    const now = (crowd.tickedAt = performance.now());
-    const due = ((now - beganAt) / HEARTBEAT_MS) * clients.length;
-    while (sent < due) clients[sent++ % clients.length].beat(now);
+    const now = performance.now();
+    due += ((now - crowd.tickedAt) / HEARTBEAT_MS) * clients.length;
+    crowd.tickedAt = now;
+    for (; due >= 1; due--) clients[(next = (next + 1) % clients.length)].beat(now);
   }, TICK_MS);
 }
 
@@ -97,8 +98,12 @@ const COMMANDS = {
   prepare(ports, key, caps, sessions, hasProfiles) {
     tokenKey = key;
     Object.assign(crowd, { ports, caps, hasProfiles });
-    clients = sessions.map((session) => new Client(session, tokenOf(`u${session.user}`), crowd));
+    COMMANDS.add(sessions);
     startHeartbeats();
+  },
+
+  add(sessions) {
+    for (const one of sessions) clients.push(new Client(one, tokenOf(`u${one.user}`), crowd));
   },
 
   /** Starts the first `count` sessions. Returns how many have no list after `seconds`. */
@@ -112,15 +117,19 @@ const COMMANDS = {
     return count - started + crowd.waiting.size;
   },
 
+  /** Returns by how many ms the latest event was late. */
   async play({ seconds, events }) {
     const beganAt = performance.now();
+    let lateMs = 0;
     for (const { at_s, action, session } of events) {
       await sleepUntil(beganAt + at_s * 1_000);
+      lateMs = Math.max(lateMs, performance.now() - beganAt - at_s * 1_000);
       if (action === "start") clients[session].start();
       else if (action === "change") clients[session].change();
       else clients[session].end({ withBye: action === "bye" });
     }
     await sleepUntil(beganAt + seconds * 1_000);
+    return lateMs;
   },
 
   async probe(port) {

@@ -92,12 +92,27 @@ def test_a_client_that_does_not_listen_receives_no_broadcast() -> None:
     assert stage.says(alice, WORD) == []
 
 
-def test_broadcasts_within_one_tick_are_batched() -> None:
+def test_a_broadcast_of_a_client_or_over_http_leaves_without_a_tick() -> None:
+    stage = Stage()
+    alice = listening(stage, "alice")
+    due = stage.machine.deadline()
+    for event in (
+        ClientSent(alice, WORD),
+        ClientSent(alice, SPOKEN),
+        BroadcastPosted("default", [WORD], "alice"),
+    ):
+        (message,) = stage.machine.handle(event, at(stage.at))[-1].messages
+        assert [one.event for one in message.said] == ["hello"]
+    stage.hears(Broadcasts(SHARD, [HELLO]))
+    assert stage.machine.deadline() == due > stage.at
+
+
+def test_the_broadcasts_of_a_batch_share_a_frame() -> None:
     """They go to the attached replica, in order."""
     stage = Stage()
     alice = listening(stage, "alice")
     more = Broadcast(topic="room:lobby", event="stroke", payload=b"\x00", binary=True)
-    said = sent(stage, ClientSent(alice, WORD), ClientSent(alice, more))
+    said = sent(stage, *(ClientSent(alice, one, is_batched=True) for one in (WORD, more)))
     stroke = replace(HELLO, event="stroke", payload=b"\x00", binary=True)
     assert said == [Broadcasts(SHARD, [HELLO, stroke])]
 
@@ -235,7 +250,8 @@ def test_s_invis_an_invisible_sender_is_dropped_or_if_stock_has_no_name() -> Non
     stage.says(phone, Intent(status="invisible"))
     assert stage.says(laptop, SPOKEN) == [Deliver([laptop], Ok(id=7))]
     assert stage.says(stock, WORD) == [PassOn([bob], UNNAMED)]
-    assert sent(stage) == [Broadcasts(SHARD, [UNNAMED])]
+    both = sent(stage, ClientSent(laptop, SPOKEN), ClientSent(stock, WORD))
+    assert both == [Broadcasts(SHARD, [UNNAMED])]
 
 
 def test_s_invis_no_sender_is_named_before_its_intent_has_loaded() -> None:

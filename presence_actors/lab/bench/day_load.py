@@ -1,0 +1,124 @@
+"""Starts a system with the load generator of the day, and commands that generator."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import math
+import secrets
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from presence_actors.lab.bench.day_schedule import Session
+from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.plan import DayPlan
+from presence_actors.lab.bench.programs import SOURCES, child_process, require_program
+from presence_actors.lab.bench.results import (
+    InvalidRun,
+)
+from presence_actors.lab.bench.rooms_load import WrongState
+from presence_actors.lab.bench.systems import DaySystem, Running
+
+__all__ = ["DayLoad", "Tally", "started"]
+
+_PROGRAM: Final = SOURCES / "day_load" / "main.cjs"
+_CONNECT_S_MAX: Final = 300.0
+#: Ends a run that hangs. It is longer than all limits of the sections together.
+_RUN_S_MAX: Final = 1_200.0
+_POLL_S: Final = 0.5
+
+
+class Tally(msgspec.Struct, frozen=True, kw_only=True):
+    """What the clients have seen since the command `reset`."""
+
+    pong_ms_max: float
+    #: The clients that now lack a connection or a complete list, and when the last list was done.
+    waiting: int
+    listed_s: float
+    lists_ms: list[float]
+    changes_ms: list[float]
+    #: Lost connections, failed attempts and refused requests, by cause.
+    setbacks: dict[str, int]
+    #: The online users that a client saw as offline, or saw leave a room.
+    offline_unmarked: int
+    offline_marked: int
+    left: int
+    #: The frames with a mark of doubt, since the first connect.
+    marks: int
+
+
+class DayLoad:
+    """A running load generator, whose commands `raw/day_load/main.cjs` describes.
+
+    Each method raises `InvalidRun` if the generator has failed.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._commands, self._replies = process.stdin, process.stdout
+        self.cpu = Processes([process.pid], may_exit=True)
+
+    def run(self, command: str, *arguments: object) -> bytes:
+        """Run a command, and return its result as JSON."""
+        with contextlib.suppress(BrokenPipeError):
+            self._commands.write(msgspec.json.encode([command, *arguments]) + b"\n")
+            self._commands.flush()
+        reply = self._replies.readline()
+        _, failed, cause = reply.decode(errors="replace").strip().partition("error: ")
+        if failed or not reply.endswith(b"\n"):
+            raise InvalidRun(f"the load generator failed: {cause or 'it has exited'}")
+        return reply
+
+    def tally(self) -> Tally:
+        """Return what the clients have seen."""
+        return msgspec.json.decode(self.run("tally"), type=Tally)
+
+    def checksums(self) -> list[int]:
+        """Return the checksum of what each online client believes."""
+        return msgspec.json.decode(self.run("checksums"), type=list[int])
+
+    def connect(self, users: int) -> None:
+        """Start the first sessions, and wait for their lists."""
+        if late := int(self.run("connect", users, _CONNECT_S_MAX)):
+            raise InvalidRun(f"{late:,} clients had no list after {_CONNECT_S_MAX:g} s")
+
+    def settle(self, expected: list[int], patience_s: float) -> list[int]:
+        """Return the clients' checksums, once they are as expected or the patience has ended."""
+        end = time.monotonic() + patience_s
+        while (found := self.checksums()) != expected and time.monotonic() < end:
+            time.sleep(_POLL_S)
+        return found
+
+    def verify(self, expected: list[int], patience_s: float) -> list[int]:
+        """Like `settle`, but raise `WrongState` unless they are as expected."""
+        if (found := self.settle(expected, patience_s)) != expected:
+            raise WrongState(found, expected)
+        return found
+
+
+@contextlib.contextmanager
+def started(
+    system: DaySystem, plan: DayPlan, sessions: list[Session], deadline: float = math.inf
+) -> Iterator[tuple[Running, DayLoad]]:
+    """Run a system and its generator, which fails at a time on the monotonic clock."""
+    command, key = [require_program("node"), str(_PROGRAM)], secrets.token_hex(32)
+    deadline = min(deadline, time.monotonic() + _RUN_S_MAX)
+    with (
+        tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
+        # Ray prints a notice of a killed process, which would precede the report.
+        contextlib.redirect_stdout(io.StringIO()),
+        system.run(Path(folder), key.encode(), plan.nodes) as running,
+        # It stops first, to spare a drain.
+        child_process(command, own_session=True, deadline=deadline) as process,
+    ):
+        load = DayLoad(process)
+        load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles)
+        time.sleep(plan.warm_up_s)
+        yield running, load

@@ -1,0 +1,78 @@
+"""Plays the day against all systems at the same time, so that a drifting machine slows all alike.
+
+No server is killed, because the storms of the systems would take the cores from each other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+
+from presence_actors.lab.bench.day_load import DayLoad, started
+from presence_actors.lab.bench.day_schedule import Schedule, make_schedule
+from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.meters import Meter, in_turn
+from presence_actors.lab.bench.plan import DayPlan
+from presence_actors.lab.bench.systems import DaySystem, Running
+
+__all__ = ["measure_together"]
+
+
+def measure_together(
+    systems: Sequence[DaySystem], plan: DayPlan, seed: int, step: Callable[[str], None]
+) -> list[list[Figure]]:
+    """Return each system's figures of all runs, or raise `InvalidRun` or `Skipped`."""
+    schedule = make_schedule(plan, seed)
+    found: list[list[Figure]] = [[] for _ in systems]
+    for run in range(plan.repeats):
+        prefix = f"run {run + 1} of {plan.repeats}"
+        # The pool ends last, since its threads return only when their generators have stopped.
+        with ThreadPoolExecutor(len(systems)) as pool, contextlib.ExitStack() as stack:
+            sides = []
+            for system, figures in in_turn(run, zip(systems, found, strict=True)):
+                step(f"{prefix}: {plan.users:,} users connect to {system.title}")
+                running, load = stack.enter_context(started(system, plan, schedule.sessions))
+                sides.append(_Side(running, load, schedule, figures))
+            step(f"{prefix}: the day")
+            list(pool.map(_Side.play, sides))
+            for side in sides:
+                side.verify()
+    return found
+
+
+class _Side:
+    """A system with its clients, which the constructor connects. It adds to `figures`."""
+
+    def __init__(
+        self, running: Running, load: DayLoad, schedule: Schedule, figures: list[Figure]
+    ) -> None:
+        self._load, self._schedule, self._add = load, schedule, figures.append
+        self._meter, users = Meter(running), schedule.plan.users
+        load.connect(users)
+        used, _ = self._meter.used()
+        self._add(Figure("CPU per connect with its list", users, used.per(users) / 1e3, "ms"))
+
+    def play(self) -> None:
+        self._load.run("play", self._schedule.warm_up)
+        self._load.run("reset")
+        self._meter.start()
+        self._load.run("play", self._schedule.day)
+        used, _ = self._meter.used()
+        self._add(Figure("CPU of the day", 1, 100 * used.share, "% of a core"))
+
+    def verify(self) -> None:
+        self._load.verify(self._schedule.after_day, self._schedule.plan.patience_s)
+        tally = self._load.tally()
+        times = {
+            "Connect to a complete list": tally.lists_ms,
+            "Change to a friend": tally.changes_ms,
+        }
+        for name, samples in times.items():
+            if samples:
+                self._add(Figure(f"{name}, p50", len(samples), median(samples), "ms"))
+        self._add(
+            Figure("Memory of all processes", 1, self._meter.proportional_bytes()[0] / 1e6, "MB")
+        )
+        self._add(Figure("Marks of doubt", 1, tally.marks, ""))

@@ -1,0 +1,23 @@
+"""Guesses, without decoding it, whether a client's frame should skip the batch.
+
+A wrong guess costs only time.
+"""
+
+from typing import Final
+
+__all__ = ["may_be_message", "may_be_ping"]
+
+#: The first byte of a binary broadcast of Supabase.
+_USER_PUSH: Final = b"\x03"
+
+
+def may_be_ping(frame: str | bytes) -> bool:
+    """Guess whether a frame is a ping."""
+    return '"ping"' in frame[:16] if isinstance(frame, str) else b"\xa4ping" in frame[:16]
+
+
+def may_be_message(frame: str | bytes) -> bool:
+    """Guess whether a frame is a message to a room, in any order of its keys."""
+    if isinstance(frame, str):
+        return '"say"' in frame or ('"broadcast"' in frame and '"phx_join"' not in frame)
+    return b"\xa3say" in frame or frame.startswith(_USER_PUSH) or b"broadcast" in frame
