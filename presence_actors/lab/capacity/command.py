@@ -130,7 +130,7 @@ def plan(  # noqa: PLR0913  # one for each option
         print_json(report)
     else:
         say("\n".join(lines_of(report)))
-    if report.result is None:
+    if report.result is None and report.serve is None:
         raise typer.Exit(1)
 
 

@@ -8,6 +8,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from presence_actors.config import ClusterConfig
 from presence_actors.core.limits import (
     GATEWAYS_TRACKED_MAX,
     TRANSITION_RING_BYTES_MAX,
@@ -33,8 +34,10 @@ Limit = Literal["cpu", "mesh", "shard", "connections", "memory", "network", "rep
 
 CONNECTIONS_MAX: Final = EdgeLimits().connections_max
 
-_SHARD_COUNTS: Final = tuple(1 << power for power in range(4, SHARDS_MAX.bit_length()))
+_SHARD_COUNTS: Final = tuple(1 << power for power in range(2, SHARDS_MAX.bit_length()))
 _SHARD_COUNTS_TRIED: Final = 4
+#: One process may use this share of its core, because a restart brings all clients back at once.
+_SERVE_CORES_MAX: Final = 0.5
 _ZONE_COUNTS: Final = (1, 2, 3, 4, 5, 6, 8, 12, 16, 24, 32, 48, ZONES_MAX)
 #: The terms that grow with the size of the cluster, even without clients.
 MESH: Final = ("beat", "pulse_frame", "pulse_message", "replica", "attachment", "scan")
@@ -122,6 +125,16 @@ class Planner:
         part = workload.part(math.ceil(workload.users / clusters))
         estimate = self._smallest(part, zones or 1)
         return None if estimate is None else self._place(part, estimate, clusters=clusters)
+
+    def one_process(self, workload: Workload) -> Estimate | None:
+        """Return the use of `presence serve` with its defaults, if that carries the workload."""
+        size = Size(nodes=1, shards=ClusterConfig().shards, replicas=1)
+        costs = msgspec.structs.replace(self._costs, ray_cores=0, ray_memory_bytes=0)
+        batched = self.estimate(workload, size)
+        load = Planner(costs, self._hardware, replicas=1)._load(batched)
+        if load > self._usable or batched.busiest_cores > _SERVE_CORES_MAX:
+            return None
+        return self.estimate(workload, size, busy=costs.busy_share(workload, size))
 
     def users_max(self, workload: Workload, *, zones: int) -> int:
         """Return how many of the users one cluster carries, to within 2 %.

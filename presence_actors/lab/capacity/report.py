@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.cli.output import clean
-from presence_actors.config import Knobs
+from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.lab.capacity.model import Costs, Hardware, Workload
 from presence_actors.lab.capacity.planner import CONNECTIONS_MAX, MESH, Limit, Plan, Planner
@@ -103,12 +103,22 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     rack_loss: RackLoss
 
 
+class Serve(msgspec.Struct, frozen=True, kw_only=True):
+    """The use of `presence serve`, which is cheaper than any cluster."""
+
+    cores: float
+    memory_bytes: int
+    command: str = "presence serve"
+
+
 class Report(msgspec.Struct, frozen=True, kw_only=True):
     """A plan with its assumptions. `result` is None if no number of machines suffices."""
 
     assumptions: Assumptions
     shortfall: Shortfall | None
     result: Result | None
+    #: None if one process is not enough.
+    serve: Serve | None = None
 
 
 def report_on(
@@ -132,12 +142,16 @@ def report_on(
         )
         if plan is not None:
             plan = msgspec.structs.replace(plan, bottleneck=shortfall.limit)
+    serve = None
+    if asked == 1 and (alone := planner.one_process(workload)):
+        serve = Serve(cores=alone.busiest_cores, memory_bytes=round(alone.busiest_memory_bytes))
     origin = {"machine": costs.machine, "commit": costs.commit, "date": costs.date}
     return Report(
         assumptions=Assumptions(
             workload=workload, machine=hardware, zones=zones, replicas=replicas, costs=origin
         ),
         shortfall=shortfall,
+        serve=serve,
         result=None if plan is None else _result(plan, planner, costs, racks),
     )
 
@@ -246,6 +260,9 @@ _MEMORY_LABELS: Final = {
 def lines_of(report: Report) -> Iterator[str]:
     """Yield the assumptions, the result, the shares, the bottleneck and the caveats."""
     yield from _assumptions(report.assumptions)
+    if report.serve is not None:
+        yield ""
+        yield from _serve(report.serve)
     if report.shortfall is not None:
         yield ""
         yield from _paragraph(_shortfall(report, report.shortfall))
@@ -289,6 +306,18 @@ def _assumptions(given: Assumptions) -> Iterator[str]:
     yield from _row("Replicas", f"{given.replicas} of each shard in each zone")
     origin = f"measured on {costs['date']} at commit {costs['commit']}: {costs['machine']}"
     yield from _row("Costs", clean(origin))
+
+
+def _serve(serve: Serve) -> Iterator[str]:
+    yield (
+        f"One process is enough, and cheapest: {serve.cores:.0%} of a core and "
+        f"{_bytes(serve.memory_bytes)}. Start it with:"
+    )
+    yield f"  {serve.command}"
+    yield from _paragraph(
+        "It has no replica and no zones. Your app has no presence during a crash or an upgrade, "
+        "and a lost disk needs a backup. If that matters, you need a cluster."
+    )
 
 
 def _shortfall(report: Report, shortfall: Shortfall) -> str:
@@ -378,6 +407,12 @@ def _start(result: Result) -> Iterator[str]:
     else:
         yield "Start each cluster with:" if result.clusters > 1 else "Start it with:"
     yield f"  {result.command}"
+    if result.shards < (usual := ClusterConfig().shards):
+        yield from _paragraph(
+            f"{result.shards} shards need less CPU than the default of {usual}. Their number "
+            f"changes only with a stop, so take more if you expect more than {result.shards} "
+            "nodes. All zones need the same number."
+        )
 
 
 def _extrapolation(result: Result) -> str:
