@@ -1,11 +1,10 @@
-"""Guesses, without decoding it, whether a client's frame should skip the batch.
+"""Sorts the frames of clients before they are decoded. A wrong guess costs only time."""
 
-A wrong guess costs only time.
-"""
+from typing import Final, Literal
 
-from typing import Final
+import msgspec
 
-__all__ = ["may_be_message", "may_be_ping"]
+__all__ = ["is_unanswered_message", "may_be_message", "may_be_ping"]
 
 #: The first byte of a binary broadcast of Supabase.
 _USER_PUSH: Final = b"\x03"
@@ -21,3 +20,21 @@ def may_be_message(frame: str | bytes) -> bool:
     if isinstance(frame, str):
         return '"say"' in frame or ('"broadcast"' in frame and '"phx_join"' not in frame)
     return b"\xa3say" in frame or frame.startswith(_USER_PUSH) or b"broadcast" in frame
+
+
+class _Unanswered(msgspec.Struct):
+    type: Literal["say"]
+    id: None = None
+    permit: None = None
+
+
+def is_unanswered_message(frame: str | bytes) -> bool:
+    """Return whether a native frame is certainly a message, and has neither an id nor a permit."""
+    try:
+        if isinstance(frame, str):
+            msgspec.json.decode(frame, type=_Unanswered)
+        else:
+            msgspec.msgpack.decode(frame, type=_Unanswered)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+    return True

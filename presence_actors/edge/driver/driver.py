@@ -84,7 +84,7 @@ from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native_messages import closing_code
 from presence_actors.wire.stock.channels import Introduction, Turn
-from presence_actors.wire.urgency import may_be_message, may_be_ping
+from presence_actors.wire.urgency import is_unanswered_message, may_be_message, may_be_ping
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["GatewayDriver"]
@@ -106,6 +106,11 @@ class GatewayLike(Machine[GatewayEvent, GatewayEffect], Load, Protocol):
     @property
     def has_lapsed(self) -> bool:
         """Whether the gateway has lost its lease."""
+        ...
+
+    @property
+    def is_flooded(self) -> bool:
+        """Whether messages to rooms are dropped until the next tick."""
         ...
 
     def inspect(self) -> object:
@@ -375,6 +380,11 @@ class GatewayDriver:
         if client is None or client.closing:
             return
         if frame == client.heartbeat:
+            self._heartbeats.add(connection)
+            return
+        if self._machine.is_flooded and client.heartbeat and is_unanswered_message(frame):
+            # The machine would drop it too, but the way there costs too much to end a flood.
+            self.counts["broadcasts_dropped"] += 1
             self._heartbeats.add(connection)
             return
         self.counts["frames_in"] += 1

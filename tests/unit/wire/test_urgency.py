@@ -5,7 +5,7 @@ import json
 import msgpack
 import pytest
 
-from presence_actors.wire.urgency import may_be_message
+from presence_actors.wire.urgency import is_unanswered_message, may_be_message
 
 SAY = {"topic": "room:a", "event": "cursor", "payload": "x" * 500, "type": "say"}
 PATCH = {"type": "patch", "topic": "room:a", "meta": {"x": 1}}
@@ -27,3 +27,11 @@ PATCH = {"type": "patch", "topic": "room:a", "meta": {"x": 1}}
 )
 def test_only_messages_skip_the_batch(frame, is_message):
     assert may_be_message(frame) == is_message
+
+
+@pytest.mark.parametrize("encode", [json.dumps, msgpack.packb])
+def test_a_flood_may_drop_unread_only_what_has_no_other_effect(encode):
+    assert is_unanswered_message(encode(SAY))
+    for other in (SAY | {"id": 0}, SAY | {"permit": "p"}, PATCH | {"meta": SAY}, [SAY], {}):
+        assert not is_unanswered_message(encode(other))
+    assert not is_unanswered_message(encode(SAY)[:-1])

@@ -6,7 +6,8 @@ their gateways. No step waits for a tick, but an overloaded gateway sends them i
 
 Broadcasts use the interest and the links of presence, but have no sequence numbers,
 acknowledgements or retries. A listener misses a broadcast if it reads too slowly, or if it is
-behind a partition, a full link or a shard without a replica.
+behind a partition, a full link or a shard without a replica. A gateway also drops broadcasts while
+they keep it from its tick. Otherwise a flood would delay its beats, and cause marks everywhere.
 
 A sender gets `ok` as soon as the gateway accepts the broadcast. A listener gets `ok` once the
 gateway watches the room at the replica, and from then on receives broadcasts from all gateways.
@@ -52,6 +53,14 @@ _NOT_LOADED = Err(
     message="the gateway does not know yet whether the user is invisible; the message was dropped",
     retry_after_ms=_RETRY_MS,
 )
+_FLOODED = Err(
+    code=ErrorCode.UNAVAILABLE,
+    message="the gateway gets more messages than it can deliver; the message was dropped",
+    retry_after_ms=_RETRY_MS,
+)
+#: A flood makes a tick this late, with this many broadcasts and deliveries since the last one.
+_FLOOD_LATE_MS = 200
+_FLOOD_WORK = 5_000
 
 
 class _Quota:
@@ -81,6 +90,16 @@ class Broadcaster:
         self.timer = Timer(waiters=self._waiting)
         #: The number of broadcasts by outcome.
         self.counts: Counter[str] = Counter()
+        self._work = 0
+        self.is_flooded = False
+
+    def note_tick(self) -> None:
+        """End a flood, if there was one."""
+        self._work, self.is_flooded = 0, False
+
+    def note_lateness(self, late_ms: int) -> None:
+        """Record how long the tick is overdue. A stall with another cause drops nothing."""
+        self.is_flooded = self._work >= _FLOOD_WORK and late_ms >= _FLOOD_LATE_MS
 
     # Requests from clients.
 
@@ -114,6 +133,11 @@ class Broadcaster:
         self, connection: Connection, session: Session, message: Speak | Broadcast
     ) -> None:
         """Deliver a client's broadcast, if the limits and its user's visibility allow."""
+        if self.is_flooded:
+            self.counts["dropped"] += 1
+            if message.id is not None:
+                self._gateway.send(connection.id, msgspec.structs.replace(_FLOODED, id=message.id))
+            return
         topic, user = connection.topic_of(message.topic), connection.identity.user
         is_sure = session.announcement is Announcement.SURE
         # A stock client's token may turn to another user, whose intent the session does not have.
@@ -194,12 +218,14 @@ class Broadcaster:
         upstream = self._gateway.upstreams.at(message.shard)
         if upstream is None or not upstream.attached or upstream.node != sender:
             return
-        self.counts["heard"] += len(message.said)
-        self._deliver(message.said, exclude=None)
+        self.counts["dropped" if self.is_flooded else "heard"] += len(message.said)
+        if not self.is_flooded:
+            self._deliver(message.said, exclude=None)
 
     def _deliver(self, batch: Iterable[Said], *, exclude: ConnectionId | None) -> None:
         subscriptions = self._gateway.subscriptions
         for broadcast in batch:
+            self._work += 1
             view, namespace = subscriptions.room(broadcast.topic), broadcast.topic.partition("/")[0]
             if view is None or (
                 broadcast.is_named and subscriptions.is_invisible(namespace, broadcast.sender or "")
@@ -213,6 +239,7 @@ class Broadcaster:
                 and self._watchers.may_hear(listener, broadcast.sender)
             ]
             if recipients:
+                self._work += len(recipients)
                 self._gateway.effects.append(PassOn(recipients, broadcast))
 
     # Deadlines.

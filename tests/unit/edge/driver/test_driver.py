@@ -42,6 +42,7 @@ class Machine:
     """Records its events, and returns preset effects."""
 
     backlog, patience_ms, has_lapsed, unready = 0, 2_000, False, None
+    is_flooded = False
 
     def __init__(self) -> None:
         self.effects: list[GatewayEffect] = []
@@ -395,6 +396,9 @@ async def test_a_message_skips_the_batch_but_not_its_clients_frames_nor_an_overl
     ticker.catch_up()
     read = [(one.connection, type(one.message).__name__, one.is_batched) for one in machine.events]
     assert read[1:] == [(ann, "Sub", True), (ann, "Speak", True), (bob, "Speak", True)]
+    machine.is_flooded = True
+    driver.received(bob, say)
+    assert (ticker.waiting, driver.counts["broadcasts_dropped"]) == (0, 1)
     driver.stop("end of the story")
 
 

@@ -309,3 +309,17 @@ def test_typing_keeps_a_device_active_and_other_messages_do_not() -> None:
             stage.says(alice, message)
             stage.passes(40_000)
         assert entry_status(last_row(stage, "default/user:alice").status) is status
+
+
+def test_a_flood_that_delays_the_tick_is_dropped_until_that_has_run() -> None:
+    stage = Stage()
+    alice, bob = listening(stage, "alice"), listening(stage, "bob")
+    stage.at = stage.machine.deadline() + 200
+    assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]  # A stall alone is no flood.
+    stage.hears(Broadcasts(SHARD, [HELLO] * 2_000))
+    assert stage.hears(Broadcasts(SHARD, [HELLO])) == stage.says(alice, WORD) == []
+    (err,) = told(stage.says(alice, SPOKEN), alice)
+    assert (err.code, err.id) == (ErrorCode.UNAVAILABLE, 7)
+    stage.ticks()
+    stage.hears(Broadcasts(SHARD, [HELLO] * 2_000))
+    assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]  # Nor is a burst in time.
