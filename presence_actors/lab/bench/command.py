@@ -49,7 +49,10 @@ _PROFILES: Final = typer.Option(
 )
 # A longer run would reach the time after which idle users become away.
 _WATCH: Final = typer.Option(
-    min=0, max=180, metavar="SECONDS", help="Watch for at least this long after the day's kill."
+    min=0,
+    max=180,
+    metavar="SECONDS",
+    help="Watch for at least this long after the day's kill. Default: 120, or 0 with --quick.",
 )
 _CLIENTS: Final = typer.Option(help="Clients in rooms of 20. Default: 5000, or 2000 with --quick.")
 _RATE: Final = typer.Option(min=1, help="Measure this many changes per second. Can be repeated.")
@@ -110,7 +113,7 @@ def bench(  # noqa: PLR0913  # one per option
     """Measure this service beside Node.js with Redis, Socket.IO and Phoenix.Presence.
 
     Starts each system on this machine and gives all the same work: a day of friend lists with
-    the loss of a server, then busy rooms. Takes about 14 minutes.
+    the loss of a server, then busy rooms. Takes about 18 minutes.
     """
     from presence_actors.lab.bench import plan as plans
     from presence_actors.lab.bench.comparison import compare
@@ -148,7 +151,7 @@ def bench(  # noqa: PLR0913  # one per option
             repeats=repeat,
             caps=() if no_caps else None,
             profiles=profiles,
-            watch_s=float(watch) if watch else None,
+            watch_s=None if watch is None else float(watch),
         )
     plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
     files.require_writable()

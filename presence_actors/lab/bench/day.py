@@ -148,6 +148,7 @@ class _Run:
                 false_leaves=storm.left,
                 pong_ms_max=storm.pong_ms_max,
                 all_back_s=None if storm.waiting else storm.listed_s,
+                lost_offline_s=storm.lost_offline_s,
                 user_bytes=(full_bytes - empty_bytes) / plan.users,
                 cpu_share=used.share,
                 ray_cpu_share=ray.share,
@@ -170,7 +171,7 @@ class _Run:
     def _storm(self, running: Running, load: DayLoad) -> tuple[float, float]:
         """Kill the first server. Return how long the watch lasted, and the generator's CPU time."""
         plan = self._plan
-        load.run("probe", running.ports[1])
+        load.run("probe", *running.ports[:2])
         load.run("reset")
         load.cpu.start()
         killed_at = time.monotonic()

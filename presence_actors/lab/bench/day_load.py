@@ -37,7 +37,9 @@ _POLL_S: Final = 0.5
 class Tally(msgspec.Struct, frozen=True, kw_only=True):
     """What the clients have seen since the command `reset`."""
 
-    pong_ms_max: float
+    #: From the command `probe` on; see `DayFigures`.
+    pong_ms_max: float = 0
+    lost_offline_s: float | None = None
     #: The clients that now lack a connection or a complete list, and when the last list was done.
     waiting: int
     listed_s: float

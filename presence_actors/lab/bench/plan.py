@@ -125,7 +125,8 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     rush_s: float = 6.0
 
 
-FULL_DAY: Final = DayPlan()
+#: The watch outlasts the wait for a user who has vanished with the server.
+FULL_DAY: Final = DayPlan(watch_s=120.0)
 QUICK_DAY: Final = DayPlan(
     users=1_000, seconds=8.0, dropped_share=0.0, storm_s=3.0, calm_s=2.0, rush_s=1.0
 )

@@ -278,6 +278,7 @@ _ROWS: Final = {
     "false_leaves": ("Kill: users falsely leaving a room", 1),
     "pong_ms_max": ("Kill: longest wait for a pong, ms", 1),
     "all_back_s": ("Kill: all back with their lists, s", 1),
+    "lost_offline_s": ("Kill: a lost user is certainly offline, s", 1),
     "user_bytes": ("Memory per user, kB", 1e-3),
     "cpu_share": ("CPU of the day, % of a core", 100),
     "ray_cpu_share": ("- of which Ray", 100),
@@ -321,7 +322,8 @@ def _result(run: DayRun) -> str:
 
 def _value(figures: DayFigures, name: str) -> str:
     value = getattr(figures, name)
-    return "never" if value is None else number(value * _ROWS[name][1])
+    missing = "not in the watch" if name == "lost_offline_s" else "never"
+    return missing if value is None else number(value * _ROWS[name][1])
 
 
 def _median(one: DayOutcome, name: str) -> str:

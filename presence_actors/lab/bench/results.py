@@ -58,6 +58,8 @@ class DayFigures(msgspec.Struct, frozen=True, kw_only=True):
     pong_ms_max: float
     #: None if some clients never came back.
     all_back_s: float | None
+    #: Until a user who vanished with the server was certainly offline. None if not in the watch.
+    lost_offline_s: float | None = None
     user_bytes: float
     #: The share of a core during the day, and Ray's part of it.
     cpu_share: float

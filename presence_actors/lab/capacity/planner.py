@@ -129,12 +129,10 @@ class Planner:
     def one_process(self, workload: Workload) -> Estimate | None:
         """Return the use of `presence serve` with its defaults, if that carries the workload."""
         size = Size(nodes=1, shards=ClusterConfig().shards, replicas=1)
-        costs = msgspec.structs.replace(self._costs, ray_cores=0, ray_memory_bytes=0)
         batched = self.estimate(workload, size)
-        load = Planner(costs, self._hardware, replicas=1)._load(batched)
-        if load > self._usable or batched.busiest_cores > _SERVE_CORES_MAX:
+        if self._load(batched) > self._usable or batched.busiest_cores > _SERVE_CORES_MAX:
             return None
-        return self.estimate(workload, size, busy=costs.busy_share(workload, size))
+        return self.estimate(workload, size, busy=self._costs.busy_share(workload, size))
 
     def users_max(self, workload: Workload, *, zones: int) -> int:
         """Return how many of the users one cluster carries, to within 2 %.

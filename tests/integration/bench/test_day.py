@@ -19,6 +19,8 @@ from presence_actors.core.vocabulary import Err, ErrorCode
 from presence_actors.lab.bench import systems
 from presence_actors.lab.bench.day import measure_day
 from presence_actors.lab.bench.day_schedule import make_schedule
+from presence_actors.lab.bench.day_together import measure_together
+from presence_actors.lab.bench.figures import medians_of
 from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.programs import SOURCES, build_node
 from presence_actors.signing.tokens import mint
@@ -181,3 +183,19 @@ def test_the_generator_waits_and_chooses_servers_like_the_bundled_clients(count)
         wait_ms = policy.note_lost(now, drained=False)
         policy.begin(now := now + wait_ms)
         assert attempt == [wait_ms, int(policy.url), policy.greeting_ms]
+
+
+def test_a_lost_user_has_a_time_only_if_a_server_announces_her_leave(day_with):
+    silent, _ = day_with("")
+    leave = 'publish("u:doomed", { type: "status", user: "doomed", status: "offline" });'
+    telling, _ = day_with(f"if (request.session) {leave}")
+    assert silent.medians.lost_offline_s is None
+    assert 0 < telling.medians.lost_offline_s < telling.runs[0].watched_s
+
+
+def test_serve_and_one_node_server_play_the_day_together():
+    plan = msgspec.structs.replace(TINY, nodes=1, dropped_share=0)
+    found = measure_together(systems.DAY_SYSTEMS, plan, 0, lambda _step: None)
+    figures = {one.name: one for one in medians_of(*found)}
+    assert figures["CPU of the day"].ratio > 0
+    assert figures["Marks of doubt"].value == 0

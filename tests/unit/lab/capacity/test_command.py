@@ -127,6 +127,16 @@ def test_millions_of_users_fit_one_cluster(words):
 
 
 def test_the_loss_of_a_rack_closes_shards_unless_they_have_a_replica_in_another():
-    for words, shards in (("--racks 2", 0), ("--racks 1", 16), ("--replicas 1", 16)):
+    for words, shards in (("--racks 2", 0), ("--racks 1", 4), ("--replicas 1", 4)):
         loss = plan("--users", "1k", *words.split())["result"]["rack_loss"]
         assert (loss["shards"], loss["connections"]) == (shards, 1_000 if shards else 500)
+
+
+def test_a_small_app_is_advised_one_process_and_else_four_shards():
+    small, text = plan("--users", "5k"), run_here("plan", "--users", "5k").stdout
+    assert small["serve"]["cores"] < small["result"]["cores"]
+    assert text.index("presence serve") < text.index("no replica") < text.index("--shards 4 ")
+    assert plan("--users", "5k", "--zones", "2")["serve"] is None
+    assert plan("--users", "5k", "--changes", "1/s")["serve"] is None
+    large = plan("--users", "2M")
+    assert (large["serve"], large["result"]["shards"] >= 16) == (None, True)

@@ -132,8 +132,8 @@ const COMMANDS = {
     return lateMs;
   },
 
-  async probe(port) {
-    const workerData = { port, token: tokenOf("probe") };
+  async probe(doomedPort, port) {
+    const workerData = { port, token: tokenOf("probe"), doomedPort, doomedToken: tokenOf("doomed") };
     probe = new Worker(require.resolve("./probe.cjs"), { workerData });
     await once(probe, "message");
   },
@@ -146,7 +146,7 @@ const COMMANDS = {
   async tally() {
     probe?.postMessage(0);
     return {
-      pong_ms_max: probe ? (await once(probe, "message"))[0] : 0,
+      ...(probe && (await once(probe, "message"))[0]),
       waiting: crowd.waiting.size,
       listed_s: (tally.listedAt - tally.beganAt) / 1_000,
       lists_ms: tally.listsMs,
