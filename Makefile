@@ -206,8 +206,8 @@ regressions: $(STAMP)
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
 	$(BIN)/python -m tests.mutants
 
-compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long runs
-	$(BIN)/python -m tests.compiled
+rivals: $(STAMP) examples/rivals/node_modules  ## put ours and real Redis, etcd and Socket.IO under the same faults; 20 minutes
+	PRESENCE=$(BIN)/presence examples/rivals/run $(ARGS)
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
 	$(BIN)/presence bench --alternate $(ARGS)
@@ -227,12 +227,6 @@ bench-hooks: $(STAMP) node-packages  ## load 2,000 rows in Chromium, with a Reac
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)
 
-bench-storage: $(STAMP)  ## measure the CPU cost of storage, and the start with a million users (ARGS="--quick")
-	$(BIN)/python -m benchmarks.bench_storage $(ARGS)
-
-bench-blocks: $(STAMP)  ## measure the CPU cost of blocks in a room of 10,000 (ARGS="--quick")
-	$(BIN)/python -m benchmarks.bench_blocks $(ARGS)
-
 bench-online: $(STAMP)  ## list 19,000 online users, and measure how long clients wait meanwhile (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_online $(ARGS)
 
@@ -247,9 +241,6 @@ bench-pulse: $(STAMP)  ## count the frames that the pulse saves, and measure it 
 
 bench-zones: $(STAMP)  ## count the traffic between zones, and the cost of a directory of 300 nodes
 	$(BIN)/python -m benchmarks.bench_zones $(ARGS)
-
-bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
-	$(BIN)/python -m benchmarks.bench_sim $(ARGS)
 
 dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/
 	rm -rf dist

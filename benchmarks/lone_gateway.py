@@ -42,7 +42,7 @@ from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 
-__all__ = ["Gateway", "LoneGateway"]
+__all__ = ["LoneGateway"]
 
 
 _HOST: Final = "127.0.0.1"
@@ -247,9 +247,9 @@ def _unsent_in_kernel(conn: Conn) -> int:
 class LoneGateway(OwnProcess):
     """A handle to the gateway's and the worker's processes. See `Gateway` for the commands."""
 
-    def __init__(self, kind: type[Gateway] = Gateway) -> None:
+    def __init__(self) -> None:
         self._worker = OwnProcess(partial(_Worker, first=True), "worker")
-        super().__init__(kind, "gateway")
+        super().__init__(Gateway, "gateway")
         self._description: Description = self("start")
         assert self._description.url is not None
         self.port = int(self._description.url.rpartition(":")[2])

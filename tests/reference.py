@@ -28,7 +28,11 @@ _MODULES = {
         "ClusterConfig IdentityProvider AbuseLimits LogFormat LogLevel SocketLibrary",
     ),
     "presence_actors.actors.cluster": ("A [cluster](../operating.md) on your Ray.", "Cluster"),
-    "presence_actors.actors.cluster_process": ("A cluster with its own Ray.", "ClusterProcess"),
+}
+#: {class: the members that users call}. Its others serve the command line and the laboratory.
+_ONLY = {
+    "Cluster": "config urls start find attach wait_ready scale restart wait_changed retire_zone "
+    "restore_zone remove_machine open_shards kill_worker kill_gateway cut heal disconnect stop"
 }
 #: These share dozens of options with `presence up`, which are described only there.
 _LIKE_UP = ("serve", "config", "restart")
@@ -130,7 +134,7 @@ def _class(title, value, listed):
 def _public(title, value, members):
     attributes, wrapped, methods = [], [], []
     for name, (node, lines) in members.items():
-        if name.startswith("_"):
+        if name.startswith("_") or name not in _ONLY.get(title, name).split():
             continue
         member = getattr(value, name, None)
         if isinstance(node, _FUNCTION) and not isinstance(member, property):

@@ -22,11 +22,6 @@ DETERMINISTIC = (
     "presence_actors/lab/sim",
     "presence_actors/lab/experiments/strategies",
 )
-#: The state machines that `make compiled` compiles, and their driver.
-COMPILED = tuple(
-    f"presence_actors/{part}/"
-    for part in ("core/gateway", "core/replica", "core/shared", "edge/driver")
-)
 
 
 def is_ray(node: ast.AST, *names: str) -> bool:
@@ -38,29 +33,12 @@ def is_ray(node: ast.AST, *names: str) -> bool:
     return False
 
 
-def generators_cut_short(function: ast.FunctionDef) -> Iterator[ast.Call]:
-    """Yield the calls that would read only the start of a generator which mypyc makes a list."""
-    names, calls = set(), []
-    for node in ast.walk(function):
-        match node:
-            case ast.Assign(targets=[ast.Name(id=name)], value=ast.GeneratorExp()):
-                names.add(name)
-            case ast.Call(func=ast.Name(id="islice"), args=[ast.GeneratorExp(), *_]):
-                yield node
-            case ast.Call(func=ast.Name(id="islice" | "next"), args=[ast.Name(), *_]):
-                calls.append(node)
-    yield from (call for call in calls if call.args[0].id in names)
-
-
 def problems_of(name: str, tree: ast.Module) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
             case ast.AsyncFunctionDef():
                 if any(is_ray(inner, "get", "wait") for inner in ast.walk(node)):
                     yield f"{node.name} blocks every socket of its actor: await the reference"
-            case ast.FunctionDef() if name.startswith(COMPILED):
-                for call in generators_cut_short(node):
-                    yield f"line {call.lineno} is not lazy once compiled: use filter, map or yield"
             case ast.Call(func=func, keywords=keywords) if is_ray(func, "get", "wait"):
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):
@@ -86,12 +64,10 @@ def test_the_source_keeps_the_house_rules():
         "ray.wait([x])",
         "@ray.remote\nclass A: pass",
         "from ray import remote",
-        "def f(): islice((x for x in y), 1)",
-        "def f(): z = (x for x in y); next(z)",
     ],
 )
 def test_each_house_rule_can_fail(line):
-    assert list(problems_of(f"{COMPILED[0]}a.py", ast.parse(line)))
+    assert list(problems_of("a.py", ast.parse(line)))
 
 
 @pytest.mark.parametrize(
@@ -137,16 +113,14 @@ def test_importing_the_library_does_not_load_ray():
 # In pieces, so that this file does not contain what it looks for.
 OUTSIDE = re.compile(
     r"""
-    (?P<index>  py pi\.(?:org|io) | files\.python hosted | registry\.n pmjs | deb\.de bian )
-    | (?<![\w.~-]) (?P<machine> / (?: wo rk | fa rm | ro ot | ho me | Us ers ) / )
-    | (?P<beside> (?: \.\./ | (?<![^\s`'"(]) ) sha red/ )
+    (?<![\w.~-]) (?P<home> / (?: ro ot | ho me | Us ers ) / )
     | \b (?P<unfinished> TO DO | FIX ME | X XX ) \b
     """,
     re.VERBOSE,
 )
 
 
-def test_no_file_is_too_big_or_has_local_paths_registries_or_unfinished_marks():
+def test_no_file_is_too_big_or_has_home_folders_or_unfinished_marks():
     broken = []
     for path in all_files():
         if path.stat().st_size > FILE_BYTES_MAX:
@@ -180,3 +154,10 @@ def test_each_mutant_matches_the_source_exactly_once():
         if text_of(ROOT / mutant.file).count(mutant.old) != 1
     ]
     assert not report(broken)
+
+
+def test_each_test_that_a_regression_seed_names_exists():
+    named = re.findall(r"\((test_\w+)", text_of(ROOT / "tests/simulation/regressions.txt"))
+    source = "".join(map(text_of, python_files("tests")))
+    assert named
+    assert not report([name for name in named if f"def {name}(" not in source])

@@ -36,7 +36,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - uses: mamba-org/setup-micromamba@v2 # for the compilers of the stage `phones`
+      - uses: mamba-org/setup-micromamba@v2 # for the programs of the stages `phones` and `rivals`
         if: env.LONG == 'true'
       - name: Gate
         if: env.LONG == 'false'

@@ -1,4 +1,8 @@
-"""The promise, in short schedules and in random plans with their judge."""
+"""The promise, in short schedules and in random plans with their judge.
+
+Of the seeds 90030 to 91029, 90196 has 12 s of needless doubt, and no other has a breach. That is
+the exception in docs/semantics.md: a node with a fast clock restarts behind a cut.
+"""
 
 from __future__ import annotations
 

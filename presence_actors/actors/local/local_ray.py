@@ -58,9 +58,8 @@ _MARK: Final = "PRESENCE_RAY_FOLDER"
 #: {process id: head started by this process}, kept so that `stop` can reap the child.
 _children: Final[dict[int, "subprocess.Popen[bytes]"]] = {}
 
-_SETTINGS: Final = {
-    # Declares a single-machine cluster. Only then does Ray restrict itself to loopback.
-    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+#: What a Ray on several machines needs too; see `deploy/ray.env`.
+COMMON_SETTINGS: Final = {
     # Actors serve clients: they are not background work.
     "RAY_worker_niceness": "0",
     # Otherwise Ray kills the actors, which use little memory, when another program exhausts it.
@@ -75,16 +74,20 @@ _SETTINGS: Final = {
     "RAY_raylet_check_gc_period_milliseconds": "5000",
     "RAY_kill_idle_workers_interval_ms": "2000",
     "RAY_local_fs_monitor_interval_ms": "5000",
-    # One machine has no others to report its resources to, or to fetch objects from.
-    "RAY_raylet_report_resources_period_milliseconds": "2000",
-    "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
-    "RAY_object_manager_timer_freq_ms": "2000",
     # Otherwise the head reports to Ray's developers that usage statistics are disabled.
     "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",
     "RAY_health_check_period_ms": "1000",
     "RAY_health_check_timeout_ms": "2000",
     "RAY_health_check_failure_threshold": "8",
+}
+_SETTINGS: Final = COMMON_SETTINGS | {
+    # Declares a single-machine cluster. Only then does Ray restrict itself to loopback.
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    # One machine has no others to report its resources to, or to fetch objects from.
+    "RAY_raylet_report_resources_period_milliseconds": "2000",
+    "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
+    "RAY_object_manager_timer_freq_ms": "2000",
     # The gateways have already closed their connections at shutdown. Ray's drain would only wait
     # for the detached actors, which never exit.
     "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S": "0",

@@ -99,7 +99,7 @@ class Messages:
         self._keystrokes = Keystrokes()
         self._user: UserId | None = None
         self._is_supported = True
-        self._ids = map(f"{ID_PREFIX}{{}}".format, count(1))  # lazy under mypyc
+        self._ids = map(f"{ID_PREFIX}{{}}".format, count(1))
         self._wanted: dict[str, _Listening] = {}
         #: The rooms with a `listen` on the current connection, each with its id until the answer.
         self._sent: dict[str, str | None] = {}

@@ -472,11 +472,10 @@ def _removed(topic: str, room: _RoomState, ref: str, reason: str) -> list[Presen
     return [] if entry is None else [LeaveHappened(topic=topic, entry=entry, reason=reason)]
 
 
-def _status_fields(frame: StatusFrame) -> tuple[object, ...]:
+def _status_fields(frame: StatusFrame) -> tuple[StatusFrame, bool]:
     # Omits the time in `as_of`, which advances without a visible change, and `reason`, which is
-    # unknown to a gateway that did not see the user leave.
-    shown = (frame.status, frame.devices, frame.text, frame.emoji, frame.since, frame.last_seen)
-    return (*shown, frame.idle_devices, frame.activities, frame.as_of is None)
+    # unknown to a gateway that did not see the user leave. Any other field makes an event.
+    return msgspec.structs.replace(frame, as_of=None, reason=None), frame.as_of is None
 
 
 def _view_fields(frame: ViewFrame) -> tuple[object, ...]:

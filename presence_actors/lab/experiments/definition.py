@@ -118,6 +118,8 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Each is a `Strategy`, or the text of a `StrategyFile`.
     strategies: tuple[str, ...] = tuple(Strategy)
+    #: Real systems, each as `[LABEL=]PATH` of its adapter.
+    systems: tuple[str, ...] = ()
     #: The strategy `ttl` runs once with each of these.
     ttl_ms: tuple[int, ...] = (10_000, 30_000, 90_000)
     #: The strategy `gossip` drops the users of a site that is silent for this long.
@@ -172,8 +174,10 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
         _span("cool_down", self.cool_down_ms, 2 * self.fresh_ms)
         for ttl_ms in self.ttl_ms:
             _span("ttl", ttl_ms, _SPAN_MS_MIN)
-        if not self.strategies:
+        if not (self.strategies or self.systems):
             raise ConfigError("strategies", "[]", "must name at least one strategy")
+        if self.systems and self.on is not Target.HOSTS:
+            raise ConfigError("on", self.on.value, "must be hosts for a real system")
         if Strategy.TTL in self.strategies and not self.ttl_ms:
             raise ConfigError("ttl", "[]", "must name at least one duration")
         return self

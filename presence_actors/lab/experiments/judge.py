@@ -12,9 +12,7 @@ wrong or in doubt once the network is whole. An invented leave with a mark is re
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -22,6 +20,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from presence_actors.lab.experiments.acting import measure_app
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.results import (
     PHASES,
@@ -35,189 +34,26 @@ from presence_actors.lab.experiments.results import (
 )
 from presence_actors.lab.experiments.schedule import (
     TRAFFIC_STEP_MS,
-    Action,
     Belief,
     History,
     Schedule,
-    SiteFaultKind,
     Status,
     Verb,
     site_name,
     user_name,
 )
+from presence_actors.lab.experiments.truth import (
+    Period,
+    Span,
+    Truth,
+    View,
+    overlap_ms,
+    truths_of,
+    views_of,
+    without,
+)
 
 __all__ = ["judge"]
-
-# The truth.
-
-
-class Span(NamedTuple):
-    """The times from `start_ms` up to, but not including, `end_ms`."""
-
-    start_ms: int
-    end_ms: int
-
-
-class Period(NamedTuple):
-    """A span in which a user has one true status."""
-
-    start_ms: int
-    end_ms: int
-    status: Status
-    #: The action that began it; None for the initial status.
-    action: Action | None
-    #: From this time on a server could know the status. After a crash, the grace period runs first.
-    evident_ms: int
-    #: The sites at which the user acted in this period.
-    sites: tuple[int, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Truth:
-    """The true status of one user throughout a run."""
-
-    user: int
-    periods: list[Period]
-    #: The spans in which the device had no network. No server can tell whether such a user is
-    #: present, so any status is accepted.
-    cut_off: list[Span]
-    fresh_ms: int
-
-    def index_at(self, at_ms: int) -> int:
-        """Return the index of the period at a time."""
-        return bisect_right(self.periods, at_ms, key=lambda period: period.start_ms) - 1
-
-    def is_current(self, status: Status, at_ms: int) -> bool:
-        """Return whether a status is true, or its end is not evident yet."""
-        index = self.index_at(at_ms)
-        period = self.periods[index]
-        return status is period.status or (
-            at_ms < period.evident_ms and status is self.periods[index - 1].status
-        )
-
-    def accepted(self, status: Status) -> list[Span]:
-        """Return the spans in which a site may show a status."""
-        ends = [period.evident_ms for period in self.periods[1:]] + [self.periods[-1].end_ms]
-        return self.cut_off + [
-            Span(period.start_ms, end_ms + self.fresh_ms)
-            for period, end_ms in zip(self.periods, ends, strict=True)
-            if period.status is status
-        ]
-
-    def stayed(self, start_ms: int, last_ms: int) -> bool:
-        """Return whether the user was present at all times from `start_ms` to `last_ms`."""
-        periods = self.periods[self.index_at(start_ms) : self.index_at(last_ms) + 1]
-        return all(period.status is not Status.OFFLINE for period in periods)
-
-
-def truths_of(experiment: Experiment, schedule: Schedule) -> list[Truth]:
-    """Return the truth of each live user. The last period includes the run's last moment."""
-    actions: list[list[Action]] = [[] for _ in schedule.initial]
-    for action in schedule.actions:
-        actions[action.user].append(action)
-    grace_ms = experiment.knobs.grace_connection_ms
-    return [
-        Truth(
-            user,
-            _periods(site, actions[user], grace_ms, schedule.end_ms + 1),
-            _cut_off(site, actions[user], schedule, experiment.fresh_ms),
-            experiment.fresh_ms,
-        )
-        for user, site in enumerate(schedule.initial)
-    ]
-
-
-def _periods(site: int | None, actions: list[Action], grace_ms: int, end_ms: int) -> list[Period]:
-    periods = [Period(0, end_ms, Status.OFFLINE if site is None else Status.ONLINE, None, 0)]
-    for action in actions:
-        if action.status is not periods[-1].status:
-            periods[-1] = periods[-1]._replace(end_ms=action.at_ms)
-            evident_ms = action.at_ms + (grace_ms if action.verb is Verb.CRASH else 0)
-            periods.append(Period(action.at_ms, end_ms, action.status, action, evident_ms))
-        periods[-1] = periods[-1]._replace(sites=(*periods[-1].sites, action.site))
-    return periods
-
-
-def _cut_off(
-    initial: int | None, actions: list[Action], schedule: Schedule, fresh_ms: int
-) -> list[Span]:
-    def site_at(at_ms: int) -> int | None:
-        last = next((action for action in reversed(actions) if action.at_ms <= at_ms), None)
-        if last is None:
-            return initial
-        return None if last.status is Status.OFFLINE else last.site
-
-    return [
-        Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + fresh_ms)
-        for fault in schedule.faults
-        if fault.kind is SiteFaultKind.CLIENT_CUT and site_at(fault.start_ms) == fault.site
-    ]
-
-
-def without(span: Span, others: list[Span]) -> list[Span]:
-    """Return the parts of a span that none of the others covers."""
-    parts, start_ms = [], span.start_ms
-    for other in sorted(others):
-        if other.start_ms >= span.end_ms:
-            break
-        if other.start_ms > start_ms:
-            parts.append(Span(start_ms, other.start_ms))
-        start_ms = max(start_ms, other.end_ms)
-    return [*parts, Span(start_ms, span.end_ms)] if start_ms < span.end_ms else parts
-
-
-def overlap_ms(one: Span, other: Span) -> int:
-    """Return the length of the time that two spans share."""
-    return max(0, min(one.end_ms, other.end_ms) - max(one.start_ms, other.start_ms))
-
-
-# Views: a history by user and site.
-
-
-@dataclass(frozen=True, slots=True)
-class View:
-    """All that one site showed for one user. The first belief is the one at time 0."""
-
-    beliefs: list[Belief]
-    end_ms: int
-
-    def index_at(self, at_ms: int) -> int:
-        """Return the index of the belief at a time."""
-        return bisect_right(self.beliefs, at_ms, key=lambda belief: belief.at_ms) - 1
-
-    def shown_at(self, at_ms: int) -> Status:
-        """Return the status that the site showed at a time."""
-        return self.beliefs[self.index_at(at_ms)].shown
-
-    def spans(self) -> Iterator[tuple[Belief, Span]]:
-        """Yield each belief with its span.
-
-        A belief that was replaced within its millisecond still lasts for one, because the watcher
-        got an event for it.
-        """
-        ends = [belief.at_ms for belief in self.beliefs[1:]] + [self.end_ms]
-        for belief, end_ms in zip(self.beliefs, ends, strict=True):
-            yield belief, Span(belief.at_ms, max(end_ms, belief.at_ms + 1))
-
-
-def views_of(schedule: Schedule, history: History) -> list[list[View]]:
-    """Return the views of each live user, by site."""
-
-    def initial(user: int, site: int) -> View:
-        shown = Status.OFFLINE if schedule.initial[user] is None else Status.ONLINE
-        why = "no change had arrived since the start"
-        return View([Belief(0, site, user, shown, why)], schedule.end_ms + 1)
-
-    sites = range(schedule.layout.sites)
-    views = [[initial(user, site) for site in sites] for user in range(len(schedule.initial))]
-    for belief in history.beliefs:
-        beliefs = views[belief.user][belief.site].beliefs
-        if belief.at_ms == 0:
-            beliefs[0] = belief
-        elif belief.at_ms <= schedule.end_ms and belief.shown is not beliefs[-1].shown:
-            beliefs.append(belief)
-    return views
-
 
 # Mistakes.
 
@@ -248,6 +84,11 @@ class Mistake(NamedTuple):
     def age_ms(self) -> int:
         """The time from when the truth was evident until the mistake ended."""
         return self.span.end_ms - self.period.evident_ms
+
+    @property
+    def shown_ms(self) -> int:
+        """The part of that time in which the site had this belief."""
+        return self.span.end_ms - max(self.period.evident_ms, self.belief.at_ms)
 
 
 def mistakes_in(view: View, truth: Truth) -> Iterator[Mistake]:
@@ -502,7 +343,7 @@ def series_of(
     """Return the run over time."""
     step_ms = TRAFFIC_STEP_MS * -(-schedule.end_ms // (_STEPS_MAX * TRAFFIC_STEP_MS))
     times = range(0, schedule.end_ms + 1, step_ms)
-    sites = range(schedule.layout.sites)
+    sites = schedule.watched_sites
 
     def until(moments: Iterable[int]) -> np.ndarray:
         return np.searchsorted(sorted(moments), times, side="right")
@@ -561,7 +402,8 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunRe
     agreement = [] if heal_ms is None else agreement_of(heal_ms, truths, views)
     during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
     measures = (
-        _repair(schedule, history, agreement)
+        measure_app(experiment, schedule, truths, views)
+        | _repair(schedule, history, agreement)
         | _offlines(mistakes, marked)
         | _errors(mistakes, findings)
         | _shown(during, truths, views, mistakes)
@@ -607,7 +449,7 @@ def _offlines(unmarked: list[Mistake], marked: list[Mistake]) -> _Measures:
 
 
 def _errors(mistakes: list[Mistake], findings: list[Finding]) -> _Measures:
-    ghosts = [mistake.age_ms for mistake in mistakes if mistake.kind is Kind.GHOST]
+    ghosts = [mistake.shown_ms for mistake in mistakes if mistake.kind is Kind.GHOST]
     return {
         "ghosts": len(ghosts),
         "longest_ghost_s": max(ghosts, default=0) / 1_000,

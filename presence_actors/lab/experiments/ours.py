@@ -131,7 +131,7 @@ class Recorder:
         self._numbers = {user_name(user): user for user in range(len(schedule.initial))}
         self._initial = [Status.OFFLINE if at is None else Status.ONLINE for at in schedule.initial]
         #: By site and user.
-        self._shown = [[Status.DOUBT] * len(self._initial) for _ in range(schedule.layout.sites)]
+        self._shown = [[Status.DOUBT] * len(self._initial) for _ in schedule.watched_sites]
         self._is_started = False
 
     @property
@@ -145,13 +145,21 @@ class Recorder:
         return all(shown == self._initial for shown in self._shown)
 
     def start(self) -> None:
-        """Begin to record. The caller has waited for `shows_initial`."""
+        """Begin to record, with all that differs from the initial state."""
         self._is_started = True
+        self.beliefs += [
+            Belief(0, site, user, shown, "the site did not show the initial users")
+            for site, users in enumerate(self._shown)
+            for user, shown in enumerate(users)
+            if shown is not self._initial[user]
+        ]
 
     def note(self, at_ms: int, site: int, frame: StatusFrame) -> None:
         """Record a status that a site's watcher shows, if it is a change."""
-        user = self._numbers[frame.user]
-        shown, why = read_status(frame)
+        self.note_shown(at_ms, site, self._numbers[frame.user], *read_status(frame))
+
+    def note_shown(self, at_ms: int, site: int, user: int, shown: Status, why: str) -> None:
+        """Like `note`, for a watcher of any system."""
         if shown is not self._shown[site][user]:
             self._shown[site][user] = shown
             if self._is_started:

@@ -13,7 +13,7 @@ import re
 import signal
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,12 +22,12 @@ from typing import Final
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Experiment, Strategy, StrategyFile
-from presence_actors.lab.experiments.schedule import History, Progress, Schedule
+from presence_actors.lab.experiments.schedule import History, Progress, Schedule, StrategyFailed
 from presence_actors.lab.experiments.strategies import play_model
 from presence_actors.lab.experiments.strategies.model import ModelWorld, Site
 from presence_actors.runtime.operator_files import read_at_most
 
-__all__ = ["OwnStrategy", "StrategyFailed", "own_strategies"]
+__all__ = ["OwnStrategy", "own_strategies", "require_free_label"]
 
 _MODULE: Final = "__strategy__"
 #: The command line ends with this status on SIGTERM, wherever the signal finds it.
@@ -35,14 +35,6 @@ _TERMINATED: Final = 128 + signal.SIGTERM
 _CALLS_MAX: Final = 8
 #: A longer label would leave a plot no room for its bars.
 _LABEL_CHARACTERS_MAX: Final = 40
-
-
-class StrategyFailed(Exception):
-    """A user's strategy raised an exception. `calls` are the lines of its file that led there."""
-
-    def __init__(self, error: str, calls: list[str]) -> None:
-        super().__init__(error)
-        self.calls = calls
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,15 +104,20 @@ def own_strategies(experiment: Experiment) -> list[OwnStrategy]:
     """
     found: dict[str, OwnStrategy] = {}
     for file in filter(None, map(StrategyFile.parse, experiment.strategies)):
-        remedy = f"give it another, as in mine={file.path}:{file.function}"
-        if file.label in found or re.sub(r"^ttl \d.*", "ttl", file.label) in tuple(Strategy):
-            raise UsageError(f"the label {file.label} is taken", remedy=remedy)
-        if len(file.label) > _LABEL_CHARACTERS_MAX:
-            reason = f"the label {file.label} has more than {_LABEL_CHARACTERS_MAX} characters"
-            raise UsageError(reason, remedy=remedy)
+        require_free_label(file.label, found, f"{file.path}:{file.function}")
         try:
             found[file.label] = OwnStrategy(file, read_at_most(Path(file.path).expanduser(), 10))
         except OSError as error:
             reason = f"the strategy {file.path} cannot be read ({error.strerror})"
             raise UsageError(reason) from error
     return list(found.values())
+
+
+def require_free_label(label: str, taken: Container[str], source: str) -> None:
+    """Raise `UsageError` if a label is taken or too long."""
+    remedy = f"give it another, as in mine={source}"
+    if label in taken or re.sub(r"^ttl \d.*", "ttl", label) in tuple(Strategy):
+        raise UsageError(f"the label {label} is taken", remedy=remedy)
+    if len(label) > _LABEL_CHARACTERS_MAX:
+        reason = f"the label {label} has more than {_LABEL_CHARACTERS_MAX} characters"
+        raise UsageError(reason, remedy=remedy)

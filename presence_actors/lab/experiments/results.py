@@ -3,7 +3,8 @@
 A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
 all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
 and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from files, no failures
-and no trace. A report of any version may lack `right_share`, which `read_report` then derives.
+and no trace. Version 3 has no real systems and no `APP_MEASURES`, and its `longest_ghost_s` counts
+from the leave. A report of any version may lack `right_share`, which `read_report` then derives.
 """
 
 from __future__ import annotations
@@ -17,9 +18,16 @@ from typing import Final
 import msgspec
 
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
-from presence_actors.lab.experiments.schedule import Layout, SiteFault
+from presence_actors.lab.experiments.schedule import (
+    History,
+    Layout,
+    Schedule,
+    SiteFault,
+    watched_sites,
+)
 
 __all__ = [
+    "APP_MEASURES",
     "MEASURES",
     "OFFLINE_COUNTS",
     "PHASES",
@@ -31,6 +39,7 @@ __all__ = [
     "Measure",
     "Outcome",
     "Provenance",
+    "Recording",
     "Report",
     "Rule",
     "RunResult",
@@ -38,11 +47,13 @@ __all__ = [
     "TraceFacts",
     "Verdict",
     "estimate",
+    "ranked",
     "right_share",
+    "says_too_little",
 ]
 
 
-REPORT_VERSION: Final = 3
+REPORT_VERSION: Final = 4
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
@@ -78,7 +89,25 @@ class Measure(msgspec.Struct, frozen=True):
     meaning: str
 
 
-MEASURES: Final = {
+APP_MEASURES: Final = {
+    "wrong_actions": Measure(
+        "Wrong actions", "", "Times that an app acted on the certain offline of a present user"
+    ),
+    "wrong_action_s": Measure(
+        "They stand for", "s", "The mean time until a wrong action was undone, or the user left"
+    ),
+    "leave_s": Measure(
+        "Leave to offline", "s", "The mean time from a leave during the fault to a certain offline"
+    ),
+    "longest_leave_s": Measure("Slowest leave", "s", "The longest time to a certain offline"),
+    "unreported_share": Measure(
+        "Never reported",
+        "%",
+        "Of the leaves during the fault, the share without a certain offline before the user "
+        "returned or the run ended",
+    ),
+}
+MEASURES: Final = APP_MEASURES | {
     "agree_s": Measure(
         "Time to agree", "s", "From the heal until every site has shown every user's true status"
     ),
@@ -100,7 +129,7 @@ MEASURES: Final = {
         "Marked missed arrivals", "", "Such times with a mark of doubt"
     ),
     "ghosts": Measure("Ghosts", "", "Times that a site kept showing a user who had left"),
-    "longest_ghost_s": Measure("Longest ghost", "s", "The longest of those times"),
+    "longest_ghost_s": Measure("Longest ghost", "s", "The longest time for which one was shown"),
     "lost_updates": Measure(
         "Lost updates", "", "Outdated statuses that a site showed while the network was whole"
     ),
@@ -211,26 +240,36 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Unique in a report, such as "ours" or "ttl 30s".
     label: str
-    #: None for a strategy from a file.
+    #: None for a strategy from a file, and for a real system.
     strategy: Strategy | None
     #: One sentence with the strategy's parameters.
     description: str
-    #: The other strategies run in virtual time, wherever ours runs.
+    #: Models run in virtual time, wherever ours runs.
     on: Target
-    #: Invalid if any run is; otherwise unknown if all are.
+    #: Invalid if any run is; otherwise unknown if all are. Shown only for ours.
     verdict: Verdict
     #: By the keys of `MEASURES`. None if no run had a value.
     estimates: dict[str, Estimate | None]
     runs: list[RunResult]
 
+    @property
+    def shown_verdict(self) -> Verdict | None:
+        """The verdict of ours. The rules state our promise, which no other strategy has made."""
+        return self.verdict if self.strategy is Strategy.OURS else None
+
+    def median(self, key: str) -> float | None:
+        """Return the median of a measure, if there is one."""
+        found = self.estimates.get(key)
+        return None if found is None else found.median
+
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
-    """The first exception of a strategy from a file. Such a strategy has no outcome."""
+    """The first failure of a strategy from a file, or of an adapter. It then has no outcome."""
 
     label: str
     seed: int
     error: str
-    #: The lines of the file that led to it, the innermost last.
+    #: The lines of the file that led to it, the innermost last, or an adapter's standard error.
     calls: list[str]
 
 
@@ -297,6 +336,40 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     outcomes: list[Outcome]
     failures: list[Failure] = []
     trace: TraceFacts | None = None
+
+    @property
+    def watched_sites(self) -> range:
+        """The sites whose watchers were judged."""
+        return watched_sites(self.layout, self.faults)
+
+
+class Recording(msgspec.Struct, frozen=True, kw_only=True):
+    """All that the judge needs of a run on real processes, which no seed can repeat."""
+
+    version: int = REPORT_VERSION
+    experiment: Experiment
+    schedule: Schedule
+    history: History
+
+
+_RIGHT_SHARE_MIN: Final = 10
+
+
+def says_too_little(outcome: Outcome) -> bool:
+    """Return whether it reported no leave, or was right and certain in under a tenth of answers."""
+    reports_none = bool(outcome.median("unreported_share")) and outcome.median("leave_s") is None
+    return reports_none or (outcome.median("right_share") or 0) < _RIGHT_SHARE_MIN
+
+
+def ranked(outcomes: Iterable[Outcome]) -> list[Outcome]:
+    """Order by wrong actions, then by the wait. Silence causes no wrong action, and comes last."""
+
+    def rank(one: Outcome) -> tuple[float, ...]:
+        if says_too_little(one):
+            return 1, one.median("unreported_share") or 0, -(one.median("right_share") or 0)
+        return 0, one.median("wrong_actions") or 0, one.median("leave_s") or 0
+
+    return sorted(outcomes, key=rank)
 
 
 def right_share(wrong_share: float, doubt_share: float) -> float:

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby, pairwise
 from typing import NamedTuple
 
@@ -17,18 +18,26 @@ import msgspec
 from presence_actors.lab.experiments import simulated
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.judge import judge
-from presence_actors.lab.experiments.own_strategy import OwnStrategy, StrategyFailed
+from presence_actors.lab.experiments.own_strategy import OwnStrategy
+from presence_actors.lab.experiments.own_system import OwnSystem
 from presence_actors.lab.experiments.results import (
     MEASURES,
     Failure,
     Outcome,
     Provenance,
+    Recording,
     Report,
     RunResult,
     Verdict,
     estimate,
 )
-from presence_actors.lab.experiments.schedule import History, Progress, Schedule, Verb
+from presence_actors.lab.experiments.schedule import (
+    History,
+    Progress,
+    Schedule,
+    StrategyFailed,
+    Verb,
+)
 from presence_actors.lab.experiments.strategies import variants
 from presence_actors.lab.experiments.topologies import topology_named
 from presence_actors.lab.experiments.trace import Excerpt
@@ -64,11 +73,15 @@ class Finished(NamedTuple):
     trial: Trial
     run: RunResult | Failure
     timings: dict[str, float]
+    #: Only of a run on real processes.
+    recording: Recording | None = None
 
 
 def why_left_out(experiment: Experiment) -> str | None:
     """Return why this machine cannot run an experiment on its target, or None if it can."""
-    if experiment.on is Target.SIM or Strategy.OURS not in experiment.strategies:
+    if experiment.on is Target.SIM or not (
+        experiment.systems or Strategy.OURS in experiment.strategies
+    ):
         return None
     from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
 
@@ -76,10 +89,14 @@ def why_left_out(experiment: Experiment) -> str | None:
 
 
 def trials_of(
-    experiment: Experiment, own: Sequence[OwnStrategy] = (), excerpt: Excerpt | None = None
+    experiment: Experiment,
+    own: Sequence[OwnStrategy] = (),
+    excerpt: Excerpt | None = None,
+    systems: Sequence[OwnSystem] = (),
 ) -> list[Trial]:
     """Return the trials of an experiment with the files that it names, by strategy and seed."""
     contenders = [_ours(experiment.on)] if Strategy.OURS in experiment.strategies else []
+    contenders += map(_system, systems)
     contenders += [
         _Contender(one.label, one.strategy, one.description, Target.SIM, one.play)
         for one in variants(experiment)
@@ -103,6 +120,15 @@ def _ours(on: Target) -> _Contender:
     return _Contender("ours", Strategy.OURS, description, on, real.play)
 
 
+def _system(system: OwnSystem) -> _Contender:
+    from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
+
+    description = f"A real system, through {system.given}."
+    return _Contender(
+        system.label, None, description, Target.HOSTS, partial(real.play_system, system.path)
+    )
+
+
 def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> Finished:
     """Play and judge a trial."""
     began: list[tuple[str, float]] = []
@@ -123,8 +149,10 @@ def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> F
     for (step, start), (_, end) in pairwise([*began, ("", time.monotonic())]):
         timings[step] = timings.get(step, 0) + end - start
     run = judge(trial.experiment, schedule, history)
-    is_first = trial.seed == trial.experiment.seed
-    return Finished(trial, run if is_first else msgspec.structs.replace(run, series=None), timings)
+    if trial.seed != trial.experiment.seed:
+        run = msgspec.structs.replace(run, series=None)
+    recording = Recording(experiment=trial.experiment, schedule=schedule, history=history)
+    return Finished(trial, run, timings, None if trial.contender.on is Target.SIM else recording)
 
 
 def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
@@ -159,10 +187,11 @@ def _outcome(finished: list[Finished]) -> Outcome | Failure:
         runs.append(one.run)
     verdicts = {run.verdict for run in runs}
     by_priority = (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN)
+    version = finished[0].recording and finished[0].recording.history.version
     return Outcome(
         label=contender.label,
         strategy=contender.strategy,
-        description=contender.description,
+        description=f"{version}. " * bool(version) + contender.description,
         on=contender.on,
         verdict=next(verdict for verdict in by_priority if verdict in verdicts),
         estimates={key: estimate(run.measures[key] for run in runs) for key in MEASURES},

@@ -7,7 +7,7 @@ which the initial users are connected and every watcher shows them. Sites and us
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum, StrEnum
 from string import ascii_lowercase
 from typing import Final
@@ -28,9 +28,11 @@ __all__ = [
     "SiteFault",
     "SiteFaultKind",
     "Status",
+    "StrategyFailed",
     "Verb",
     "site_name",
     "user_name",
+    "watched_sites",
 ]
 
 #: (sending site, receiving site).
@@ -95,6 +97,15 @@ class SiteFaultKind(StrEnum):
     GATEWAY_CUT = "gateway-cut"
     #: Cuts the devices at `site` from all servers, silently. Watchers are spared. It has no links.
     CLIENT_CUT = "client-cut"
+    #: Kills every process on the machine of `site`. Its kernel closes their connections.
+    KILL = "kill"
+    #: The same, but nobody is told. Neither fault has links or an end.
+    POWER_OFF = "power-off"
+
+    @property
+    def is_loss_of_site(self) -> bool:
+        """Whether the fault ends a site. That is always the last one, and it has no watcher."""
+        return self in (SiteFaultKind.KILL, SiteFaultKind.POWER_OFF)
 
 
 class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -153,6 +164,11 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     actions: tuple[Action, ...]
 
     @property
+    def watched_sites(self) -> range:
+        """The sites whose watchers are judged."""
+        return watched_sites(self.layout, self.faults)
+
+    @property
     def fault_ms(self) -> int:
         """The start of the first fault."""
         return min(fault.start_ms for fault in self.faults)
@@ -162,6 +178,11 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         """The end of the last fault, or None if a fault never ends."""
         ends = [fault.end_ms for fault in self.faults if fault.end_ms is not None]
         return max(ends) if len(ends) == len(self.faults) else None
+
+
+def watched_sites(layout: Layout, faults: Sequence[SiteFault]) -> range:
+    """Return the sites that outlast these faults."""
+    return range(layout.sites - any(fault.kind.is_loss_of_site for fault in faults))
 
 
 def site_name(site: int) -> str:
@@ -210,3 +231,16 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     fault_hits: int
     #: The users loaded in bulk that some site does not store as online at the end.
     bulk_lost: int = 0
+    #: What a real system says that it is.
+    version: str = ""
+
+
+class StrategyFailed(Exception):
+    """A user's strategy or adapter has failed, so there is no history.
+
+    `calls` are the lines of the strategy's file that led there, or the adapter's standard error.
+    """
+
+    def __init__(self, error: str, calls: list[str]) -> None:
+        super().__init__(error)
+        self.calls = calls

@@ -9,14 +9,15 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import combinations, permutations
 from typing import Final
 
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.schedule import Form, Layout, Link, SiteFault, SiteFaultKind
 
-__all__ = ["SITES_MAX", "TOPOLOGIES", "Topology", "layout_of", "topology_named"]
+__all__ = ["LOSSES", "SITES_MAX", "TOPOLOGIES", "Topology", "layout_of", "topology_named"]
 
 SITES_MAX: Final = 9
 
@@ -189,6 +190,20 @@ TOPOLOGIES: Final = {
 }
 
 
+def _lost(kind: SiteFaultKind, experiment: Experiment, sites: range) -> list[SiteFault]:
+    return [SiteFault(kind=kind, start_ms=experiment.warm_up_ms, end_ms=None, site=sites[-1])]
+
+
+#: Here the sites are the machines of one cluster. Only real systems can lose one.
+LOSSES: Final = {
+    kind.value: Topology(kind.value, description, 3, partial(_lost, kind), Form.NODES)
+    for kind, description in (
+        (SiteFaultKind.KILL, "All processes on one machine of a cluster are killed for good."),
+        (SiteFaultKind.POWER_OFF, "One machine of a cluster loses its power for good."),
+    )
+}
+
+
 def topology_named(name: str) -> Topology:
     """Return a topology. Case does not matter, and a space or `_` can stand for the hyphen.
 
@@ -196,10 +211,10 @@ def topology_named(name: str) -> Topology:
         UsageError: No topology has this name.
     """
     key = "-".join(name.lower().replace("_", " ").split())
-    if key in TOPOLOGIES:
-        return TOPOLOGIES[key]
-    close = difflib.get_close_matches(key, TOPOLOGIES, n=1)
-    remedy = f"did you mean {close[0]}?" if close else f"choose one of {', '.join(TOPOLOGIES)}"
+    if key in (known := TOPOLOGIES | LOSSES):
+        return known[key]
+    close = difflib.get_close_matches(key, known, n=1)
+    remedy = f"did you mean {close[0]}?" if close else f"choose one of {', '.join(known)}"
     raise UsageError(f"unknown topology {name!r}", remedy=remedy)
 
 
@@ -216,5 +231,10 @@ def layout_of(experiment: Experiment) -> Layout:
         raise ConfigError("sites", sites, constraint)
     if experiment.one_zone and topology.form is Form.ZONES:
         raise ConfigError("one_zone", "true", f"cannot be combined with {topology.name}")
+    if topology.name in LOSSES and experiment.on is not Target.HOSTS:
+        raise ConfigError("on", experiment.on.value, f"must be hosts for {topology.name}")
+    if topology.name in LOSSES and set(experiment.strategies) - {Strategy.OURS}:
+        constraint = f"must be ours or none for {topology.name}, since a model has no machine"
+        raise ConfigError("strategies", ",".join(experiment.strategies), constraint)
     form = topology.form or (Form.NODES if experiment.one_zone else Form.ZONES)
     return Layout(sites=sites, form=form, nodes=topology.nodes)

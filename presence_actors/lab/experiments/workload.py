@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
+from msgspec.structs import replace
+
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.schedule import (
     Action,
@@ -32,6 +34,9 @@ _SIGN_OFFS: Final = 0.3
 _AROUND_MOVE_MS: Final = 400
 #: The least time between two draws of a user's action.
 _PAUSE_MS: Final = 2_000
+#: Of the devices at a lost site, this share never returns. The others move within these times.
+_VANISHING: Final = 0.25
+_NOTICED_MS: Final = (1_000, 5_000)
 _PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
 
 
@@ -59,7 +64,13 @@ def draw_schedule(experiment: Experiment, seed: int, excerpt: Excerpt | None = N
             for user, visits in enumerate(_live_users(experiment, seed, excerpt))
         ]
     initial = tuple(user.site if user.status is Status.ONLINE else None for user in users)
-    actions = [action for user in users for action in user.act(end_ms)]
+    by_user = [list(user.act(end_ms)) for user in users]
+    if faults[0].kind.is_loss_of_site:
+        by_user = [
+            _with_loss(faults[0], user, initial[user], own, Random(f"{seed}/{user}/loss"))
+            for user, own in enumerate(by_user)
+        ]
+    actions = [action for own in by_user for action in own if action.at_ms < end_ms]
     skew_ms = experiment.skew_ms
     return Schedule(
         seed=seed,
@@ -71,6 +82,27 @@ def draw_schedule(experiment: Experiment, seed: int, excerpt: Excerpt | None = N
         bulk_users=experiment.users - experiment.live_users,
         actions=tuple(sorted(actions, key=lambda action: (action.at_ms, action.user))),
     )
+
+
+def _with_loss(
+    fault: SiteFault, user: int, first_site: int | None, actions: list[Action], random: Random
+) -> list[Action]:
+    """Return a user's actions if a site is lost. Its devices move to another, or vanish with it."""
+    refuge = random.randrange(fault.site or 1)
+    before = [one for one in actions if one.at_ms < fault.start_ms]
+    after = [
+        replace(one, site=refuge) if one.site == fault.site else one
+        for one in actions[len(before) :]
+    ]
+    site, status = (before[-1].site, before[-1].status) if before else (first_site, Status.ONLINE)
+    if site is None or site != fault.site or status is Status.OFFLINE:
+        return before + after
+    least_ms, most_ms = _NOTICED_MS
+    if random.random() < _VANISHING:
+        return [*before, Action(fault.start_ms + least_ms, user, Verb.CRASH, site, Status.OFFLINE)]
+    at_ms = fault.start_ms + random.randint(least_ms, most_ms)
+    later = (replace(one, at_ms=one.at_ms + most_ms + _PAUSE_MS) for one in after)
+    return [*before, Action(at_ms, user, Verb.MOVE, refuge, status), *later]
 
 
 class _User:

@@ -16,7 +16,6 @@ from typing import Final
 import msgspec
 
 import crdt
-from presence_actors.core.gateway import machine
 from presence_actors.errors import UsageError
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.verdict import Verdict
@@ -43,7 +42,7 @@ class _Head(msgspec.Struct, frozen=True):
     version: int
     code: str
     options: Options
-    #: Whether that code ran compiled.
+    #: A released key. Only earlier releases had a compiled build.
     compiled: bool = False
 
 
@@ -63,7 +62,7 @@ class Journal:
         self.path = path
         #: {seed: its verdict}.
         self.verdicts: dict[int, Verdict] = {}
-        head = _Head(_VERSION, code_hash(), options, is_compiled())
+        head = _Head(_VERSION, code_hash(), options)
         try:
             written = path.read_bytes() if path.exists() else b""
             if written:
@@ -105,11 +104,6 @@ class Journal:
     def _write(self, one: _Head | Verdict) -> None:
         with self.path.open("ab") as file:
             file.write(msgspec.json.encode(one) + b"\n")
-
-
-def is_compiled() -> bool:
-    """Return whether this process runs the compiled build of the machines."""
-    return not str(machine.__file__).endswith(".py")
 
 
 def code_hash() -> str:

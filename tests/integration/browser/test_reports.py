@@ -94,7 +94,7 @@ def test_each_page_shows_its_plots_without_any_other_file(browser_program, tmp_p
             plots = await check(browser, comparison)
             assert plots
             assert all((tmp_path / "out" / f"{name}.png").exists() for name in plots)
-            first = await browser.look("document.querySelector('section').textContent")
+            first = await browser.look("document.querySelector('#parameters').textContent")
             assert f"Topology#1 firsthalves#2 {LONG_NAME}never-heal" in first
 
             await check(browser, overview)

@@ -6,6 +6,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from presence_actors.actors.directory import LinkSample
 from presence_actors.embedded import Server
 from presence_actors.errors import Unavailable
+from presence_actors.lab.experiments.real.devices import OurUsers
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.real.zones import Zones
 from presence_actors.lab.experiments.schedule import (
@@ -62,11 +64,14 @@ class Bed:
     def set_faults(self, _faults: list[SiteFault]) -> None:
         pass
 
+    def bytes_between_sites(self) -> int:
+        return self.zones.bytes_between_sites()
+
     def fault_hits(self) -> int:
         return 0
 
     def play(self, progress: Progress = lambda _step, _share: None) -> History:
-        return Player(self.schedule, QUICK, self, progress).play()
+        return Player(self.schedule, self, partial(OurUsers, QUICK, self.zones), progress).play()
 
 
 def schedule_of(*actions: Action, initial=(), end_ms=60_000, clocks_ms=(0, 0)) -> Schedule:
@@ -139,7 +144,7 @@ def test_a_restarted_process_fails_the_run(cluster: Server) -> None:
 
 def test_a_clock_without_its_skew_fails_the_run(cluster: Server) -> None:
     with pytest.raises(Unavailable, match="the clock of a/g1 could not be shifted by -1000 ms"):
-        Bed(cluster, schedule_of(clocks_ms=(1_000, -1_000))).play()
+        Bed(cluster, schedule_of(clocks_ms=(1_000, -1_000))).zones.require_clocks()
 
 
 def test_sigterm_ends_the_run_and_reaches_its_handler_outside_the_event_loop(

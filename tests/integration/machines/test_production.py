@@ -1,4 +1,4 @@
-"""Follows docs/production.md block by block, on a machine with a real systemd and nginx."""
+"""Follows docs/production.md and docs/maintenance.md, with a real systemd and nginx."""
 
 import asyncio
 import gc
@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -31,12 +31,18 @@ from tests.integration.machines.hosts import Laptop, Server, steps
 from tests.integration.machines.zone import WEBHOOK_PORT
 from tests.integration.nginx import self_signed
 from tests.packages import source_of
+from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(1_800)]
 
 CLIENTS, HIDDEN, FRIENDS = 5_000, 150, 20
 URL, DATA = "wss://presence.example", "~presence/.local/state/presence-actors/a/data"
-section = partial(steps, "docs/production.md")
+
+
+def section(title):
+    is_set_up = f"## {title}\n" in text_of(ROOT / "docs/production.md")
+    return steps("docs/production.md" if is_set_up else "docs/maintenance.md", title)
+
 
 #: Boots systemd as a container does. It gets no device or setting of the kernel to change, and of
 #: this host's units only that of nginx.

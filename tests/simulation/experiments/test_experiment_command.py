@@ -49,7 +49,7 @@ def test_a_verdict_is_printed_with_the_offline_counts_and_the_caveat(printed):
     printing.print_report(read_report(GOLDEN_V2))
     output = printed()
     assert row(output, "ours") == ["ours", "valid", "0", "1.5", "0", "3.5"]
-    assert row(output, "gossip-marked")[1:4] == ["valid", "0", "2"]
+    assert row(output, "gossip-marked")[1:4] == ["–", "0", "2"]
     assert "ours, marked false offline (allowed): a gateway ended the session" in output
     assert output.splitlines().count(CAVEAT) == 1
 
@@ -75,7 +75,7 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
     )
     first = experiment("mine.toml", *SHORT, "--jobs", "2", cwd=tmp_path, hash_seed=1)
     assert first.returncode == 0, first.stderr
-    assert (row(first.stdout, "ours")[1], row(first.stdout, "ttl 5s")[1]) == ("valid", "invalid")
+    assert (row(first.stdout, "ours")[1], row(first.stdout, "ttl 5s")[1]) == ("valid", "–")
     assert "ttl 5s, false offline: the key expired" in first.stdout
     written = (tmp_path / "report-mine/report.json").read_text()
     report = json.loads(written)
@@ -92,7 +92,7 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
 
     both = experiment("compare", "report-mine", "report-halves-2/report.json", cwd=tmp_path)
     assert "The reports have the same parameters." in both.stdout, both.stderr
-    assert row(both.stdout, "ttl 5s")[1:3] == ["report-mine", "invalid"]
+    assert row(both.stdout, "ttl 5s")[1:3] == ["report-mine", "–"]
     assert (tmp_path / "report-compare/compare.html").exists()
 
 

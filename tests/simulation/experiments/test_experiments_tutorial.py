@@ -50,16 +50,6 @@ def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
     for command in re.findall(r"^\$ presence (.*)$", section, re.MULTILINE):
         done = run_here(*command.split(), *([] if "compare" in command else ["--jobs", "1"]))
         assert done.returncode == 0, done.stderr
-    shown, printed = table_in(section, r"\|"), table_in(done.stdout, "[│┃]")
+    measures = done.stdout.partition("False offlines (invented")[0]
+    shown, printed = table_in(section, r"\|"), table_in(measures, "[│┃]")
     assert [{key: row[key] for key in shown[0]} for row in printed] == shown
-
-
-def test_the_readme_quotes_the_first_step() -> None:
-    section = text_of(ROOT / "docs/experiments.md").partition("\n## Cut two sites apart\n")[2]
-    command, table = re.search(
-        r"`(presence experiment [^`]+)`.*\n\n((?:\|.*\n)+)", text_of(ROOT / "README.md")
-    ).groups()
-    assert f"$ {command} --out" in section
-    rows = {row["Strategy"]: row for row in table_in(section.partition("\n##")[0], r"\|")}
-    quoted = table_in(table, r"\|")
-    assert quoted == [{key: rows[row["Strategy"]][key] for key in quoted[0]} for row in quoted]

@@ -111,13 +111,13 @@ def test_no_report_is_written_if_every_strategy_fails(what):
     assert not Path("out").exists()
 
 
-def test_a_strategy_that_fails_in_one_topology_keeps_its_other_verdicts():
+def test_a_strategy_that_fails_in_one_topology_keeps_its_other_results():
     write_mine(sites="[Mine(world, site) for site in (0, 1)]")
 
     done = run(f"all --strategies Mine.py,gossip {SHORT} --users 3")
 
-    cells = dict(re.findall(r"│ (halves|bridge) +│[^│]+│ (\w+)", done.stdout))
-    assert (done.returncode, cells) == (1, {"halves": "L", "bridge": "failed"})
+    cells = dict(re.findall(r"│ (halves|bridge) +│[^│]+│ (\S+)", done.stdout))
+    assert (done.returncode, cells) == (1, {"halves": "–", "bridge": "failed"})
 
 
 @pytest.mark.long

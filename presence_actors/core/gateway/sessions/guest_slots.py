@@ -72,7 +72,7 @@ def guest_session(family: str, slot: int) -> SessionId:
 
 def slots(family: str) -> Iterable[SessionId]:
     """Return the endless sequence of a family's session ids, lowest slot first."""
-    return map(lambda slot: guest_session(family, slot), count())  # noqa: C417  # lazy under mypyc
+    return (guest_session(family, slot) for slot in count())
 
 
 def guest_resume(wall: WallMs, *, previous: int | None) -> int:

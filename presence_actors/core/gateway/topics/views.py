@@ -106,8 +106,7 @@ class _SortedRecords:
 
 _USER: Final = "user:"
 #: Shared by all views that have no row, and never written.
-#: Neither type nor value has a fixed length: mypyc would copy such a tuple and lose its identity.
-NO_ROWS: Final[tuple[dict[Key, Row], ...]] = tuple({} for _ in range(2))
+NO_ROWS: Final[tuple[dict[Key, Row], ...]] = ({}, {})
 #: A status without any detail, as most are, needs no frame.
 Status = StatusFrame | UserStatus
 

@@ -40,7 +40,8 @@ _Jobs = Annotated[
     int | None,
     typer.Option(
         min=1,
-        help="Parallel processes on the simulator. Default: one per core for `all` and --repeat.",
+        help="Parallel runs, on the simulator or on hosts. Default: 1, and on the simulator "
+        "one per core for `all` and --repeat.",
     ),
 ]
 _Plots = Annotated[bool, typer.Option(help="Draw the plots, which takes most of a short run.")]

@@ -219,6 +219,15 @@ PARAMETERS: Final = (
         alias="strategy",
         has_case=True,
     ),
+    Parameter(
+        "systems",
+        _several(_text("ADAPTER"), "[LABEL=]ADAPTER"),
+        _COMPARE,
+        "Executable that runs a real system; repeatable. Changes two defaults: --on hosts "
+        "--strategies ours. With --strategies '', it runs alone.",
+        alias="system",
+        has_case=True,
+    ),
     Parameter("ttl_ms", _several(_SPAN, "TIME,..."), _COMPARE, "`ttl` runs once with each."),
     Parameter("down_after_ms", _SPAN, _COMPARE, "Silence after which `gossip` drops a site."),
     Parameter("fresh_ms", _SPAN, _JUDGE, "How old a shown status may be."),
@@ -253,7 +262,15 @@ def experiment_of(fields: Fields) -> Experiment:
         reason = f"{given[0]} has no effect {'with' if has_trace else 'without'} --trace"
         raise UsageError(reason, remedy="leave it out")
     defaults: Fields = {"users": USERS_MAX} if has_trace else {}
+    if _is_real(fields["topology"], fields.get("systems", ())):
+        defaults |= {"on": Target.HOSTS, "strategies": (Strategy.OURS,)}
     return Experiment(**(defaults | fields))
+
+
+def _is_real(topology: str, systems: tuple[str, ...]) -> bool:
+    from presence_actors.lab.experiments.topologies import LOSSES
+
+    return bool(systems) or topology in LOSSES
 
 
 def read_file(path: Path) -> Fields:
@@ -301,6 +318,9 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
                 # People share experiment files as data, and run them unread.
                 reason = "an experiment file cannot name a strategy that is code"
                 raise UsageError(reason, remedy="give it on the command line, with --strategies")
+            if parameter.field == "systems":
+                reason = "an experiment file cannot name an adapter, which is code"
+                raise UsageError(reason, remedy="give it on the command line, with --system")
             return parameter.field, value
     close = difflib.get_close_matches(name, ["topology", *_BY_NAME], n=1)
     remedy = f"did you mean {close[0]}?" if close else "`presence experiment --help` lists them"
@@ -310,8 +330,9 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
 def command_line(experiment: Experiment) -> str:
     """Return the command that runs an experiment again."""
     words = ["presence", "experiment", experiment.topology]
-    # With a trace, `users` has another default.
-    always = ("on", "seed", "users") if experiment.trace else ("on", "seed")
+    # These can have other defaults; see `experiment_of`.
+    always = ["on", "seed", *["users"] * bool(experiment.trace)]
+    always += ["strategies"] * bool(experiment.systems)
     for one in PARAMETERS:
         is_default = getattr(experiment, one.field) == getattr(DEFAULTS, one.field)
         if one.field in always or not is_default:

@@ -14,7 +14,10 @@ from rich.text import Text
 from presence_actors.cli.output import clean, console, table, warn
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.report.wording import (
+    APP_COLUMNS,
+    APP_TEXT,
     CAVEAT,
+    NO_VALUE,
     NOT_RECORDED,
     differing_parameters,
     format_estimate,
@@ -22,6 +25,7 @@ from presence_actors.lab.experiments.report.wording import (
     format_total,
     labels_of,
     missing_cell,
+    place_of,
     trace_text,
 )
 from presence_actors.lab.experiments.results import (
@@ -32,10 +36,12 @@ from presence_actors.lab.experiments.results import (
     Report,
     Rule,
     Verdict,
+    ranked,
+    says_too_little,
 )
 from presence_actors.lab.experiments.runner import Trial, trials_of, why_left_out
 from presence_actors.lab.experiments.schedule import PLAYING
-from presence_actors.lab.experiments.topologies import TOPOLOGIES
+from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES
 
 __all__ = [
     "TrialProgress",
@@ -52,7 +58,7 @@ __all__ = [
 _TARGETS: Final = {
     Target.SIM: "The real machines in virtual time. Equal seeds give equal results.",
     Target.RAY: "Real actors on this machine, with the faults in their links.",
-    Target.HOSTS: "A network namespace and a Ray for each site, with the faults in the kernel.",
+    Target.HOSTS: "A machine of namespaces for each site, with the faults in the kernel.",
 }
 
 
@@ -61,11 +67,14 @@ def print_catalogue() -> None:
     topologies = table(None, "Topology", "Sites", "Fault")
     for topology in TOPOLOGIES.values():
         topologies.add_row(topology.name, str(topology.sites), topology.description)
+    for loss in LOSSES.values():
+        topologies.add_row(loss.name, str(loss.sites), f"{loss.description} Only on hosts.")
 
     strategies = table(None, "Strategy", "With the default parameters")
     for trial in trials_of(Experiment(topology="halves", ttl_ms=(30_000,))):
         strategies.add_row(trial.contender.strategy, trial.contender.description)
     strategies.add_row("FILE.py:FUNCTION", "Your own model. The function returns its sites.")
+    strategies.add_row("--system ADAPTER", "Any real system, on hosts.")
 
     targets = table(None, "--on", "Runs")
     for target, description in _TARGETS.items():
@@ -110,7 +119,7 @@ class TrialProgress:
         self._total = sum(map(_weight, trials))
         self._task = self._bar.add_task("starting", total=self._total)
         self._finished = 0
-        self._printed = time.monotonic()
+        self._began = self._printed = time.monotonic()
 
     def __enter__(self) -> Self:
         self._bar.start()
@@ -128,6 +137,13 @@ class TrialProgress:
             # The setup's share of a trial depends on the users and the target.
             self.show(f"{_title(trial)}: {step}" + (f", {done:.0%}" if done else ""))
 
+    def wait_for(self, trial: Trial) -> None:
+        """Show that a trial is running in another process."""
+        text = f"{_title(trial)}: {time.monotonic() - self._began:.0f} s so far"
+        if trial.contender.on is not Target.SIM:
+            text += f"; a run plays for {trial.experiment.end_ms / 1_000:.0f} s after its start"
+        self.show(text)
+
     def finish(self, trial: Trial) -> None:
         """Count a trial as done."""
         self._finished += _weight(trial)
@@ -143,7 +159,8 @@ class TrialProgress:
 
 
 def _weight(trial: Trial) -> int:
-    return _WEIGHT_OF_OURS if trial.contender.strategy is Strategy.OURS else 1
+    is_model = trial.contender.strategy is not Strategy.OURS and trial.contender.on is Target.SIM
+    return 1 if is_model else _WEIGHT_OF_OURS
 
 
 def _title(trial: Trial) -> str:
@@ -176,11 +193,14 @@ def print_report(report: Report) -> None:
     _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
     _print_trace(report)
     _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
+    _print_apps({"": report})
     if experiment.repeat > 1:
         _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
     if len({outcome.on for outcome in report.outcomes}) > 1:
-        _paragraph(f"Only ours ran on {experiment.on}. The others are models in virtual time.")
+        _paragraph(f"Ran {place_of(report)}.")
     for outcome in report.outcomes:
+        if outcome.strategy is None and outcome.on is Target.HOSTS:
+            _paragraph(f"{outcome.label}: {outcome.description}")
         for finding in _main_findings(outcome):
             _paragraph(f"{outcome.label}, {finding.rule}: {finding.cause}. {finding.example}")
         marked = (finding for run in outcome.runs for finding in run.marked_findings or ())
@@ -219,16 +239,17 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
         matrix.add_row(report.experiment.topology, *cells)
     _print_trace(first)
     _out.print(matrix, soft_wrap=False)
-    _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
     _paragraph(
-        "Under each verdict: the false offlines of all runs, without a mark/with one, and the "
-        "share of answers during the fault that were right and certain."
+        "Ours is invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + "."
+    )
+    _paragraph(
+        "Each cell has the false offlines of all runs, without a mark/with one; the share of "
+        "answers during the fault that were right and certain; and the mean time from a leave to "
+        "a certain offline."
     )
     _out.print(CAVEAT)
     if first.experiment.on is not Target.SIM:
-        _paragraph(
-            f"Only ours ran on {first.experiment.on}. The others are models in virtual time."
-        )
+        _paragraph(f"Ran {place_of(first)}.")
     for topology, reason in left_out.items():
         _paragraph(f"Left out: {topology}: {reason}")
 
@@ -245,6 +266,20 @@ def print_comparison(reports: Mapping[str, Report]) -> None:
         for one in report.outcomes:
             by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
     _print_results(["Strategy", "Report"], list(by_label.values()))
+    _print_apps(reports)
+
+
+def _print_apps(reports: Mapping[str, Report]) -> None:
+    for name, report in reports.items():
+        apps = table(
+            None, clean(name) or "For an app", *(MEASURES[key].title for key in APP_COLUMNS)
+        )
+        apps.columns[0].no_wrap = True
+        for one in ranked(report.outcomes):
+            label = clean(one.label) + "\n(says too little)" * says_too_little(one)
+            apps.add_row(label, *(format_median(key, one) for key in APP_COLUMNS))
+        _out.print(apps, soft_wrap=False)
+    _paragraph(APP_TEXT)
 
 
 def steps_text(timings: Mapping[str, float]) -> str:
@@ -272,6 +307,8 @@ def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
 
 
 def _verdict(outcome: Outcome) -> Text:
+    if outcome.shown_verdict is None:
+        return Text(NO_VALUE)
     verdict = Text(outcome.verdict, _STYLES[outcome.verdict])
     if (
         0
@@ -292,8 +329,12 @@ def _brief(outcome: Outcome) -> Text:
     broken = {finding.rule for finding in _main_findings(outcome)}
     letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
     counts = "/".join(format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
-    below = f"\n{counts}\n{format_median('right_share', outcome)}"
-    return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), below)
+    below = "\n".join(
+        [counts, *(format_median(key, outcome) for key in ("right_share", "leave_s"))]
+    )
+    verdict = (letters or outcome.verdict) if outcome.shown_verdict else NO_VALUE
+    style = _STYLES[outcome.verdict] if outcome.shown_verdict else ""
+    return Text.assemble((verdict, style), f"\n{below}")
 
 
 def _main_findings(outcome: Outcome) -> list[Finding]:

@@ -7,6 +7,7 @@ import os
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from importlib import metadata
 from itertools import count, islice
@@ -24,8 +25,9 @@ from presence_actors.lab.experiments.command.parameters import command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.own_strategy import OwnStrategy, own_strategies
+from presence_actors.lab.experiments.own_system import OwnSystem, own_systems
 from presence_actors.lab.experiments.report import pages
-from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.files import read_report, write_recording
 from presence_actors.lab.experiments.report.wording import code_of
 from presence_actors.lab.experiments.results import Provenance, Report, Verdict
 from presence_actors.lab.experiments.runner import (
@@ -51,11 +53,14 @@ class _Files(NamedTuple):
 
     own: list[OwnStrategy]
     excerpt: Excerpt | None
+    systems: list[OwnSystem]
 
     @classmethod
     def read(cls, experiment: Experiment) -> _Files:
         experiment.check()
-        return cls(own_strategies(experiment), read_trace(experiment) if experiment.trace else None)
+        own = own_strategies(experiment)
+        systems = own_systems(experiment, (one.file.label for one in own))
+        return cls(own, read_trace(experiment) if experiment.trace else None, systems)
 
     def fit(self, experiment: Experiment) -> Experiment:
         """Return the experiment with as many users as its trace plays."""
@@ -64,8 +69,9 @@ class _Files(NamedTuple):
         return replace(experiment, users=self.excerpt.facts.users_played)
 
     def hashes(self, experiment: Experiment) -> dict[str, str]:
+        adapters = {one.given: one.sha256 for one in self.systems}
         trace = {experiment.trace: self.excerpt.sha256} if self.excerpt else {}
-        return {one.file.path: one.sha256 for one in self.own} | trace
+        return {one.file.path: one.sha256 for one in self.own} | adapters | trace
 
 
 def run_one(
@@ -78,6 +84,7 @@ def run_one(
     draw_schedule(experiment, experiment.seed)
     if reason := why_left_out(experiment):
         raise UsageError(f"{experiment.topology} is left out on {experiment.on}: {reason}")
+    _prepare_machines(experiment)
     with _folder(out, name) as folder:
         ((report, timings),) = _run({folder: experiment}, files, jobs, plots=plots)
     if not report.outcomes:
@@ -100,6 +107,7 @@ def run_all(
     left_out = {topology: reason for topology, reason in reasons.items() if reason}
     if len(left_out) == len(experiments):
         raise UsageError(f"every topology is left out: {reasons[experiments[0].topology]}")
+    _prepare_machines(experiments[0])
     with _folder(out, "all") as folder:
         chosen = {folder / one.topology: one for one in experiments if one.topology not in left_out}
         every = [report for report, _ in _run(chosen, files, jobs, plots=plots)]
@@ -132,6 +140,16 @@ def compare(paths: Sequence[Path], out: Path | None) -> None:
         pages.write_comparison(reports, folder)
     printing.print_comparison(reports)
     say(f"Report: {folder / 'compare.html'}")
+
+
+def _prepare_machines(experiment: Experiment) -> None:
+    """Get the right to make machines. The command may start anew, so call this first."""
+    if experiment.on is Target.HOSTS and (
+        experiment.systems or Strategy.OURS in experiment.strategies
+    ):
+        from presence_actors.lab.experiments.real.network import become_root
+
+        become_root()
 
 
 def _why_not(experiment: Experiment) -> str | None:
@@ -182,6 +200,9 @@ def _run(
     ):
         for folder, experiment in experiments.items():
             done = list(islice(finished, len(trials[folder])))
+            for one in done:
+                if one.recording:
+                    write_recording(one.recording, one.trial.contender.label, folder)
             command, hashes = command_line(experiment), files.hashes(experiment)
             provenance = Provenance(release=release, commit=commit, command=command, files=hashes)
             report = report_of(done, provenance)
@@ -194,9 +215,9 @@ def _run(
 
 
 def _jobs(experiments: list[Experiment], jobs: int | None) -> int:
-    # Real runs would disturb each other's times.
+    # Real runs can disturb each other's times, and on loopback take each other's ports.
     if experiments[0].on is not Target.SIM:
-        return 1
+        return (jobs or 1) if experiments[0].on is Target.HOSTS else 1
     is_long = len(experiments) > 1 or experiments[0].repeat > 1
     return jobs or (cores() if is_long else 1)
 
@@ -212,7 +233,13 @@ def _finished(
     with in_processes(_run_collected, trials, jobs, tune_collector) as futures:
         for trial, future in zip(trials, futures, strict=True):
             future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
-        yield (future.result() for future in futures)
+        yield (_awaited(*pair, progress) for pair in zip(trials, futures, strict=True))
+
+
+def _awaited(trial: Trial, future: Future[Finished], progress: TrialProgress) -> Finished:
+    while wait([future], timeout=1).not_done:
+        progress.wait_for(trial)
+    return future.result()
 
 
 def _run_collected(trial: Trial, progress: TrialProgress | None = None) -> Finished:
@@ -231,17 +258,16 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
     """Return the seconds of each step of ours, and of all other strategies together."""
     timings: dict[str, float] = {}
     for one in finished:
+        contender = one.trial.contender
+        others = "the models" if contender.on is Target.SIM else "the other systems"
         for step, seconds in one.timings.items():
-            key = step if one.trial.contender.strategy is Strategy.OURS else "the models"
+            key = step if contender.strategy is Strategy.OURS else others
             timings[key] = timings.get(key, 0) + seconds
     return timings
 
 
 def _exit_by_verdict(reports: list[Report]) -> None:
-    """Fail if ours was invalid or proved nothing, or if a strategy raised an exception.
-
-    The others are expected to be invalid at times.
-    """
+    """Fail if ours was invalid or proved nothing, or if a strategy or an adapter failed."""
     printing.print_failures(reports)
     ours = [one for report in reports for one in report.outcomes if one.strategy is Strategy.OURS]
     if any(one.verdict is Verdict.UNKNOWN for one in ours):

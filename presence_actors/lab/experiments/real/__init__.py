@@ -1,25 +1,28 @@
 """Plays a schedule on real processes and in real time, for `--on ray` and `--on hosts`.
 
-A testbed provides the sites and their faults: `loopback` for `ray`, and `hosts`. Both run their
-`zones` on Ray. The `player` connects a device for each user and each watcher.
+A testbed provides the sites and their faults: `loopback` for `ray`, and `hosts`. The `player`
+keeps to the schedule. For our service it acts through `devices`, on `zones` or on `one_zone`. For
+any other system it acts through that system's `adapter`.
 """
 
 from __future__ import annotations
 
 import resource
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Target
 from presence_actors.lab.experiments.real import hosts, loopback
+from presence_actors.lab.experiments.real.adapter import AdapterUsers
+from presence_actors.lab.experiments.real.devices import OurUsers
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule
-from presence_actors.lab.experiments.topologies import layout_of
 from presence_actors.runtime.process import raise_descriptor_limit
 
-__all__ = ["play", "why_left_out"]
+__all__ = ["play", "play_system", "why_left_out"]
 
 #: A device behind a client cut needs three sockets, and as many again while it tries to reconnect.
 _DESCRIPTORS_PER_USER: Final = 6
@@ -42,7 +45,7 @@ def why_left_out(experiment: Experiment) -> str | None:
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit != resource.RLIM_INFINITY and limit < needed:
         return f"needs {needed} open files, and the limit is {limit}; raise it, or use fewer users"
-    return hosts.why_left_out(layout_of(experiment)) if experiment.on is Target.HOSTS else None
+    return hosts.why_left_out(experiment) if experiment.on is Target.HOSTS else None
 
 
 def play(experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
@@ -58,6 +61,21 @@ def play(experiment: Experiment, schedule: Schedule, progress: Progress) -> Hist
     running = hosts.running if experiment.on is Target.HOSTS else loopback.running
     with (
         tempfile.TemporaryDirectory(prefix="presence-experiment-") as folder,
-        running(schedule, experiment.knobs, Path(folder), progress) as testbed,
+        running(schedule, experiment.knobs, Path(folder), progress) as (testbed, gateways),
     ):
-        return Player(schedule, experiment.knobs, testbed, progress).play()
+        return Player(
+            schedule, testbed, partial(OurUsers, experiment.knobs, gateways), progress
+        ).play()
+
+
+def play_system(
+    adapter: Path, _experiment: Experiment, schedule: Schedule, progress: Progress
+) -> History:
+    """Like `play`, for the system of an adapter. Raise `StrategyFailed` if the adapter fails."""
+    raise_descriptor_limit()
+    progress("starting", 0)
+    with (
+        tempfile.TemporaryDirectory(prefix="presence-experiment-") as folder,
+        hosts.machines_for(schedule, Path(folder), [adapter]) as machines,
+    ):
+        return Player(schedule, machines, partial(AdapterUsers, adapter, machines), progress).play()

@@ -1,128 +1,37 @@
-"""The testbed of `--on hosts`: each site is a zone on the network of a machine of its own.
+"""The testbed of `--on hosts`: each site is a machine of its own.
 
-The service runs as in production, without injected faults. The devices have a further machine,
+A system runs as in production, without injected faults. The devices have a further machine,
 which no fault affects.
 """
 
 from __future__ import annotations
 
 import contextlib
-import heapq
 import os
-import select
-import socket
-import time
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from itertools import count
+from collections.abc import Iterator, Sequence
 from multiprocessing import resource_tracker
 from pathlib import Path
-from random import Random
-from typing import Final, NamedTuple, Self
+from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.lab.experiments.real.network import BRIDGE, Machine, Network, why_unavailable
-from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.real.devices import Gateways
+from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
+from presence_actors.lab.experiments.real.one_zone import OneZone
+from presence_actors.lab.experiments.real.packet_relay import Impairment, PacketRelay
+from presence_actors.lab.experiments.real.player import Testbed
+from presence_actors.lab.experiments.real.zones import Place, running_zones
 from presence_actors.lab.experiments.schedule import (
     Form,
-    Layout,
     Progress,
     Schedule,
     SiteFault,
     SiteFaultKind,
     site_name,
 )
+from presence_actors.lab.experiments.topologies import LOSSES, layout_of
 
-__all__ = ["Impairment", "PacketRelay", "running", "why_left_out"]
-
-
-_ETH_P_IP: Final = 0x0800
-_SOL_PACKET: Final = 263
-#: Precedes each frame with its offload state. Otherwise a copy would have an unfinished checksum.
-_PACKET_VNET_HDR: Final = 15
-_BUFFER_BYTES: Final = 16 << 20
-_FRAME_BYTES_MAX: Final = 1 << 17
-#: Positions in a frame with that header: the receiver's MAC address, and both IP addresses.
-_MAC: Final = slice(10, 16)
-_ADDRESSES: Final = slice(36, 44)
-#: The longest time until the thread notices that it should end.
-_IDLE_SECONDS: Final = 0.1
-
-
-class Impairment(NamedTuple):
-    """The fate of the packets in one direction. A `loss` of 1 is a cut."""
-
-    loss: float = 0
-    delay_ms: float = 0
-
-
-class PacketRelay:
-    """Impairs a network from a thread of its own, inside its `with` block.
-
-    Each impaired direction is cut in the kernel. The relay receives a copy of every dropped packet.
-    For loss and delay it sends that copy on, since many kernels are built without `netem`.
-
-    Args:
-        network: The machines. The relay takes over their cuts.
-        seed: Decides which packets are lost.
-    """
-
-    def __init__(self, network: Network, seed: int) -> None:
-        #: The packets that were dropped or delayed.
-        self.hits = 0
-        self._network = network
-        self._random = Random(seed)
-        #: {the sender's and the receiver's IP address: (the receiver's MAC address, impairment)}.
-        #: A healed direction stays, for the packets that are still on their way to the relay.
-        self._directions: dict[bytes, tuple[bytes, Impairment]] = {}
-        #: A heap of (time to send, order of arrival, frame).
-        self._delayed: list[tuple[float, int, bytearray]] = []
-        self._arrivals = count()
-        self._is_closing = False
-
-    def __enter__(self) -> Self:
-        with self._network.entered():
-            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-        self._socket.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
-        self._socket.bind((BRIDGE, _ETH_P_IP))
-        self._thread = ThreadPoolExecutor(1, "packet relay")
-        self._running = self._thread.submit(self._run)
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self._is_closing = True
-        with self._socket, self._thread:
-            # Raises an error of the thread, which has turned loss and delay into cuts.
-            self._running.result()
-
-    def impair(self, directions: Mapping[tuple[Machine, Machine], Impairment]) -> None:
-        """Impair exactly these pairs of a sender and a receiver."""
-        for (sender, receiver), impairment in directions.items():
-            addresses = socket.inet_aton(sender.address) + socket.inet_aton(receiver.address)
-            self._directions[addresses] = bytes.fromhex(receiver.mac.replace(":", "")), impairment
-        self._network.set_cuts(directions)
-
-    def _run(self) -> None:
-        poller, delayed = select.poll(), self._delayed
-        poller.register(self._socket, select.POLLIN)
-        while not self._is_closing:
-            wait_s = delayed[0][0] - time.monotonic() if delayed else _IDLE_SECONDS
-            if poller.poll(1_000 * min(max(wait_s, 0), _IDLE_SECONDS)):
-                self._receive(bytearray(self._socket.recv(_FRAME_BYTES_MAX)))
-            while delayed and delayed[0][0] <= time.monotonic():
-                self._socket.send(heapq.heappop(delayed)[2])
-
-    def _receive(self, frame: bytearray) -> None:
-        direction = self._directions.get(bytes(frame[_ADDRESSES]))
-        if direction is None:
-            return
-        frame[_MAC], (loss, delay_ms) = direction
-        is_lost = self._random.random() < loss
-        self.hits += is_lost or delay_ms > 0
-        if not is_lost:
-            due = time.monotonic() + delay_ms / 1_000
-            heapq.heappush(self._delayed, (due, next(self._arrivals), frame))
+__all__ = ["Hosts", "machines_for", "running", "why_left_out"]
 
 
 _MACHINES_MAX: Final = 3
@@ -137,27 +46,49 @@ shift_wall({ahead_ms})
 """
 
 
-def why_left_out(layout: Layout) -> str | None:
-    """Return why this host cannot run a layout on machines, with the remedy, or None if it can."""
+def why_left_out(experiment: Experiment) -> str | None:
+    """Return why this host cannot run an experiment on machines, with the remedy, or None."""
+    layout, is_loss = layout_of(experiment), experiment.topology in LOSSES
+    if experiment.systems or is_loss:
+        if experiment.skew_ms:
+            return "machines share their clock; leave out --skew"
+        if experiment.topology == "client-cut" or not (is_loss or layout.form is Form.ZONES):
+            return "an adapter has only servers on machines; leave out --system"
+        if layout.sites > _MACHINES_MAX:
+            return f"needs {layout.sites} machines, and the limit is {_MACHINES_MAX}"
+        return why_unavailable(as_any_user=True)
     if layout.form is not Form.ZONES:
         return "needs one zone across the sites, and each machine is a zone; use --on ray"
     if layout.sites > _MACHINES_MAX:
         return f"needs {layout.sites} machines, and the limit is {_MACHINES_MAX}; use --on ray"
-    if (reason := why_unavailable()) is not None:
+    if (reason := why_unavailable(as_any_user=True)) is not None:
         return f"{reason}; or use --on ray"
     return None
 
 
 @contextlib.contextmanager
-def running(
-    schedule: Schedule, knobs: Knobs, folder: Path, progress: Progress
-) -> Iterator[Testbed]:
-    """Run the sites of a schedule, with this thread on the devices' machine. Stop them on exit."""
-    # Otherwise the first zone would start this helper process, and its namespace would outlive it.
-    resource_tracker.ensure_running()
-    with Network(folder / "machines") as network:
+def machines_for(schedule: Schedule, folder: Path, shared: Sequence[Path] = ()) -> Iterator[Hosts]:
+    """Make the machines of a schedule, and end all their processes on exit."""
+    with Network(folder / "machines", shared) as network:
         machines = [network.add(site_name(site)) for site in range(schedule.layout.sites)]
         devices = network.add("devices")
+        with PacketRelay(network, schedule.seed) as relay:
+            yield Hosts(machines, devices, relay)
+
+
+@contextlib.contextmanager
+def running(
+    schedule: Schedule, knobs: Knobs, folder: Path, progress: Progress
+) -> Iterator[tuple[Testbed, Gateways]]:
+    """Run our service, with this thread on the devices' machine. Stop it on exit."""
+    # Otherwise the first zone would start this helper process, and its namespace would outlive it.
+    resource_tracker.ensure_running()
+    with machines_for(schedule, folder) as hosts:
+        if schedule.layout.form is Form.NODES:
+            zone = OneZone(schedule, knobs, hosts.machines, progress)
+            with hosts.devices.entered():
+                yield hosts, zone
+            return
         places = [
             Place(
                 host=machine.address,
@@ -166,14 +97,15 @@ def running(
                 environment=_shifted_clock(machine, ahead_ms),
                 entered=machine.entered,
             )
-            for machine, ahead_ms in zip(machines, schedule.clocks_ms, strict=True)
+            for machine, ahead_ms in zip(hosts.machines, schedule.clocks_ms, strict=True)
         ]
         with (
-            PacketRelay(network, schedule.seed) as relay,
             running_zones(schedule, knobs, places, folder, progress) as zones,
-            devices.entered(),
+            hosts.devices.entered(),
         ):
-            yield _Hosts(zones, machines, relay)
+            zones.require_clocks()
+            yield hosts, zones
+            zones.sample()  # Raises if a process has died meanwhile.
 
 
 def _shifted_clock(machine: Machine, ahead_ms: int) -> dict[str, str]:
@@ -191,20 +123,34 @@ def _impairment(fault: SiteFault) -> Impairment:
     return Impairment(loss=fault.amount if fault.kind is SiteFaultKind.LOSS else 1)
 
 
-class _Hosts:
-    def __init__(self, zones: Zones, machines: Sequence[Machine], relay: PacketRelay) -> None:
-        self.zones = zones
-        self._machines = machines
+class Hosts:
+    """The machines of the sites, and that of the devices."""
+
+    def __init__(self, machines: Sequence[Machine], devices: Machine, relay: PacketRelay) -> None:
+        self.machines, self.devices = machines, devices
         self._relay = relay
+        self._losses = self._bytes = 0
 
     def set_faults(self, faults: Sequence[SiteFault]) -> None:
+        """Make exactly these faults active."""
+        for fault in faults:
+            if fault.kind.is_loss_of_site:
+                self.machines[-1].kill(silently=fault.kind is SiteFaultKind.POWER_OFF)
+                self._losses += 1
         self._relay.impair(
             {
-                (self._machines[sender], self._machines[receiver]): _impairment(fault)
+                (self.machines[sender], self.machines[receiver]): _impairment(fault)
                 for fault in faults
                 for sender, receiver in fault.links
             }
         )
 
     def fault_hits(self) -> int:
-        return self._relay.hits
+        """Return the packets and the machines that faults have hit."""
+        return self._relay.hits + self._losses
+
+    def bytes_between_sites(self) -> int:
+        """Return what the sites' interfaces have sent, less what the devices have received."""
+        sent = sum(machine.traffic().sent for machine in self.machines)
+        self._bytes = max(self._bytes, sent - self.devices.traffic().received)
+        return self._bytes

@@ -18,7 +18,9 @@ from presence_actors.lab.experiments.ours import (
     processes_of,
     zones_of,
 )
-from presence_actors.lab.experiments.real.zones import Place, Testbed, Zones, running_zones
+from presence_actors.lab.experiments.real.devices import Gateways
+from presence_actors.lab.experiments.real.player import Testbed
+from presence_actors.lab.experiments.real.zones import Place, Zones, running_zones
 from presence_actors.lab.experiments.schedule import Progress, Schedule, SiteFault, SiteFaultKind
 
 __all__ = ["injected", "running"]
@@ -27,7 +29,7 @@ __all__ = ["injected", "running"]
 @contextlib.contextmanager
 def running(
     schedule: Schedule, knobs: Knobs, folder: Path, progress: Progress
-) -> Iterator[Testbed]:
+) -> Iterator[tuple[Testbed, Gateways]]:
     """Run the sites of a schedule on free ports, and stop them on exit."""
     seats = cluster_config(schedule.layout, knobs).workers
     count = 2 * seats * len(zones_of(schedule.layout))
@@ -40,7 +42,8 @@ def running(
         testbed = _Loopback(schedule, zones)
         # This shifts the clocks.
         testbed.set_faults([])
-        yield testbed
+        zones.require_clocks()
+        yield testbed, zones
 
 
 def injected(schedule: Schedule, faults: Sequence[SiteFault]) -> list[directory.Fault]:
@@ -80,6 +83,9 @@ class _Loopback:
                 raise Unavailable(what=f"{unreached[0]} does not answer", where=f"zone {zone}")
 
         self.zones.each(set_in)
+
+    def bytes_between_sites(self) -> int:
+        return self.zones.bytes_between_sites()
 
     def fault_hits(self) -> int:
         return sum(sample.fault_hits for sample in self.zones.sample().values())

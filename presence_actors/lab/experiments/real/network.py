@@ -1,4 +1,6 @@
-"""Makes machines of Linux namespaces, for experiments and tests. Needs root.
+"""Makes machines of Linux namespaces, for experiments and tests.
+
+It needs root, if only that of a user namespace; see `become_root`.
 
 A machine has its own processes, network, `/tmp` and home folder, and shares the other files with
 this host. The machines hang on one bridge, which has a namespace of its own and no route out.
@@ -20,11 +22,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from itertools import product
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 import psutil
 
-__all__ = ["BRIDGE", "Machine", "Network", "why_unavailable"]
+__all__ = ["BRIDGE", "Machine", "Network", "become_root", "why_unavailable"]
 
 #: The name of the bridge's interface.
 BRIDGE: Final = "switch"
@@ -35,6 +37,8 @@ HOME: Final = Path("/tmp/machine")  # noqa: S108  # private to the machine
 _PROJECT: Final = Path(__file__).parents[4]
 _TMP: Final = HOME.parent
 _NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
+#: With a network of its own, since a thread could not return to that of the host.
+_AS_ROOT: Final = ("unshare", "--user", "--map-root-user", "--net")
 _CLONE_NEWNET: Final = 0x40000000
 _BRIDGE_MAC: Final = "02:00:00:00:ff:ff"
 _COMMAND_SECONDS: Final = 240.0
@@ -44,11 +48,11 @@ _BOOT: Final = """
 set -e
 name=$1 hosts=$2 tmp=$3
 shift 3
-echo "$name" >/proc/sys/kernel/hostname
+hostname "$name"
 mount --bind "$hosts" /etc/hosts
 mount -t tmpfs shm /dev/shm
 while [ $# -gt 0 ]; do
-  mkdir -p "$tmp/$2"
+  if [ -d "$1" ]; then mkdir -p "$tmp/$2"; else touch "$tmp/$2"; fi
   mount --bind "$1" "$tmp/$2"
   shift 2
 done
@@ -59,18 +63,36 @@ read -r _
 
 
 @cache
-def why_unavailable() -> str | None:
-    """Return why this host cannot make machines, or None if it can."""
-    if os.geteuid() != 0:
+def why_unavailable(*, as_any_user: bool = False) -> str | None:
+    """Return why this host cannot make machines, or None. `as_any_user` counts on `become_root`."""
+    is_root = os.geteuid() == 0
+    if not (is_root or as_any_user):
         return "needs root, to make network namespaces"
-    for program in ("ip", "unshare", "nsenter"):
+    for program in ("ip", "unshare", "nsenter", "hostname"):
         if shutil.which(program) is None:
-            return f"needs the program {program} (iproute2 and util-linux of Debian)"
+            return f"needs the program {program} (iproute2, util-linux and hostname of Debian)"
+    trial = ("unshare", *_NAMESPACES, "--fork", "--mount-proc", "ip", "link", "add", "type", "veth")
     try:
-        _run("unshare", *_NAMESPACES, "--fork", "--mount-proc", "ip", "link", "add", "type", "veth")
+        _run(*(() if is_root else _AS_ROOT), *trial)
     except RuntimeError as error:
-        return f"needs namespaces and veth devices: {error}"
+        return f"needs {'' if is_root else 'root or user '}namespaces, and veth devices: {error}"
     return None
+
+
+def become_root() -> None:
+    """Unless this process is root, start its command again as the root of a user namespace.
+
+    That root has no right that the user lacks, except over the namespaces that it makes.
+    """
+    if os.geteuid() != 0:
+        os.execvp(_AS_ROOT[0], [*_AS_ROOT, sys.executable, *sys.orig_argv[1:]])  # noqa: S606
+
+
+class Traffic(NamedTuple):
+    """The bytes of a network interface, with all headers."""
+
+    received: int
+    sent: int
 
 
 class Network:
@@ -78,10 +100,12 @@ class Network:
 
     Args:
         folder: Where the machines' disks are kept.
+        shared: Programs that the machines must see with their folders, even under `/tmp`.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, shared: Iterable[Path] = ()) -> None:
         self.folder = folder
+        self.shared = {one if one.parent == _TMP else one.parent for one in shared}
         self.machines: list[Machine] = []
         #: (sender, receiver).
         self._cuts: set[tuple[Machine, Machine]] = set()
@@ -179,7 +203,9 @@ class Machine:
         hosts.write_text(f"127.0.0.1 localhost\n{self.address} {self.name}\n")
         mounts = [str(self.disk), HOME.name]
         # The machine's /tmp would hide a project or an interpreter in this host's /tmp.
-        for needed in sorted({_PROJECT, Path(sys.prefix), Path(sys.base_prefix)}):
+        for needed in sorted(
+            {_PROJECT, Path(sys.prefix), Path(sys.base_prefix), *self._network.shared}
+        ):
             if needed.is_relative_to(_TMP):
                 mounts += [str(needed), str(needed.relative_to(_TMP))]
         self._holder = _hold(
@@ -202,6 +228,22 @@ class Machine:
                 self._network.ip(f"link del port{self._number}")
             finally:
                 _release(holder)
+
+    def kill(self, *, silently: bool = False) -> None:
+        """Kill all programs. `silently` first unplugs the machine, so that no peer is told."""
+        if silently:
+            self._network.ip(f"link set port{self._number} down")
+        self.run("kill -KILL -1", check=False)  # It sees only the processes of this machine.
+
+    def traffic(self) -> Traffic:
+        """Return the counters of the machine's interface."""
+        counters = Path(f"/proc/{self._init}/net/dev").read_text().partition("eth0:")[2].split()
+        return Traffic(int(counters[0]), int(counters[8]))
+
+    def program(self, *words: str) -> list[str]:
+        """Like `command`, for a program that keeps the caller's environment."""
+        enter = ["nsenter", f"--target={self._init}", *_NAMESPACES]
+        return [*enter, "env", "TMPDIR=/tmp", "sh", "-c", f'cd {HOME} && exec "$@"', "sh", *words]
 
     def erase_disk(self) -> None:
         """Replace the disk of a machine that is off with an empty one."""

@@ -11,50 +11,11 @@ import asyncio
 import contextlib
 import signal
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
-from itertools import count
-from random import Random
-from typing import Final, Self, assert_never
-from urllib.parse import urlsplit
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple, Protocol
 
-import msgspec
-
-from presence_actors.client.connector import Connector
-from presence_actors.config import Knobs
-from presence_actors.core.effects import (
-    CloseConnection,
-    OpenConnection,
-    Presence,
-    Say,
-    SessionEffect,
-    SessionEnded,
-    StatusHappened,
-    Tell,
-)
-from presence_actors.core.events import (
-    AppAsked,
-    ConnectFailed,
-    ConnectionOpened,
-    DeadlineReached,
-    ServerSent,
-    SessionEvent,
-)
-from presence_actors.core.ids import RequestId
-from presence_actors.core.session import SessionMachine
-from presence_actors.core.session.requests import in_parts
-from presence_actors.core.vocabulary import (
-    Bye,
-    ClientMessage,
-    Doubt,
-    Set,
-    Statuses,
-    StatusFrame,
-    Sub,
-)
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.ours import Recorder, watcher_name
-from presence_actors.lab.experiments.real.zones import Testbed
+from presence_actors.lab.experiments.ours import Recorder
 from presence_actors.lab.experiments.schedule import (
     PLAYING,
     TRAFFIC_STEP_MS,
@@ -62,182 +23,70 @@ from presence_actors.lab.experiments.schedule import (
     History,
     Progress,
     Schedule,
-    SiteFaultKind,
+    SiteFault,
+    Status,
     Verb,
-    user_name,
 )
-from presence_actors.runtime.host import MachineHost
 
-__all__ = ["Player"]
-
-
-_CHUNK_BYTES: Final = 65_536
-#: More than the devices of a run, which all connect at once.
-_BACKLOG: Final = 4_096
+__all__ = ["Player", "Stage", "Testbed", "Users"]
 
 
-class ClientRelay:
-    """Listens on loopback inside its `async with` block.
+class Testbed(Protocol):
+    """Running sites, and the means to impair them. All calls block."""
 
-    During a cut, neither end receives data or learns that the other has closed. Both arrive after
-    the heal, as TCP would deliver them.
+    def set_faults(self, faults: Sequence[SiteFault]) -> None:
+        """Make exactly these faults active."""
+        ...
 
-    Args:
-        gateway_url: The gateway to connect to.
-    """
+    def fault_hits(self) -> int:
+        """Return the number of frames, packets, connections or machines that faults have hit."""
+        ...
 
-    def __init__(self, gateway_url: str) -> None:
-        #: The URL for devices. Set on entry.
-        self.url = ""
-        #: The connections that were open when a cut began, or were attempted during one.
-        self.hits = 0
-        self._gateway = urlsplit(gateway_url)
-        self._whole = asyncio.Event()
-        self._whole.set()
-        self._connections: set[asyncio.Task[None]] = set()
-
-    async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, backlog=_BACKLOG)
-        self.url = f"ws://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
-        return self
-
-    async def __aexit__(self, *_error: object) -> None:
-        self._server.close()
-        for connection in self._connections:
-            connection.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
-
-    def set_cut(self, *, is_cut: bool) -> None:
-        """Begin or end the cut."""
-        if not is_cut:
-            self._whole.set()
-        elif self._whole.is_set():
-            self._whole.clear()
-            self.hits += len(self._connections)
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.hits += not self._whole.is_set()
-        connection = asyncio.create_task(self._carry(reader, writer))
-        self._connections.add(connection)
-        connection.add_done_callback(self._connections.discard)
-        connection.add_done_callback(lambda _connection: writer.close())
-
-    async def _carry(
-        self, from_device: asyncio.StreamReader, to_device: asyncio.StreamWriter
-    ) -> None:
-        await self._whole.wait()
-        with contextlib.suppress(OSError):
-            address = self._gateway.hostname, self._gateway.port
-            from_gateway, to_gateway = await asyncio.open_connection(*address)
-            with contextlib.closing(to_gateway):
-                await asyncio.gather(
-                    self._copy(from_device, to_gateway), self._copy(from_gateway, to_device)
-                )
-
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            while chunk := await reader.read(_CHUNK_BYTES):
-                await self._whole.wait()
-                writer.write(chunk)
-                await writer.drain()
-        await self._whole.wait()
-        writer.close()
+    def bytes_between_sites(self) -> int:
+        """Return the bytes that sites have sent to each other so far."""
+        ...
 
 
-class _Jitter(Random):
-    """Draws the waits of a session."""
+class Stage(NamedTuple):
+    """What the player offers to the users of a system."""
 
-    #: Makes every wait as short as possible. Set by a move, and cleared when the device dials.
-    is_off = False
+    schedule: Schedule
+    recorder: Recorder
+    now_ms: Callable[[], int]
+    #: Ends the run with an error, from a callback.
+    fail: Callable[[Exception], None]
 
-    def random(self) -> float:
-        return 0.0 if self.is_off else super().random()
 
+class Users(Protocol):
+    """The devices and the watchers of one system."""
 
-class Device:
-    """One session, which connects at once. End it with `vanish`, also after a goodbye.
+    #: What the system says that it is.
+    version: str
+    #: Whether to judge a system that never shows the initial users. Otherwise that is an error.
+    may_start_wrong: bool
 
-    The Python client would choose among the gateways of a zone by itself, and cannot change its
-    zone.
+    def connected(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Start the watchers, and end all on exit."""
+        ...
 
-    Args:
-        url: The gateway to use until `move`.
-        token: The user's token.
-        knobs: The client's settings.
-        seed: Decides the jitter of heartbeats and reconnects.
-        on_broken: Receives an unexpected error of the session machine.
-        on_event: Receives the events for the application, and each status frame. A frame that only
-            adds or removes `as_of` changes what the session shows, and causes no event.
-    """
+    async def do(self, action: Action) -> None:
+        """Carry out an action, without waiting for the system."""
+        ...
 
-    def __init__(
-        self,
-        url: str,
-        token: str,
-        *,
-        knobs: Knobs,
-        seed: str,
-        on_broken: Callable[[Exception], None],
-        on_event: Callable[[Presence | StatusFrame], None] = lambda _event: None,
-    ) -> None:
-        self._url = url
-        self._on_event = on_event
-        self._jitter = _Jitter(seed)
-        self._requests = count(1)
-        self.machine = SessionMachine([url], token, device="desktop", knobs=knobs, rng=self._jitter)
-        self._connector = Connector(self._receive)
-        self._host: MachineHost[SessionEvent, SessionEffect] = MachineHost(
-            self.machine,
-            carry_out=self._carry_out,
-            deadline_reached=DeadlineReached(),
-            on_broken=on_broken,
-            name="device",
-        )
-        self._host.start()
+    def set_faults(self, faults: Sequence[SiteFault]) -> None:
+        """Take note of the active faults, before the testbed does."""
+        ...
 
-    def ask(self, message: ClientMessage) -> None:
-        """Submit a request, without waiting for its answer."""
-        self._host.post(AppAsked(RequestId(next(self._requests)), message))
-
-    async def move(self, url: str) -> None:
-        """Abort the connection, and resume the session at another gateway without a wait."""
-        self._url, self._jitter.is_off = url, True
-        await self._connector.drop()
-
-    async def vanish(self) -> None:
-        """Abort the connection for good, without a goodbye."""
-        self._host.close()
-        await self._connector.abandon()
-
-    def _receive(self, event: SessionEvent) -> None:
-        if isinstance(event, ConnectionOpened | ConnectFailed):
-            # The machine ignores a connection to any gateway but the one that it has asked for.
-            event = msgspec.structs.replace(event, url=self.machine.inspect().url)
-        self._host.post(event)
-        if isinstance(event, ServerSent) and isinstance(event.message, StatusFrame):
-            self._on_event(self.machine.status(event.message.user) or event.message)
-        elif isinstance(event, ServerSent) and isinstance(event.message, Doubt | Statuses):
-            for status in self.machine.statuses.values():
-                self._on_event(status)
-
-    def _carry_out(self, effect: SessionEffect) -> None:
-        match effect:
-            case OpenConnection():
-                self._jitter.is_off = False
-                self._connector.open(self._url)
-            case CloseConnection(code=code, reason=reason, fallback=fallback):
-                self._connector.close(code, reason, fallback=fallback)
-            case Say(message=message):
-                self._connector.send(message)
-            case Tell(event=event):
-                self._on_event(event)
-            case _:
-                pass  # The load is an open loop, and a device has no permits.
+    async def finish(self) -> int:
+        """Return the hits of faults on devices, or raise if the recording cannot be trusted."""
+        ...
 
 
 #: A run fails if an action, a fault or the recording is later than this.
 _LATE_MS_MAX: Final = 1_000
+#: The wait for the initial users, and the same if the run may start without them.
 _CONNECT_SECONDS: Final = 60.0
+_START_ANYWAY_SECONDS: Final = 15.0
 #: The set-up ends with this pause, so that its traffic does not count as steady traffic.
 _SETTLE_SECONDS: Final = 1.0
 _TICK_MS: Final = 100
@@ -247,24 +96,22 @@ class Player:
     """Plays one schedule once."""
 
     def __init__(
-        self, schedule: Schedule, knobs: Knobs, testbed: Testbed, progress: Progress
+        self,
+        schedule: Schedule,
+        testbed: Testbed,
+        users: Callable[[Stage], Users],
+        progress: Progress,
     ) -> None:
         self._schedule = schedule
-        self._knobs = knobs
         self._testbed = testbed
-        self._zones = testbed.zones
         self._progress = progress
         self._recorder = Recorder(schedule)
         self._traffic = [(0, 0)]
-        #: The latest device of each user, and the watcher of each site.
-        self._devices: dict[int, Device] = {}
-        self._watchers: dict[int, Device] = {}
-        #: {(site with a client cut, URL of one of its gateways): the relay in front of it}.
-        self._relays: dict[tuple[int, str], ClientRelay] = {}
         #: Errors from callbacks, which the next tick raises.
         self._errors: list[Exception] = []
         #: Time 0, by the monotonic clock.
         self._began = time.monotonic()
+        self._users = users(Stage(schedule, self._recorder, self._now_ms, self._errors.append))
 
     def play(self) -> History:
         """Connect the initial users, play the schedule, and disconnect. Needs the main thread.
@@ -273,7 +120,6 @@ class Player:
             Unavailable: The run failed for a reason other than the schedule's faults.
         """
         try:
-            self._zones.require_clocks()
             with self._sigterm_deferred():
                 return asyncio.run(self._play())
         except Unavailable as error:
@@ -292,21 +138,21 @@ class Player:
                 signal.raise_signal(signal.SIGTERM)
 
     async def _play(self) -> History:
-        async with contextlib.AsyncExitStack() as stack:
-            for site, url in self._gateways_behind_cuts():
-                self._relays[site, url] = await stack.enter_async_context(ClientRelay(url))
-            stack.push_async_callback(self._disconnect)
-            await self._connect()
-            await self._wait_for_initial_state()
-            await asyncio.sleep(_SETTLE_SECONDS)
+        async with self._users.connected():
+            for user, site in enumerate(self._schedule.initial):
+                if site is not None:
+                    await self._users.do(Action(0, user, Verb.SIGN_IN, site, Status.ONLINE))
+                    await asyncio.sleep(0)
             await self._wait_for_initial_state()
             self._began = time.monotonic()
             self._recorder.start()
             await self._run_tasks()
             beliefs = [one for one in self._recorder.beliefs if one.at_ms <= self._schedule.end_ms]
-            hits = sum(relay.hits for relay in self._relays.values())
+            hits = await self._users.finish()
             hits += await asyncio.to_thread(self._testbed.fault_hits)
-            return History(beliefs=beliefs, traffic=self._traffic, fault_hits=hits)
+            return History(
+                beliefs=beliefs, traffic=self._traffic, fault_hits=hits, version=self._users.version
+            )
 
     async def _run_tasks(self) -> None:
         steps = self._tick(), self._act(), self._impair(), self._sample()
@@ -317,46 +163,21 @@ class Player:
             for task in tasks:
                 task.cancel()
 
-    # --- set-up ---------------------------------------------------------------------------------
-
-    def _gateways_behind_cuts(self) -> set[tuple[int, str]]:
-        return {
-            (fault.site, self._zones.url(fault.site, user))
-            for fault in self._schedule.faults
-            if fault.kind is SiteFaultKind.CLIENT_CUT and fault.site is not None
-            for user in range(len(self._schedule.initial))
-        }
-
-    async def _connect(self) -> None:
-        for user, site in enumerate(self._schedule.initial):
-            if site is not None:
-                self._sign_in(user, site)
-                await asyncio.sleep(0)
-        for site in range(self._schedule.layout.sites):
-            watcher = self._watchers[site] = Device(
-                self._zones.url(site),
-                self._zones.token(watcher_name(site)),
-                knobs=self._knobs,
-                seed=f"{self._schedule.seed}/{watcher_name(site)}",
-                on_broken=self._errors.append,
-                on_event=partial(self._on_watcher_event, site),
-            )
-            for users in in_parts(self._recorder.users):
-                watcher.ask(Sub(users=users))
-
     async def _wait_for_initial_state(self) -> None:
-        deadline = time.monotonic() + _CONNECT_SECONDS
-        while not self._recorder.shows_initial:
+        may_be_wrong = self._users.may_start_wrong
+        wrong_at = time.monotonic()
+        deadline = wrong_at + (_START_ANYWAY_SECONDS if may_be_wrong else _CONNECT_SECONDS)
+        while time.monotonic() < deadline:
             self._raise_errors()
-            if time.monotonic() > deadline:
-                what = f"the sites did not show the initial users within {_CONNECT_SECONDS:g} s"
-                raise Unavailable(what=what, where="")
+            if not self._recorder.shows_initial:
+                wrong_at = time.monotonic()
+            elif time.monotonic() >= wrong_at + _SETTLE_SECONDS:
+                return
             self._progress("connecting users", 0)
             await asyncio.sleep(_TICK_MS / 1_000)
-
-    async def _disconnect(self) -> None:
-        devices = [*self._watchers.values(), *self._devices.values()]
-        await asyncio.gather(*(device.vanish() for device in devices))
+        if not may_be_wrong:
+            what = f"the sites did not show the initial users within {_CONNECT_SECONDS:g} s"
+            raise Unavailable(what=what, where="")
 
     # --- the tasks ------------------------------------------------------------------------------
 
@@ -372,7 +193,7 @@ class Player:
     async def _act(self) -> None:
         for action in self._schedule.actions:
             await self._sleep_until(action.at_ms)
-            await self._do(action)
+            await self._users.do(action)
             self._require_on_time(action.at_ms)
 
     async def _impair(self) -> None:
@@ -385,68 +206,19 @@ class Player:
                 for fault in faults
                 if fault.start_ms <= at_ms and (fault.end_ms is None or at_ms < fault.end_ms)
             ]
-            cut = {fault.site for fault in active if fault.kind is SiteFaultKind.CLIENT_CUT}
-            for (site, _), relay in self._relays.items():
-                relay.set_cut(is_cut=site in cut)
+            self._users.set_faults(active)
             await asyncio.to_thread(self._testbed.set_faults, active)
             self._require_on_time(at_ms)
 
     async def _sample(self) -> None:
-        """Sample the traffic, which also notices a dead process. A slow sample skips its steps."""
-        sent_before = await asyncio.to_thread(self._zones.bytes_between_sites)
+        """Sample the traffic. A slow sample skips its steps."""
+        sent_before = await asyncio.to_thread(self._testbed.bytes_between_sites)
         at_ms, end_ms = 0, self._schedule.end_ms
         while at_ms < end_ms:
             await self._sleep_until((at_ms // TRAFFIC_STEP_MS + 1) * TRAFFIC_STEP_MS)
-            sent = await asyncio.to_thread(self._zones.bytes_between_sites)
+            sent = await asyncio.to_thread(self._testbed.bytes_between_sites)
             at_ms = min(self._now_ms(), end_ms)
             self._traffic.append((at_ms, sent - sent_before))
-
-    # --- devices --------------------------------------------------------------------------------
-
-    async def _do(self, action: Action) -> None:
-        user = action.user
-        match action.verb:
-            case Verb.SIGN_IN:
-                if user in self._devices:
-                    await self._devices[user].vanish()
-                self._sign_in(user, action.site)
-            case Verb.SIGN_OFF:
-                self._devices[user].ask(Bye())
-            case Verb.CRASH:
-                await self._devices[user].vanish()
-            case Verb.SET:
-                self._devices[user].ask(Set(status=action.status.name.lower()))
-            case Verb.MOVE:
-                await self._devices[user].move(self._url(user, action.site))
-            case never:
-                assert_never(never)
-
-    def _sign_in(self, user: int, site: int) -> None:
-        self._devices[user] = Device(
-            self._url(user, site),
-            self._zones.token(user_name(user)),
-            knobs=self._knobs,
-            seed=f"{self._schedule.seed}/{user_name(user)}",
-            on_broken=self._errors.append,
-        )
-
-    def _url(self, user: int, site: int) -> str:
-        url = self._zones.url(site, user)
-        relay = self._relays.get((site, url))
-        return url if relay is None else relay.url
-
-    def _on_watcher_event(self, site: int, event: Presence | StatusFrame) -> None:
-        match event:
-            case StatusFrame():
-                self._recorder.note(self._now_ms(), site, event)
-            case StatusHappened():
-                pass  # Its frame follows.
-            case SessionEnded(reason=reason):
-                what = f"a gateway ended the session of {watcher_name(site)} ({reason})"
-                self._errors.append(Unavailable(what=what, where=""))
-            case _:
-                # The client marks its statuses itself when its connection changes.
-                self._recorder.note_all(self._now_ms(), site, self._watchers[site].machine.statuses)
 
     def _raise_errors(self) -> None:
         if self._errors:

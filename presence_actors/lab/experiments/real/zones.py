@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -20,11 +20,11 @@ from presence_actors.core.ids import NodeName, name_of
 from presence_actors.errors import Unavailable
 from presence_actors.lab.clusters import Launch, running_in_children
 from presence_actors.lab.experiments.ours import cluster_config, gateway_of, processes_of, zones_of
-from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule, SiteFault
+from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.signing.tokens import mint
 
-__all__ = ["Place", "Testbed", "Zones", "running_zones"]
+__all__ = ["Place", "Zones", "running_zones", "token_for"]
 
 _SECRET_BYTES: Final = 32
 _POLL_SECONDS: Final = 0.1
@@ -33,23 +33,6 @@ _LINK_SECONDS: Final = 60.0
 _TOKEN_SPARE_MS: Final = 3_600_000
 
 _Result = TypeVar("_Result")
-
-
-class Testbed(Protocol):
-    """Running sites, and the means to impair the network between them. All calls block."""
-
-    @property
-    def zones(self) -> Zones:
-        """The zones that make up the sites."""
-        ...
-
-    def set_faults(self, faults: Sequence[SiteFault]) -> None:
-        """Make exactly these faults active."""
-        ...
-
-    def fault_hits(self) -> int:
-        """Return the number of frames, packets or connection attempts that faults have hit."""
-        ...
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,6 +47,11 @@ class Place:
     environment: Mapping[str, str] = field(default_factory=dict)
     #: Puts the calling thread into the zone's network namespace.
     entered: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
+
+
+def token_for(name: str, key: bytes, schedule: Schedule) -> str:
+    """Return a token that lasts until the end of a run."""
+    return mint(name, key=key, ttl_ms=schedule.end_ms + _TOKEN_SPARE_MS)
 
 
 class Zones:
@@ -90,7 +78,7 @@ class Zones:
 
     def token(self, name: str) -> str:
         """Return a token that every zone accepts until the end of the run."""
-        return mint(name, key=self._token_key, ttl_ms=self._schedule.end_ms + _TOKEN_SPARE_MS)
+        return token_for(name, self._token_key, self._schedule)
 
     def each(self, call: Callable[[ClusterProcess], _Result]) -> list[_Result]:
         """Make a call for all zones at once."""

@@ -13,13 +13,14 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.results import (
     REPORT_VERSION,
     Outcome,
+    Recording,
     Report,
     estimate,
     right_share,
 )
 from presence_actors.runtime.operator_files import plain_pem, read_at_most
 
-__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
+__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file", "write_recording"]
 
 JSON_NAME: Final = "report.json"
 
@@ -70,7 +71,7 @@ def read_report(path: Path) -> Report:
         if version is None and isinstance(error, msgspec.ValidationError):
             raise foreign from error
         raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error
-    are_whole = all(_is_whole(outcome, report.layout.sites) for outcome in report.outcomes)
+    are_whole = all(_is_whole(outcome, len(report.watched_sites)) for outcome in report.outcomes)
     if not (report.faults and report.outcomes and are_whole):
         raise UsageError(
             f"{path} is damaged (its faults or runs are incomplete)", remedy=_RUN_AGAIN
@@ -100,6 +101,12 @@ def _is_whole(outcome: Outcome, sites: int) -> bool:
     lists: list[Sized] = [*series.present, *series.doubted, *wrong, *steps]
     lengths = set(map(len, lists))
     return series.step_ms > 0 and bool(series.truth) and lengths == {len(series.truth)}
+
+
+def write_recording(recording: Recording, label: str, folder: Path) -> None:
+    """Save a real run beside its report, so that others can judge it again."""
+    name = f"{label}-{recording.schedule.seed}.json"
+    write_file(folder / "histories" / name, msgspec.json.encode(recording) + b"\n")
 
 
 def write_file(path: Path, data: bytes) -> None:

@@ -25,7 +25,10 @@ from presence_actors.lab.experiments.report.plots import (
     plots_of,
     schedule_plot,
 )
+from presence_actors.lab.experiments.report.trade_off import trade_off_plot
 from presence_actors.lab.experiments.report.wording import (
+    APP_COLUMNS,
+    APP_TEXT,
     CAVEAT,
     LIMITS,
     NO_VALUE,
@@ -63,6 +66,8 @@ from presence_actors.lab.experiments.results import (
     RunResult,
     Verdict,
     estimate,
+    ranked,
+    says_too_little,
 )
 from presence_actors.lab.experiments.schedule import Form, site_name
 
@@ -94,9 +99,9 @@ def _page(
     return document(f"{kind}: {title}", header, *parts)
 
 
-def _badge(verdict: Verdict) -> Html:
+def _badge(verdict: Verdict | None) -> Html:
     """Return a verdict as a word with a sign."""
-    return tag("span", verdict, class_=f"badge {verdict}")
+    return tag("span", verdict, class_=f"badge {verdict}") if verdict else Html()
 
 
 def _strategy_name(label: str, style: Style) -> Html:
@@ -111,7 +116,7 @@ def _verdicts_lead(reports: Iterable[Report]) -> list[Html]:
         tag("p", f"{CAVEAT} ", tag("a", "All limits", href="#limits"), class_="caveat"),
         tag(
             "p",
-            "A false offline is the leave of a user who had stayed. It makes a run invalid, unless "
+            "A false offline is the leave of a user who had stayed. It makes ours invalid, unless "
             "the site marked it as uncertain. A missed arrival is any other time that a present "
             "user was shown offline. Each is counted once for each site that showed it"
             + (", in total over the runs." if is_repeated else "."),
@@ -119,7 +124,7 @@ def _verdicts_lead(reports: Iterable[Report]) -> list[Html]:
     ]
 
 
-def _verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
+def _verdict_cell(verdict: Verdict | None, runs: Sequence[RunResult]) -> Html:
     """Return the verdict of some runs, with their counts and their median share under it."""
     counts = verdict_counts(runs).items()
     lines = (note(f"{title}:\N{NO-BREAK SPACE}{count}") for title, count in counts)
@@ -130,7 +135,9 @@ def _verdict_cell(verdict: Verdict, runs: Sequence[RunResult]) -> Html:
 
 def _outcome_cell(report: Report, label: str) -> str:
     """Return the verdict of a strategy in a report, or why it has none."""
-    cells = (_verdict_cell(one.verdict, one.runs) for one in report.outcomes if one.label == label)
+    cells = (
+        _verdict_cell(one.shown_verdict, one.runs) for one in report.outcomes if one.label == label
+    )
     return next(cells, None) or missing_cell(report, label)
 
 
@@ -149,6 +156,27 @@ def _estimate_cell(key: str, outcome: Outcome) -> Html:
     """Return the median of a measure, with its interval under it."""
     interval = format_interval(key, outcome.estimates.get(key))
     return tag("div", format_median(key, outcome), note(interval), note(runs_with(key, outcome)))
+
+
+def _app_table(report: Report, styles: Mapping[str, Style]) -> Html:
+    """Return what an app lives through with each strategy, the best first."""
+    rows = (
+        [
+            tag(
+                "div",
+                _strategy_name(one.label, styles[one.label]),
+                note("says too little" * says_too_little(one)),
+            ),
+            *(_estimate_cell(key, one) for key in APP_COLUMNS),
+        ]
+        for one in ranked(report.outcomes)
+    )
+    return table(["Strategy", *(MEASURES[key].title for key in APP_COLUMNS)], rows, "numbers")
+
+
+def _trade_off(reports: Sequence[Report], folder: Path, sources: Sequence[str]) -> list[Html]:
+    plot = trade_off_plot(reports)
+    return [publish(plot, folder, sources)] if plot.panels else []
 
 
 def _judge_rules(report: Report) -> Html:
@@ -170,7 +198,7 @@ def _judge_rules(report: Report) -> Html:
             "strategies. What a site shows is right if it was true within the last "
             f"{format_span(experiment.fresh_ms)}, plus the grace period after a crash. A mark of "
             "doubt breaks no rule, and neither does any status of a device that has lost its "
-            "network. A run is invalid with any of these:",
+            "network. A run of ours is invalid with any of these:",
         ),
         definitions({RULE_TITLES[rule].capitalize(): text for rule, text in rules.items()}),
         tag("p", "A run is unknown if it broke no rule and the fault hit nothing."),
@@ -216,7 +244,10 @@ def write_report(
     sources = [source_of(report)]
     figures = [publish(plot, folder, sources) for plot in plots_of(report)] if plots else []
     schedule = [publish(schedule_plot(report), folder, sources)] if plots else []
+    app = [tag("p", APP_TEXT), _app_table(report, styles)]
+    app += _trade_off([report], folder, sources) if plots else []
     sections = {
+        "app": ("What an app lives through", app),
         "verdicts": ("Verdicts", _verdicts(report, styles)),
         "causes": ("What went wrong", _causes(report, styles)),
         "plots": ("Plots", figures),
@@ -237,7 +268,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     cards = (
         tag(
             "article",
-            tag("h3", _strategy_name(one.label, styles[one.label]), _badge(one.verdict)),
+            tag("h3", _strategy_name(one.label, styles[one.label]), _badge(one.shown_verdict)),
             tag("p", _summary(one), *_shares(one), class_="summary"),
             _offline_counts(one),
             note(one.description),
@@ -269,6 +300,8 @@ def _offline_counts(outcome: Outcome) -> Html:
 
 def _summary(outcome: Outcome) -> str:
     runs = len(outcome.runs)
+    if outcome.shown_verdict is None:
+        return f"Wrong actions: {format_total('wrong_actions', outcome.runs)}"
     if outcome.verdict is not Verdict.INVALID:
         text = "No rule broken" + (f" in {runs:,} runs" if runs > 1 else "")
         return text if outcome.verdict is Verdict.VALID else f"{text}, but the fault hit nothing"
@@ -346,10 +379,10 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
             *(
                 tag(
                     "div",
-                    _verdict_cell(run.verdict, [run]),
+                    _verdict_cell(one.shown_verdict and run.verdict, [run]),
                     note(f"to agree: {format_measure('agree_s', run.measures.get('agree_s'))}"),
                 )
-                for run in same_seed
+                for one, run in zip(outcomes, same_seed, strict=True)
             ),
         ]
         for same_seed in zip(*(one.runs for one in outcomes), strict=True)
@@ -380,7 +413,7 @@ def _schedule(report: Report) -> Html:
     bulk = experiment.users - experiment.live_users
     return definitions(
         {
-            "Sites": f"{counted(layout.sites, 'site')}, each with a watcher of all live users. "
+            "Sites": f"{counted(layout.sites, 'site')}. Each that lasts watches all live users. "
             f"In our service, a site is {forms[layout.form]}.",
             "Time": f"The fault starts at {format_span(report.fault_ms)} and {heal}. "
             f"The run ends at {format_span(report.end_ms)}.",
@@ -441,7 +474,19 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         _source(number, report, differences)
         for number, report in zip(numbers, reports.values(), strict=True)
     ]
+    every = list(reports.values())
+    # The plot itself names each fault and its length.
+    brief = (
+        f"{counted(one.experiment.users, 'user')} · {place_of(one)} · {seeds_of([one])} · "
+        + code_of(one)
+        for one in every
+    )
+    app = [tag("p", APP_TEXT), *_trade_off(every, folder, list(dict.fromkeys(brief)))]
+    for name, report in zip(names, every, strict=True):
+        app += [tag("h3", name), _app_table(report, styles)]
     sections = {
+        "app": ("What an app lives through", app),
+        "strategies": ("Strategies", [_strategies(every)]),
         "parameters": ("What differs", [_differences(names, differences)]),
         "verdicts": (
             "Verdicts",
@@ -568,8 +613,12 @@ def _matrix(
         ]
         for label in names
     }
-    verdicts = ([one.verdict for one in column if one] for column in columns.values())
-    totals = [f"{some.count(Verdict.VALID)} of {len(some)}" for some in verdicts]
+    verdicts = (
+        [one.verdict for one in column if one and one.shown_verdict] for column in columns.values()
+    )
+    totals = [
+        f"{some.count(Verdict.VALID)} of {len(some)}" if some else NO_VALUE for some in verdicts
+    ]
     rows: list[list[str]] = [["Valid in", *(tag("strong", total) for total in totals)]]
     for report in reports:
         topology = report.experiment.topology

@@ -354,7 +354,7 @@ _SUBTITLES: Final = {
     "false_offlines": "Leaves without a mark, in the whole run",
     "marked_false_offlines": "Leaves with a mark, in the whole run",
     "ghosts": "Of any length, in the whole run",
-    "longest_ghost_s": "From the leave until the site showed it",
+    "longest_ghost_s": "The time for which it was shown",
     "lost_updates": "Outdated while the network was whole",
     "wrong_share": "Share of all that sites showed in the fault",
     "doubt_share": "Share of all that sites showed in the fault",

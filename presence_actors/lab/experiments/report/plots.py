@@ -39,6 +39,7 @@ from presence_actors.lab.experiments.report.panels import (
 from presence_actors.lab.experiments.report.wording import (
     fault_name,
     format_amount,
+    format_median,
     format_span,
     format_total,
     listed,
@@ -53,6 +54,12 @@ __all__ = ["comparison_plots", "overview_plot", "plots_of", "schedule_plot"]
 
 _IMPAIRED: Final = "#a8231b"
 _DASHES: Final = (0, (3, 2))
+_AT_SITE: Final = {
+    SiteFaultKind.CLIENT_CUT: "its devices are cut off",
+    SiteFaultKind.GATEWAY_CUT: "has no replica",
+    SiteFaultKind.KILL: "is killed",
+    SiteFaultKind.POWER_OFF: "has no power",
+}
 _LANE_LABELS_MAX: Final = 9
 _NAMED_SITES_MAX: Final = 3
 
@@ -128,11 +135,7 @@ def _sites(report: Report) -> Panel:
     if impaired:
         legend.append(Line2D([], [], color=_IMPAIRED, linestyle=_DASHES, label=fault_name(first)))
     if first.site is not None:
-        what = (
-            "its devices are cut off"
-            if first.kind is SiteFaultKind.CLIENT_CUT
-            else "has no replica"
-        )
+        what = _AT_SITE[first.kind]
         legend.append(Line2D([], [], color=_IMPAIRED, marker="o", linestyle="", label=what))
     subtitle = "With the error of each clock" if any(report.clocks_ms) else "During the fault"
     return Panel(
@@ -225,7 +228,7 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
         caption += " The users loaded in bulk are not counted."
     if len(runs) > 1:
         caption += f" This is the first run, with seed {runs[0].seed}."
-    sites = range(report.layout.sites)
+    sites = report.watched_sites
     # A single strategy has the room for a panel per site.
     groups = [sites] if len(entries) > 1 else [range(site, site + 1) for site in sites]
     drawn = [_beliefs_panel(entry, group, top) for entry in entries for group in groups]
@@ -279,7 +282,7 @@ def _beliefs_panel(entry: Entry, sites: range, top: int) -> Panel:
     ]
     run = entry.outcome.runs[0]
     unmarked, marked = (format_total(key, [run]) for key in OFFLINE_COUNTS[0])
-    title = f"{entry.label}: {run.verdict}"
+    title = f"{entry.label}: {run.verdict}" if entry.outcome.shown_verdict else entry.label
     subtitle = f"False offlines: {unmarked}, plus marked: {marked}"
     height = max(_PANEL_INCHES_MIN, _STRIP_INCHES_MIN * len(sites))
     return Panel(title, subtitle, draw, legend, len(f"{top:,}") + 1, height)
@@ -333,7 +336,7 @@ def _false_offlines(entries: Sequence[Entry]) -> Plot:
     return Plot(
         "false-offlines",
         "False offlines",
-        "A site reports the leave of a user who has not left. Without a mark, that makes a run "
+        "A site reports the leave of a user who has not left. Without a mark, that makes ours "
         "invalid.",
         [
             series("Falsely offline, unmarked", _PAIRS, entries, lambda one: one.false_offline),
@@ -351,7 +354,7 @@ def _ghosts(entries: Sequence[Entry]) -> Plot:
         "ghosts",
         "Ghosts",
         "A site keeps showing a user who has left. A ghost that lasts for more than "
-        f"{format_span(entries[0].report.experiment.ghost_limit_ms)} makes a run invalid.",
+        f"{format_span(entries[0].report.experiment.ghost_limit_ms)} makes ours invalid.",
         [
             series("Shown after leaving", _PAIRS, entries, lambda one: one.ghosts),
             measure("ghosts", entries),
@@ -395,8 +398,8 @@ def _repair(entries: Sequence[Entry]) -> Plot:
         "repair",
         "Bytes of repair against the difference",
         "Repair is all traffic between sites from the heal until they agree. The difference is "
-        "the number of users who acted during the fault. Ours sends its real protocol, and the "
-        "other strategies are models with frames of their own.",
+        "the number of users who acted during the fault. Models have frames of their own, "
+        "and on hosts the headers of packets count.",
         [
             _by_difference(entries),
             measure("repair_bytes", entries),
@@ -585,8 +588,10 @@ def overview_plot(
 
 
 def _cell(axes: Axes, outcome: Outcome, x: int, top: float, height: float) -> None:
-    fill, colour, sign = _LOOKS[outcome.verdict]
+    fill, colour, sign = _LOOKS[outcome.shown_verdict or Verdict.UNKNOWN]
     axes.add_patch(Rectangle((x, top), 1, height, facecolor=fill, edgecolor="white", linewidth=2))
-    axes.text(x + 0.05, top + 1.2, f"{sign} {outcome.verdict}", color=colour, weight="bold")
+    right = f"{format_median('right_share', outcome)} right"
+    head = f"{sign} {outcome.verdict}" if outcome.shown_verdict else right
+    axes.text(x + 0.05, top + 1.2, head, color=colour, weight="bold")
     for line, (title, count) in enumerate(verdict_counts(outcome.runs).items()):
         axes.text(x + 0.05, top + 2.2 + line, f"{title}: {count}", color=colour, size=8)

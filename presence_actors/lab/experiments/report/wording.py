@@ -11,6 +11,7 @@ import msgspec
 
 from presence_actors.lab.experiments.definition import DRAWN, Strategy, Target
 from presence_actors.lab.experiments.results import (
+    APP_MEASURES,
     MEASURES,
     OFFLINE_COUNTS,
     Estimate,
@@ -23,6 +24,8 @@ from presence_actors.lab.experiments.results import (
 from presence_actors.lab.experiments.schedule import SiteFault, SiteFaultKind, site_name
 
 __all__ = [
+    "APP_COLUMNS",
+    "APP_TEXT",
     "CAVEAT",
     "LIMITS",
     "NEED_AGREEMENT",
@@ -77,14 +80,22 @@ RULE_TITLES: Final = {
 
 #: The `LIMITS` in one line, for the terminal and the plots.
 CAVEAT: Final = (
-    "All but ours are models, not products. "
-    "The judge sees only statuses, and accepts any marked one."
+    "Rivals in virtual time are models, not products. "
+    "Only ours has a verdict: it tests our promise."
 )
+#: Explains the table of what an app lives through.
+APP_TEXT: Final = (
+    "An app at each site acts when a user whom it saw present is certainly offline. The order is "
+    "by wrong actions, and then by the wait. Last come those that say too little: they report no "
+    "leave, or under a tenth of their answers during the fault are right and certain."
+)
+APP_COLUMNS: Final = (*APP_MEASURES, "right_share")
 LIMITS: Final = {
-    "The rivals are models": "Only ours is the real service. The others are short models of ideas, "
-    "and the built-in ones come from the same project as the service and the rules. No "
-    "result is a measurement of Phoenix, Redis or any other product. A model takes no time to "
-    "compute, and its frames carry less than ours.",
+    "Models are not products": "A rival that ran in virtual time is a short model of an idea, and "
+    "the built-in ones come from the same project as the service and the rules. A model takes no "
+    "time to compute, and its frames carry less than ours.",
+    "An adapter is one set-up": "A rival that ran on hosts is a real system with one recipe and "
+    "one choice of timeouts. Longer timeouts trade wrong actions for a later offline.",
     "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
     "service was designed around such marks. An app that ignores the mark shows each marked "
     "false offline as a real leave.",
@@ -94,7 +105,7 @@ LIMITS: Final = {
     "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
     "choices, and their defaults suit our settings.",
     "The judge sees statuses only": "Each site has one watcher, and each user one device. There "
-    "are no rooms, intents or crashes of servers. A leave from one of our rooms has no mark.",
+    "are no rooms or intents. A leave from one of our rooms has no mark.",
     "A run is a sample": "A verdict holds for these faults, this workload and these seeds. It "
     "proves nothing about others.",
 }
@@ -282,7 +293,8 @@ def place_of(report: Report) -> str:
     """Say where the strategies of a report ran."""
     if len({outcome.on for outcome in report.outcomes}) == 1:
         return PLACES[report.outcomes[0].on]
-    return f"ours {PLACES[report.experiment.on]}, the others {PLACES[Target.SIM]}"
+    real = listed(one.label for one in report.outcomes if one.on is not Target.SIM)
+    return f"{real} {PLACES[report.experiment.on]}, the others {PLACES[Target.SIM]}"
 
 
 def setting_of(report: Report) -> list[str]:
@@ -339,6 +351,7 @@ def parameters_of(report: Report) -> dict[str, str]:
         "ttl_ms": Strategy.TTL in experiment.strategies,
         "down_after_ms": Strategy.GOSSIP in experiment.strategies,
         "settings": False,
+        "systems": bool(experiment.systems),
     }
     fields = msgspec.structs.asdict(experiment) | {"sites": report.layout.sites}
     if report.trace:

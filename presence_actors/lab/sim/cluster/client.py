@@ -201,7 +201,6 @@ class Client:
 
     def open(self, link: tuple[NodeName, ConnectionId]) -> None:
         """Record a new connection. The previous one, if any, becomes the fallback."""
-        # Two statements, because a tuple assignment fails in compiled code.
         self.fallback = self.link
         self.link, self.opened_ms = link, self._world.elapsed_ms
 

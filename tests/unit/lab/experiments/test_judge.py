@@ -5,7 +5,14 @@ import pytest
 
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.judge import judge
-from presence_actors.lab.experiments.results import MEASURES, OFFLINE_COUNTS, Latency, Rule, Verdict
+from presence_actors.lab.experiments.results import (
+    APP_MEASURES,
+    MEASURES,
+    OFFLINE_COUNTS,
+    Latency,
+    Rule,
+    Verdict,
+)
 from presence_actors.lab.experiments.schedule import Action, Belief, History, Status, Verb
 from presence_actors.lab.experiments.workload import draw_schedule
 
@@ -244,3 +251,50 @@ def test_the_series_sample_what_each_site_shows():
     assert at(series.truth) == at(series.present[B]) == [1, 1, 0, 0]
     assert (at(series.present[A]), at(series.doubted[A])) == ([1, 0, 0, 0], [0, 1, 1, 0])
     assert (sum(series.changes), sum(series.events)) == (1, 1.5)
+
+
+def app(actions, *shown_at_a):
+    """Return the app's measures, while site b shows each action at once."""
+    at_b = [show(one.at_ms / 1_000, B, one.status) for one in actions]
+    run = judged(actions, [*at_b, *(show(at, A, status) for at, status in shown_at_a)])
+    return [run.measures[key] for key in APP_MEASURES]
+
+
+LEAVE, RETURN = act(20, Verb.SIGN_OFF, OFFLINE), act(50, Verb.SIGN_IN, ONLINE)
+
+
+def test_a_wrong_action_stands_through_doubt_until_the_user_is_shown_again():
+    shown = (30, OFFLINE), (40, DOUBT), (50, OFFLINE), (72, ONLINE)
+    assert app([], *shown) == [1, 42, None, None, None]
+
+
+def test_a_wrong_action_ends_with_a_real_leave_and_is_no_report_of_it():
+    assert app([LEAVE], (15, OFFLINE)) == [1, 5, 0, 0, 0]
+
+
+def test_the_app_waits_for_an_offline_without_a_mark():
+    assert app([LEAVE], (21, MARKED), (72, OFFLINE)) == [0, None, 26, 52, 0]
+
+
+def test_a_leave_is_never_reported_if_the_return_or_the_end_comes_first():
+    assert app([LEAVE, RETURN], (13, DOUBT), (71, ONLINE)) == [0, None, 0, 0, 50]
+    assert app([LEAVE]) == app([LEAVE], (0, OFFLINE)) == [0, None, 0, 0, 50]
+
+
+def test_a_report_that_comes_after_the_return_is_a_wrong_action():
+    assert app([LEAVE, RETURN], (60, OFFLINE), (71, ONLINE)) == [1, 11, 0, 0, 50]
+
+
+def test_leaves_outside_the_fault_do_not_dilute_the_wait():
+    assert app([act(5, Verb.SIGN_OFF, OFFLINE)], (5, OFFLINE)) == [0, None, None, None, None]
+
+
+def test_a_ghost_that_reappears_is_as_long_as_it_is_shown_and_still_breaks_the_rule():
+    beliefs = [
+        show(20, B, OFFLINE),
+        show(21, A, OFFLINE),
+        show(71, A, ONLINE),
+        show(71.9, A, OFFLINE),
+    ]
+    run = judged([LEAVE], beliefs)
+    assert (run.measures["longest_ghost_s"], broken(run)) == (0.9, [Rule.GHOST])

@@ -21,7 +21,7 @@ def left_out(target: Target) -> list[str]:
 
 
 def test_ray_runs_every_topology_and_hosts_all_but_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hosts, "why_unavailable", lambda: None)
+    monkeypatch.setattr(hosts, "why_unavailable", lambda **_: None)
     assert left_out(Target.RAY) == []
     assert left_out(Target.HOSTS) == ["gateway-cut"]
 
@@ -33,13 +33,15 @@ def test_ray_runs_every_topology_and_hosts_all_but_one(monkeypatch: pytest.Monke
         ({"on": Target.RAY, "users": 1_000}, "needs 6200 open files, and the limit is 4096; raise"),
         ({"on": Target.HOSTS, "sites": 4}, "needs 4 machines, and the limit is 3; use --on ray"),
         ({"on": Target.HOSTS, "one_zone": True}, "each machine is a zone; use --on ray"),
+        ({"on": Target.HOSTS, "systems": ("x",), "skew_ms": 5}, "leave out --skew"),
+        ({"on": Target.HOSTS, "systems": ("x",), "one_zone": True}, "leave out --system"),
         ({"on": Target.HOSTS}, "needs root; or use --on ray"),
     ],
 )
 def test_a_run_that_cannot_work_is_refused_with_reason_and_remedy(
     options: dict[str, object], reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hosts, "why_unavailable", lambda: "needs root")
+    monkeypatch.setattr(hosts, "why_unavailable", lambda **_: "needs root")
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: (1_024, 4_096))
     experiment = Experiment(topology="halves", **options)
     assert reason in real.why_left_out(experiment)

@@ -3,7 +3,7 @@ from itertools import combinations
 import pytest
 
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.definition import Experiment, Target
 from presence_actors.lab.experiments.schedule import Status, Verb
 from presence_actors.lab.experiments.topologies import TOPOLOGIES, topology_named
 from presence_actors.lab.experiments.workload import draw_schedule
@@ -115,3 +115,20 @@ def test_a_topology_is_found_as_people_spell_it():
     assert {topology_named(name).name for name in ("One Way", "one_way")} == {"one-way"}
     with pytest.raises(UsageError, match="did you mean halves"):
         topology_named("halfs")
+
+
+@pytest.mark.parametrize("topology", ["kill", "power-off"])
+def test_the_devices_of_a_lost_site_move_or_vanish_and_none_returns_there(topology):
+    experiment = Experiment(topology=topology, on=Target.HOSTS, strategies=("ours",), users=600)
+    schedule = draw_schedule(experiment, 0)
+    sites, vanished = dict(enumerate(schedule.initial)), set()
+    for one in schedule.actions:
+        assert one.user not in vanished
+        if one.at_ms >= schedule.fault_ms and 2 in (one.site, sites[one.user]):
+            assert one.verb is (Verb.CRASH if one.site == 2 else Verb.MOVE)
+            assert 1_000 <= one.at_ms - schedule.fault_ms <= 5_000
+            vanished |= {one.user} if one.site == 2 else set()
+        sites[one.user] = None if one.status is Status.OFFLINE else one.site
+    assert 2 not in sites.values()
+    assert 25 < len(vanished) < 55
+    assert schedule.watched_sites == range(2)

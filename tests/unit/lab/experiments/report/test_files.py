@@ -2,13 +2,15 @@
 
 import json
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Strategy
+from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.report.files import encode_report, read_report, write_file
-from presence_actors.lab.experiments.results import REPORT_VERSION, Rule, Verdict
+from presence_actors.lab.experiments.results import REPORT_VERSION, Recording, Rule, Verdict
 from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3
 
 TEXT = (GOLDEN / "report.json").read_bytes()
@@ -72,6 +74,19 @@ def test_a_report_of_version_3_opens_for_ever():
     assert list(report.provenance.files) == ["examples/phi.py", report.experiment.trace]
     stored = json.loads((GOLDEN_V3 / "report.json").read_bytes())
     assert keeps(json.loads(encode_report(report)), stored)
+
+
+def test_a_report_of_version_4_and_its_history_open_for_ever():
+    folder = GOLDEN.with_name("report-v4")
+    report = read_report(folder)
+    assert keeps(
+        json.loads(encode_report(report)), json.loads((folder / "report.json").read_bytes())
+    )
+    (toy,) = report.outcomes
+    assert (report.faults[0].kind, toy.label, toy.shown_verdict) == ("power-off", "toy", None)
+    saved = msgspec.json.decode((folder / "histories/toy-0.json").read_bytes(), type=Recording)
+    again = judge(saved.experiment, saved.schedule, saved.history)
+    assert keeps(again.measures, toy.runs[0].measures)
 
 
 @pytest.mark.parametrize("path", [GOLDEN, GOLDEN_V2, GOLDEN_V3])

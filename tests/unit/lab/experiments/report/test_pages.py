@@ -69,12 +69,12 @@ def test_the_pages_show_a_failure_the_trace_and_the_hashes(tmp_path, undrawn):
     assert text_of(comparison, "verdicts").endswith("phi.py:stop #1 old not run #2 new failed")
 
 
-def test_each_strategy_has_its_verdict(page):
+def test_only_ours_has_a_verdict(page):
     text = text_of(page, "verdicts")
 
     assert "ours valid No rule broken in 2 runs" in text
-    assert "gossip invalid Invalid in 2 of 2 runs. In total, false offlines: 27" in text
-    assert "ttl 30s invalid Invalid in 1 of 2 runs" in text
+    assert "gossip Wrong actions: not recorded" in text
+    assert 'class="badge invalid"' not in page.read_text()
 
 
 def test_a_verdict_has_the_share_of_doubt_beside_it(page):
@@ -83,7 +83,7 @@ def test_a_verdict_has_the_share_of_doubt_beside_it(page):
     assert re.search(
         r"ours valid No rule broken in 2 runs In doubt during the fault: [\d.]+ %", text
     )
-    assert "In total, false offlines: 27 Right and certain during the fault: 75 %" in text
+    assert "not recorded Right and certain during the fault: 75 %" in text
 
 
 def test_a_report_of_version_1_says_which_counts_it_lacks(page):
@@ -163,9 +163,9 @@ def test_the_overview_links_each_topology_and_names_those_left_out(tmp_path):
     page = write_overview([REPORT, quick_report("slow")], {"zone-cut": AWKWARD}, tmp_path)
 
     verdicts = text_of(page, "verdicts")
-    assert "Valid in ours 1 of 1 gossip 1 of 2 ttl 5s 0 of 1" in verdicts
-    assert "gossip invalid false offlines: 27 plus marked: not recorded" in verdicts
-    assert "ours not run gossip valid false offlines: 0 plus marked: 0" in verdicts
+    assert "Valid in ours 1 of 1 gossip – ttl 5s –" in verdicts
+    assert "gossip false offlines: 27 plus marked: not recorded" in verdicts
+    assert "ours not run gossip false offlines: 0 plus marked: 0" in verdicts
     assert re.findall(r'href="([^"]*)/report.html"', page.read_text()) == ["halves", "slow"]
     assert f"zone-cut {AWKWARD}" in text_of(page, "left-out")
     assert page.with_name("overview.png").exists()

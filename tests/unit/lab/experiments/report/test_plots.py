@@ -10,6 +10,7 @@ from presence_actors.lab.experiments.report.figures import styles_of
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.panels import NO_HEAL
 from presence_actors.lab.experiments.report.plots import comparison_plots, plots_of, schedule_plot
+from presence_actors.lab.experiments.report.trade_off import trade_off_plot
 from tests.reports import GOLDEN, GOLDEN_V2, quick_report
 
 REPORT = read_report(GOLDEN)
@@ -145,3 +146,15 @@ def test_a_comparison_of_different_faults_draws_each_fault():
     ours, gossip, *_ = next(one for one in plots if one.name == "compare-ghosts").panels
     assert [key.get_label() for key in ours.legend] == ["#1", "cut"]
     assert texts(drawn(gossip))[:2] == ["#1 cut", "#2 200 ms delay"]
+
+
+def test_a_strategy_has_one_line_through_growing_cuts():
+    long, short = (quick_report("halves", users=40, duration_ms=ms) for ms in (30_000, 2_000))
+    (panel,) = trade_off_plot([long, short, REPORT]).panels
+    points = [
+        [one.outcomes[0].median(key) for key in ("leave_s", "wrong_actions")]
+        for one in (short, long)
+    ]
+    assert drawn(panel).lines[0].get_xydata().tolist() == points
+    assert points[0][1] < points[1][1]
+    assert panel.subtitle == "Wrong actions in 2 s and 30 s"

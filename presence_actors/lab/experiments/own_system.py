@@ -1,0 +1,46 @@
+"""Finds the adapters of the real systems that an experiment names."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from presence_actors.errors import UsageError
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.own_strategy import require_free_label
+
+__all__ = ["OwnSystem", "own_systems"]
+
+
+class OwnSystem(NamedTuple):
+    """An adapter."""
+
+    label: str
+    #: As the user wrote it, and absolute.
+    given: str
+    path: Path
+    sha256: str
+
+
+def own_systems(experiment: Experiment, taken: Iterable[str]) -> list[OwnSystem]:
+    """Return the adapters, or raise `UsageError` if one cannot run or has a label in `taken`."""
+    found, labels = [], set(taken)
+    for text in experiment.systems:
+        named = re.fullmatch(r"([^=/]*[^=/ ]) *= *(.+)", text)
+        label, given = named.groups() if named else (Path(text).stem, text)
+        require_free_label(label, labels, given)
+        labels.add(label)
+        path = Path(given).expanduser().resolve()
+        try:
+            with path.open("rb") as file:
+                sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+        except OSError as error:
+            raise UsageError(f"the adapter {given} cannot be read ({error.strerror})") from error
+        if not os.access(path, os.X_OK):
+            raise UsageError(f"the adapter {given} is not executable", remedy="run chmod +x on it")
+        found.append(OwnSystem(label, given, path, sha256))
+    return found
