@@ -34,13 +34,13 @@ def drive(users: int, hosts: list[str]) -> None:
     """Take orders, send the heartbeats of all devices, and poll each site."""
     orders, devices, due = io.FileIO(0), {}, 0.0  # Unbuffered, so select sees every order.
     while True:
-        readable, _, _ = select.select([orders, udp], [], [], BEAT_SECONDS / 10)
-        if orders in readable:
+        readable, _, _ = select.select([0, udp.fileno()], [], [], BEAT_SECONDS / 10)
+        if 0 in readable:
             if (order := json.loads(orders.readline()))["do"] == "ping":
                 print(json.dumps({"ready": True}), flush=True)
             else:
                 devices[order["user"]] = order  # A device's heartbeat is its last order.
-        if udp in readable:
+        if udp.fileno() in readable:
             data, (host, _) = udp.recvfrom(65535)
             site, live = hosts.index(host), json.loads(data)
             for user in range(users):
