@@ -193,9 +193,9 @@ def print_report(report: Report) -> None:
     _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
     _print_trace(report)
     _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
-    _print_apps({"": report})
     if experiment.repeat > 1:
         _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
+    _print_apps({"": report})
     if len({outcome.on for outcome in report.outcomes}) > 1:
         _paragraph(f"Ran {place_of(report)}.")
     for outcome in report.outcomes:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -230,7 +232,7 @@ def _finished(
     if jobs == 1:
         yield (_run_collected(trial, progress) for trial in trials)
         return
-    with in_processes(_run_collected, trials, jobs, tune_collector) as futures:
+    with in_processes(_run_in_child, trials, jobs, tune_collector) as futures:
         for trial, future in zip(trials, futures, strict=True):
             future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
         yield (_awaited(*pair, progress) for pair in zip(trials, futures, strict=True))
@@ -240,6 +242,18 @@ def _awaited(trial: Trial, future: Future[Finished], progress: TrialProgress) ->
     while wait([future], timeout=1).not_done:
         progress.wait_for(trial)
     return future.result()
+
+
+def _run_in_child(trial: Trial) -> Finished:
+    """Run a trial. On SIGTERM, remove its files, and take no further one."""
+    terminated = 128 + signal.SIGTERM
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(terminated))
+    try:
+        return _run_collected(trial)
+    except SystemExit:
+        os._exit(terminated)
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 def _run_collected(trial: Trial, progress: TrialProgress | None = None) -> Finished:
