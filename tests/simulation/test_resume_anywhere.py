@@ -10,11 +10,13 @@ from typing import Final
 import pytest
 
 from crdt import Origin
+from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import JoinHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
-from presence_actors.lab.sim.cluster.world import Client
+from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import fresh_seeds, long_cases
 from tests.simulation import resuming
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS
@@ -381,3 +383,25 @@ def numbers(watcher: Client) -> list[object]:
         for _, event in watcher.told
         if isinstance(event, JoinHappened | UpdateHappened) and "n" in event.entry.meta
     ]
+
+
+def test_a_restarted_gateway_that_still_lacks_a_shard_causes_no_leave_by_its_checksum() -> None:
+    """It withholds the entry of Bob, who is on his way back, until it has his intent."""
+    world = World(ClusterConfig(workers=2, gateways=1, shards=2, replicas=1), seed=1)
+    world.run(2_000)
+    ours = shard_of(f"default/{ROOM}", shards=2)
+    users = {shard_of(f"default/user:u{n}", shards=2) == ours: f"u{n}" for n in range(20)}
+    bob, reader = arrive(world, users[False], [0]), watch(world, [0], name=users[True])
+    his_worker = world.gateway(0).inspect().attachments[1 - ours].worker
+    bob.freeze()
+    world.kill(G[0], restart_after_ms=4_000)
+    world.cut([G[0]], [his_worker])
+    world.run(25_000)
+    assert in_room(reader) == [users[False]]
+    assert len(reader.machine._presence.view(ROOM).unreachable) == 1
+    frames = frames_to(world, reader)
+    world.heal()
+    bob.thaw()
+    world.run(15_000)
+    assert any('"check"' in frame for frame in frames)
+    assert (leaves(reader), reader.machine._presence.view(ROOM).unreachable) == ([], [])

@@ -124,10 +124,19 @@ class ResumedTopics:
                 upstream.given_up(WallMs(wall - silent_ms)),
                 WallMs(wall - wait_ms),
                 members=progress.members,
+                may_settle=not self._may_withhold(upstream),
             )
             if ahead is not None:
                 yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
         yield from checksum_frames(view)
+
+    def _may_withhold(self, upstream: Upstream) -> bool:
+        """Return whether entries may wait for their users' shards. A checksum would end those.
+
+        It asks no room, since the answer would tell of the entries of hidden users.
+        """
+        shards = self._upstreams.by_shard
+        return upstream.health.has_unreachable and not all(one.health.was_synced for one in shards)
 
     def _waits_ms(self) -> tuple[int, int]:
         """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""

@@ -298,6 +298,7 @@ class ResumedSubscribers:
         before: WallMs = _NEVER,
         *,
         members: Collection[NodeName] = (),
+        may_settle: bool = True,
     ) -> tuple[list[ConnectionId], Diff] | None:
         """Return the subscribers that are ahead, with the leaves of entries never published here.
 
@@ -311,8 +312,9 @@ class ResumedSubscribers:
         self._unknown_leaves = []
         departed = departed_in(ours, members)
         running = ours.without(departed)
-        self._settle(ours, (), complete_until(running), members, before)
-        if given_up or departed:
+        if may_settle:
+            self._settle(ours, (), complete_until(running), members, before)
+        if may_settle and (given_up or departed):
             complete_at = min(complete_until(running.without(given_up)), before)
             self._settle(ours, [*given_up, *departed], complete_at, members, before)
         if not (recipients and leaves):
