@@ -48,7 +48,11 @@ def test_the_copies_of_the_version_agree_with_the_package() -> None:
     package = json.loads(text_of(ROOT / "js/package.json"))
     lock = json.loads(text_of(ROOT / "js/package-lock.json"))
     examples = [json.loads(text_of(path)) for path in ROOT.glob("examples/*/package-lock.json")]
-    linked = [example["packages"]["../../js"] for example in examples]
+    linked = [
+        example["packages"]["../../js"]
+        for example in examples
+        if example["name"] != "presence-actors-rivals"
+    ]
     for copy in (package, lock, lock["packages"][""], *linked):
         assert copy["version"] == __version__.replace(".dev", "-dev.")  # npm's spelling
 

@@ -71,6 +71,7 @@ def test_each_example_is_run() -> None:
     apart = python_files("examples/community", "examples/desk")  # Stages of the long run.
     there = {Path(name_of(path)).name for path in python_files("examples") if path not in apart}
     there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
+    there.remove("toy.py")  # Runs in tests/integration/experiments/test_adapters.py.
     # The chat's backend runs in tests/integration/browser/test_chat.py.
     # `phi.py` is a strategy, and runs in tests/simulation/experiments/test_own_strategy.py.
     assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "phi.py"}

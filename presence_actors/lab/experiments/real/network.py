@@ -14,8 +14,12 @@ vanish when this process ends, even by SIGKILL.
 
 import contextlib
 import ctypes
+import errno
+import fcntl
 import os
 import shutil
+import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -40,6 +44,7 @@ _NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
 #: With a network of its own, since a thread could not return to that of the host.
 _AS_ROOT: Final = ("unshare", "--user", "--map-root-user", "--net")
 _CLONE_NEWNET: Final = 0x40000000
+_SIOCDARP, _SIOCSARP, _ARPHRD_ETHER, _ATF_COM_PERM = 0x8953, 0x8955, 1, 0x6
 _BRIDGE_MAC: Final = "02:00:00:00:ff:ff"
 _COMMAND_SECONDS: Final = 240.0
 
@@ -144,16 +149,10 @@ class Network:
     def set_cuts(self, pairs: Iterable[tuple["Machine", "Machine"]]) -> None:
         """Silently drop the packets of exactly these pairs of a sender and a receiver."""
         before, self._cuts = self._cuts, set(pairs)
-        for sender in self.machines:
-            commands = [
-                f"neighbour replace {receiver.address} dev eth0 lladdr {_BRIDGE_MAC}"
-                if (sender, receiver) in self._cuts
-                else f"neighbour flush to {receiver.address} dev eth0 nud permanent"
-                for receiver in self.machines
-                if (sender, receiver) in before ^ self._cuts
-            ]
-            if commands and sender.is_on:
-                sender.run("\n".join(f"ip {command}" for command in commands))
+        for sender, receiver in before ^ self._cuts:
+            if sender.is_on:
+                with sender.entered():
+                    _divert(receiver.address, is_cut=(sender, receiver) in self._cuts)
 
     def entered(self) -> contextlib.AbstractContextManager[None]:
         """Put this thread into the namespace of the bridge, like `Machine.entered`."""
@@ -268,6 +267,21 @@ class Machine:
         The sockets, threads and processes that it creates meanwhile stay there.
         """
         return _entered(self._init)
+
+
+def _divert(address: str, *, is_cut: bool) -> None:
+    """Set or delete the ARP entry of a cut; see arp(7). On a busy host, `ip` would be late."""
+    mac = bytes.fromhex(_BRIDGE_MAC.replace(":", ""))
+    request = struct.pack(
+        "H2x4s8x H14s i 16x 16s",
+        *(socket.AF_INET, socket.inet_aton(address), _ARPHRD_ETHER, mac, _ATF_COM_PERM, b"eth0"),
+    )
+    with socket.socket(type=socket.SOCK_DGRAM) as handle:
+        try:
+            fcntl.ioctl(handle, _SIOCSARP if is_cut else _SIOCDARP, request)
+        except OSError as error:
+            if error.errno != errno.ENXIO:  # A machine that has rebooted has no entry.
+                raise
 
 
 @contextlib.contextmanager
