@@ -382,11 +382,6 @@ class GatewayDriver:
         if frame == client.heartbeat:
             self._heartbeats.add(connection)
             return
-        if self._machine.is_flooded and client.heartbeat and is_unanswered_message(frame):
-            # The machine would drop it too, but the way there costs too much to end a flood.
-            self.counts["broadcasts_dropped"] += 1
-            self._heartbeats.add(connection)
-            return
         self.counts["frames_in"] += 1
         if client.limited_address and (err := self.abuse.frame_refusal(client.limited_address)):
             self._delivery.write(client, err)
@@ -395,6 +390,11 @@ class GatewayDriver:
             self._unauthenticated.received(client, frame)
             if self._unauthenticated.is_overflowing(client):
                 self._refuse_admission(client, self.admission.assign_retry())
+        elif self._machine.is_flooded and client.heartbeat and is_unanswered_message(frame):
+            # The machine would drop it too, but the way there costs too much to end a flood.
+            self.counts["broadcasts_dropped"] += 1
+            self.counts["frames_in"] -= 1  # It counts as a heartbeat instead.
+            self._heartbeats.add(connection)
         elif self._ticker is None or (not client.batched and may_be_ping(frame)):
             self._handle_frame(client, frame)
         else:
