@@ -1,8 +1,9 @@
 # Development tasks. Needs make and Python 3.11 to 3.14.
 # `make TARGET ARGS="..."` passes ARGS to the target's command.
 
-# Tried in order; the first that Ray supports creates the environment.
-PYTHON ?= python3.11 python3 python3.12 python3.13 python3.14
+# Tried in order; the first that Ray supports and that has pip's installer creates the environment.
+# The system's comes first: it is built with profile-guided optimisation, which pyenv's is not.
+PYTHON ?= /usr/bin/python3.11 python3.11 python3 python3.12 python3.13 python3.14
 VENV ?= .venv
 BIN := $(VENV)/bin
 # Newer than the lock file if and only if all its packages are installed.
@@ -47,13 +48,13 @@ venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this wh
 # Creates an empty environment in the folder $(1).
 define create
 	@python=; for candidate in $(PYTHON); do \
-	  if $$candidate -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then \
+	  if $$candidate -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then \
 	    python=$$candidate; break; \
 	  fi; \
 	done; \
 	if [ -z "$$python" ]; then \
 	  echo "presence-actors needs Python 3.11 to $(NEWEST_PYTHON), as Ray does, but found none among: $(PYTHON)." \
-	    "Install one, or give its path: make venv PYTHON=/path/to/python3.11" >&2; \
+	    "Install one (on Debian, with python3-venv), or give its path: make venv PYTHON=/path/to/python3.11" >&2; \
 	  exit 1; \
 	fi; \
 	echo "Creating $(1) from $<; the first time takes a minute or two."; \
