@@ -1,6 +1,10 @@
 """Ids, texts, and the reasons for refusing a frame."""
 
 import pickle
+from collections import UserString
+from fractions import Fraction
+from http import HTTPMethod, HTTPStatus
+from types import MappingProxyType
 
 import pytest
 
@@ -10,8 +14,10 @@ from presence_actors.wire.validation import (
     FrameRefused,
     identifier,
     plain_text,
+    plain_value,
     room_topic,
     split_watched,
+    with_whole_characters,
 )
 
 # Tests the validation and normalisation of ids.
@@ -117,3 +123,27 @@ def test_a_refusal_survives_pickling() -> None:
     """Every `PresenceError` must be picklable."""
     copy = pickle.loads(pickle.dumps(FrameRefused(ErrorCode.BAD_FRAME, "no JSON", "a")))  # noqa: S301
     assert (copy.code, copy.message, copy.id) == (ErrorCode.BAD_FRAME, "no JSON", "a")
+
+
+@pytest.mark.parametrize(
+    ("derived", "plain"),
+    [
+        (HTTPMethod.GET, "GET"),
+        (UserString("lazy"), "lazy"),
+        (HTTPStatus.OK, 200),
+        (Fraction(1, 2), 0.5),
+        (MappingProxyType({"a": 1}), {"a": 1}),
+    ],
+)
+def test_a_value_of_a_derived_type_becomes_that_of_json(derived, plain):
+    assert (plain_value(derived), type(plain_value(derived))) == (plain, type(plain))
+
+
+def test_a_value_of_another_type_is_refused_by_its_name():
+    with pytest.raises(TypeError, match="type set"):
+        plain_value({1})
+
+
+def test_only_half_a_character_is_replaced_at_any_depth():
+    cut = {"names": ["Anna\ud83d", "Bo\U0001f600"]}
+    assert with_whole_characters(cut) == {"names": ["Anna\ufffd", "Bo\U0001f600"]}

@@ -258,3 +258,19 @@ def test_entries_that_a_new_gateway_lacks_are_unreachable_until_it_sends_them() 
         assert isinstance(event, ViewHappened)
         assert state.view(ROOM).unreachable == unreachable
         assert state.view(ROOM).quality == ("partial" if unreachable else "complete")
+
+
+def test_a_suspended_room_loses_its_entries_until_the_next_snapshot():
+    presence, snap = watched(), Snap(topic=ROOM, state=[entry("0")], part=0, last=True, cursor="c")
+    told = added_up({}, presence.take_snap(snap))
+    assert added_up(told, presence.suspend(ROOM, "forbidden")) == {}
+    assert (presence.is_synced(ROOM), presence.cursor(ROOM)) == (False, None)
+    presence.take_snap(snap)
+    assert presence.entries(ROOM) == {"0": entry("0")}
+
+
+def test_a_suspended_user_is_unknown_and_not_offline():
+    presence = watched()
+    presence.take_status(StatusFrame(user="bob", status=UserStatus.ONLINE))
+    presence.suspend("user:bob", "forbidden")
+    assert presence.status("bob").status == UserStatus.UNKNOWN

@@ -1,0 +1,53 @@
+"""A gateway that has never reached a shard gets its revocations from one that has."""
+
+from presence_actors.core.commands import Revoke
+from presence_actors.core.effects import Send
+from presence_actors.core.events import MessagesReceived
+from presence_actors.core.messages import Loan
+from tests.unit.core.builders import G0, G1, SHARD, W0, at
+from tests.unit.core.gateway.access_stage import AccessStage
+
+REQUEST = Loan(G0, "a/g1", SHARD)
+
+
+def answers(stage, loan):
+    """Pass a loan to a gateway, and return the loans that it sends."""
+    effects = stage.machine.handle(MessagesReceived(W0, [loan]), at(stage.at))
+    sent = (one for effect in effects if isinstance(effect, Send) for one in effect.messages)
+    return [one for one in sent if isinstance(one, Loan)]
+
+
+def lender_with(*revoked):
+    stage = AccessStage()
+    for user in revoked:
+        stage.commands(Revoke(user))
+    return stage
+
+
+def test_a_borrower_asks_on_until_it_has_all_that_the_lender_has():
+    lender, borrower = lender_with("bob", "alice"), AccessStage(ready=False)
+    revocations = borrower.machine._gateway.revocations
+    (first,) = answers(lender, REQUEST)
+    (request,) = answers(borrower, first)
+    assert [row.key[1] for row in revocations.rows] == ["alice", "bob"]
+    assert not revocations.has_all_of(SHARD)
+    (last,) = answers(lender, request)
+    assert answers(borrower, last) == []
+    assert revocations.has_all_of(SHARD)
+
+
+def test_a_gateway_that_has_never_reached_the_shard_lends_nothing():
+    assert answers(AccessStage(ready=False), REQUEST) == []
+
+
+def test_a_repeated_answer_causes_no_second_request():
+    borrower = AccessStage(ready=False)
+    (first,) = answers(lender_with("bob"), REQUEST)
+    assert len(answers(borrower, first)) == 1
+    assert answers(borrower, first) == []
+
+
+def test_the_last_answer_to_another_gateway_completes_no_loan():
+    borrower = AccessStage(ready=False)
+    answers(borrower, Loan(G1, "a/g1", SHARD, is_answer=True))
+    assert not borrower.machine._gateway.revocations.has_all_of(SHARD)
