@@ -8,8 +8,8 @@ for name in $(compgen -e | grep -E '^(RAY|PRESENCE)_' || true); do unset "$name"
 # With CI=true, a test fails instead of skipping if its program is missing.
 export CI=true RAY_USAGE_STATS_ENABLED=0 PYTEST_ADDOPTS=--cpu-times=30
 
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+scratch=$(mktemp -d) spare=
+trap '[[ -z $spare ]] || kill -- "-$spare" 2>/dev/null || true; rm -rf "$scratch"' EXIT
 export VENV="$scratch/venv" ENVIRONMENTS="$scratch"
 
 # stage NAME COMMAND...
@@ -19,6 +19,22 @@ stage() {
   printf '\n==> %s: %s\n' "$name" "$*"
   "$@" || status=$?
   printf '<== %s: %d s (%d s so far)\n' "$name" $((SECONDS - began)) "$SECONDS"
+  return "$status"
+}
+
+# start_spare SCRIPT. Runs it in the background, on the CPU time that all else leaves.
+# Linux may share the cores among sessions before it looks at priorities, so it gets a session of its
+# own, with the least weight. A test can wait long for a core there; its timeout is only for hangs.
+start_spare() {
+  PYTEST_TIMEOUT=3600 setsid chrt --idle 0 bash -uo pipefail -c \
+    "$(declare -f); SECONDS=$SECONDS; { echo 19 >/proc/self/autogroup; } 2>/dev/null; $1" &
+  spare=$!
+}
+
+await_spare() {
+  local status=0
+  wait "$spare" || status=$?
+  spare=
   return "$status"
 }
 
