@@ -32,7 +32,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._selector.select = self._jump
 
     def _jump(self, timeout: float) -> list:
-        self.ms += timeout and max(1, round(timeout * 1_000))
+        self.ms += max(1, round(timeout * 1_000)) if timeout else 0
         return []
 
     def time(self) -> float:
