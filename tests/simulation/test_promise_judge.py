@@ -19,6 +19,7 @@ from presence_actors.lab.sim.promise.judge import (
     Record,
     Screen,
     Stay,
+    Timed,
 )
 
 ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:5]
@@ -191,3 +192,18 @@ def test_the_share_without_a_mark_counts_only_connected_users_in_faults() -> Non
     record = during_a_fault_of("x", Stay("x", 0, 110 * S))
     broken(record, NATIVE, {0: PRESENT, 30: MAYBE_PRESENT, 100: PRESENT})
     assert Judge(record).shown_in_faults() == (30 * S, 100 * S)
+
+
+@pytest.mark.parametrize(
+    ("need", "second", "is_owed"),
+    [("ann", 10, True), ("ann", 30, False), ("ann", 60, True), ("carol", 30, True)],
+)
+def test_an_offline_activity_outlasts_a_block_unless_a_fault_hid_its_record(need, second, is_owed):
+    record, push = record_of(Stay("x", 0), faults=((20 * S, 50 * S),)), f"{STATUS}+push"
+    record.troubles = {("x", need): [(20 * S, 50 * S)]}
+    record.timed = {(push, "ann"): Timed(0, 500 * S, is_offline=True)}
+    record.blocks = [Block("ann", "bob", second * S)]
+    record.screens = [screen := Screen("the watcher", STREAM, user="bob")]
+    screen.show(0, push, {"ann": PRESENT})
+    screen.show(second * S, push, {"ann": ABSENT})
+    assert [one.rule for one in Judge(record).breaches()] == ["false offline"] * is_owed
