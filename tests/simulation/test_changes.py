@@ -373,3 +373,13 @@ def test_random_changes_with_faults_keep_the_invariants(seed: int) -> None:
     verdict = run_seed(seed, Options(scenario="changes"))
     assert verdict.outcome is Outcome.VALID, verdict.violation
     assert verdict.looked["changes"]
+
+
+def test_a_change_that_is_ordered_while_only_a_node_s_worker_is_cut_off_ends_after_the_heal():
+    office = Office(nodes=3)
+    office.world.cut([W[1]], [W[0]])
+    office.world.rollout().scale(replicas=1)
+    office.world.run(1_000)
+    office.world.heal()
+    office.settle()
+    assert office.world.rollout().layout.replicas == 1

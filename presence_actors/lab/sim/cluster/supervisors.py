@@ -266,7 +266,9 @@ class Supervisor:
         return process if process and self._world.answers_supervisor(process) else None
 
     def _all_answering(self, role: str) -> list[Process]:
-        seats = (seat for seats in self.supervision.actors.values() for seat in seats)
+        # An actor answers as a whole, although a simulated cut can hit only one of its seats.
+        actors = (seats for seats in self.supervision.actors.values() if self._answering(seats[0]))
+        seats = (seat for seats in actors for seat in seats)
         return [*filter(None, (self._answering(seat) for seat in seats if seat.role == role))]
 
     def _poll(self, actor: str, seats: list[Seat], machines: Mapping[str, Machine]) -> None:
