@@ -45,7 +45,8 @@ help:  ## list the targets
 
 venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this when needed
 
-# Creates an empty environment in the folder $(1).
+# Creates an empty environment in the folder $(1). One that exists stays, since a second Python
+# would break it.
 define create
 	@python=; for candidate in $(PYTHON); do \
 	  if $$candidate -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then \
@@ -58,7 +59,7 @@ define create
 	  exit 1; \
 	fi; \
 	echo "Creating $(1) from $<; the first time takes a minute or two."; \
-	$$python -m venv $(1)
+	$(1)/bin/python -m pip --version >/dev/null 2>&1 || $$python -m venv $(1)
 endef
 
 $(STAMP): requirements.lock pyproject.toml
