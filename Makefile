@@ -30,6 +30,8 @@ QUICK := not (slow or node or browser or long)
 SLOW := (slow or node or browser) and not long
 # What test-virtual, test-sockets and test-ray select. The long run passes TIER=long.
 TIER := $(SLOW)
+# Tests here wait for real processes, so they must not run at the low priority of test-virtual.
+REAL_CLOCK := tests/integration tests/released
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.
@@ -96,11 +98,11 @@ test: $(STAMP)  ## run the quick tests (under three minutes); use before a commi
 	$(PYTEST) -n 3 --dist loadfile --no-loadscope-reorder -m "$(QUICK)" $(ARGS)
 
 test-virtual: $(STAMP)  ## run the gate's other scenarios and properties, under a virtual clock
-	$(PYTEST) $(PARALLEL) --dist worksteal -m "$(TIER)" --ignore tests/integration $(ARGS)
+	$(PYTEST) $(PARALLEL) --dist worksteal -m "$(TIER)" $(addprefix --ignore ,$(REAL_CLOCK)) $(ARGS)
 
 # These mostly wait.
 test-sockets: $(STAMP) node-packages  ## run the gate's other tests with real sockets, Node.js and Chromium
-	$(PYTEST) -n 4 --dist worksteal -m "$(TIER) and not ray" tests/integration $(ARGS)
+	$(PYTEST) -n 4 --dist worksteal -m "$(TIER) and not ray" $(REAL_CLOCK) $(ARGS)
 
 test-ray: $(STAMP) node-packages  ## run the gate's other tests on real Ray
 	$(PYTEST) -n 2 $(GROUPED) -m "$(TIER) and ray" tests/integration $(ARGS)
