@@ -194,16 +194,13 @@ def test_the_share_without_a_mark_counts_only_connected_users_in_faults() -> Non
     assert Judge(record).shown_in_faults() == (30 * S, 100 * S)
 
 
-@pytest.mark.parametrize(
-    ("need", "second", "is_owed"),
-    [("ann", 10, True), ("ann", 30, False), ("ann", 60, True), ("carol", 30, True)],
-)
-def test_an_offline_activity_outlasts_a_block_unless_a_fault_hid_its_record(need, second, is_owed):
+@pytest.mark.parametrize("second", [10, 30])
+def test_an_offline_activity_must_outlast_a_block_even_during_a_fault(second):
     record, push = record_of(Stay("x", 0), faults=((20 * S, 50 * S),)), f"{STATUS}+push"
-    record.troubles = {("x", need): [(20 * S, 50 * S)]}
+    record.troubles = {("x", "ann"): [(20 * S, 50 * S)]}
     record.timed = {(push, "ann"): Timed(0, 500 * S, is_offline=True)}
     record.blocks = [Block("ann", "bob", second * S)]
     record.screens = [screen := Screen("the watcher", STREAM, user="bob")]
     screen.show(0, push, {"ann": PRESENT})
     screen.show(second * S, push, {"ann": ABSENT})
-    assert [one.rule for one in Judge(record).breaches()] == ["false offline"] * is_owed
+    assert [one.rule for one in Judge(record).breaches()] == ["false offline"]
