@@ -94,7 +94,7 @@ desk: $(STAMP) desk-build  ## run the support desk in Next.js (ARGS="--port 3100
 
 # One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
 # process, so that its fixtures are built once.
-test: $(STAMP)  ## run the quick tests (under three minutes); use before a commit
+test: $(STAMP)  ## run the quick tests (a few minutes); use before a commit
 	$(PYTEST) -n 3 --dist loadfile --no-loadscope-reorder -m "$(QUICK)" $(ARGS)
 
 test-virtual: $(STAMP)  ## run the gate's other scenarios and properties, under a virtual clock
