@@ -12,6 +12,7 @@ import pytest
 
 from presence_actors.client import connect
 from presence_actors.config import AbuseLimits
+from presence_actors.core.gateway.machine import GatewayMachine
 from presence_actors.core.vocabulary import Hello, Ping
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.errors import PresenceError
@@ -19,6 +20,7 @@ from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Client
 from tests.integration.quick_zone import QuickZone
+from tests.unit.wire.test_urgency import SAY
 
 pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("no_refill")]
 
@@ -161,6 +163,18 @@ def test_s_rate_a_flood_of_frames_closes_the_socket_and_heartbeats_are_free() ->
         assert [await flooder.is_served() for _ in range(3)] == [True, True, False]
         assert (await flooder.end())[0] == 4529
         assert await other.is_served()
+        await visitor.refusals({"address_frames": 1})
+
+    play(story, address_frames=3)
+
+
+def test_s_rate_messages_that_a_flood_drops_count_against_their_address(monkeypatch) -> None:
+    async def story(visitor: Visitor) -> None:
+        flooder = await visitor.greet("eve", OFFICE)
+        monkeypatch.setattr(GatewayMachine, "is_flooded", True)
+        for _ in range(3):
+            await flooder.socket.send_json(SAY)
+        assert (await flooder.end())[0] == 4529
         await visitor.refusals({"address_frames": 1})
 
     play(story, address_frames=3)
