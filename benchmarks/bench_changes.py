@@ -21,7 +21,15 @@ import uvloop
 from benchmarks.runner import RunContext, Runner
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client.client import PresenceClient, connect
-from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
+from presence_actors.client.events import (
+    Connected,
+    Event,
+    Interrupted,
+    Snapshot,
+    Status,
+    Update,
+    View,
+)
 from presence_actors.client.room import Room
 from presence_actors.config import Knobs
 from presence_actors.errors import PresenceError
@@ -197,6 +205,10 @@ class Audience:
                 pass  # Follows the changes that a reconnected client has missed.
             case Connected():
                 self._false_events["lost session"] += 1
+            case Status(status=status, as_of=as_of):
+                self._false_events[f"{status}{' with a mark' if as_of else ''}"] += 1
+            case View(quality=quality):
+                self._false_events[f"{quality} room"] += 1
             case _:
                 self._false_events[type(event).__name__] += 1
 
