@@ -13,6 +13,7 @@ __all__ = [
     "ACTIVITY_CHANGES_MS",
     "ACTIVITY_MS_MAX",
     "ACTIVITY_NAME_CHARACTERS_MAX",
+    "ACTIVITY_VERSIONS_MAX",
     "BAD_FRAMES_MAX",
     "BLOCKS_PER_COMMAND_MAX",
     "BLOCKS_PER_USER_MAX",
@@ -147,6 +148,8 @@ ACTIVITIES_PER_SESSION_MAX: Final = 4
 ACTIVITIES_PER_USER_MAX: Final = 8
 #: Activities in one status. Beyond: those of the oldest sessions are left out.
 ACTIVITIES_SHOWN_MAX: Final = 16
+#: Replaced versions that an activity keeps for blocks. Beyond: no more until one has expired.
+ACTIVITY_VERSIONS_MAX: Final = 8
 #: Changes of a session's activities within that time, without clearing. Beyond: `rate_limited`.
 ACTIVITY_CHANGES_MAX: Final = 5
 ACTIVITY_CHANGES_MS: Final = 20_000

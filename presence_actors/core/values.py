@@ -160,6 +160,9 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until: WallMs | None = None
     #: Only in a block: the `offline` activities when it began. Encoded only if set.
     activities: tuple[TimedActivity, ...] = ()
+    #: Only in a block that was made without the user's records: when it began. Readers add the
+    #: activities of that time (`rules.completed`). Encoded only if set; earlier releases skip it.
+    incomplete_at: WallMs | None = None
 
 
 class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -237,7 +240,9 @@ def goodbye_fields(goodbye: Goodbye | None) -> tuple[object, ...] | None:
     if goodbye is None:
         return None
     fields = msgspec.structs.astuple(goodbye)
-    return fields if goodbye.activities else fields[:-1]
+    if goodbye.incomplete_at is not None:
+        return fields
+    return fields[:-1] if goodbye.activities else fields[:-2]
 
 
 def decode_entry(value: bytes) -> EntryValue:

@@ -109,6 +109,19 @@ CHANGES_WITH_ACTIVITIES = [
         Sessions([], {}),
     )
 ]
+#: The same version with an incomplete block, and an activity that was cleared after it.
+_KEPT = [
+    rules.switched_on(_BLOCK.key, AT + 1, Goodbye(incomplete_at=AT + 1)),
+    rules.with_earlier_versions(rules.activity_row(_PUSH, AT + 2), _ACTIVITIES[0], [AT + 1]),
+]
+CHANGES_WITH_VERSIONS = [
+    ShardChanges(
+        KEY,
+        [row._replace(stamp=(AT << 16) + n, origin=W0) for n, row in enumerate(_KEPT)],
+        VersionVector({W0: (AT << 16) + 1}),
+        Sessions([], {}),
+    )
+]
 #: The same version with the times of a lifted block and of an amendment.
 AMENDED = IntentValue("dnd", "lunch", "", None, amended=AT + 5)
 CHANGES_WITH_TIMES = [

@@ -413,6 +413,47 @@ def test_a_block_freezes_the_offline_activities_until_they_expire(town):
     assert town.statuses() == [{"calendar": MEETING, "game": GO, "trip": {}}]
 
 
+def block_without_her_records(town):
+    town.cut([G[0]], W[:2])
+    request = town.act(G[0], Hide("ann", ["eve"]))
+    town.run(2_500)
+    town.heal()
+    town.run(5_000)
+    assert town.acted[request].refusal is None
+    status = [one for one in town.eve.take() if one["type"] == "status"][-1]
+    assert (status["status"], status.get("last_seen")) == ("offline", None)
+    return status.get("activities")
+
+
+def test_a_block_without_her_records_freezes_the_offline_activities_too(town):
+    Socket(town, gateway=G[1], activities={"game": CHESS})
+    town.sets("calendar", MEETING, gateway=G[1])
+    town.sets("push", CHESS, 20_000, gateway=G[1], offline=True)
+    assert block_without_her_records(town) == {"push": CHESS}
+    town.sets("trip", {}, offline=True)
+    town.sets("calendar", MEETING, offline=True)
+    town.sets("push", GO, offline=True)
+    town.command(Hide("ann", ["eve"]))
+    town.command(ClearActivity("ann", "push"))
+    assert town.statuses() == []
+    elsewhere = Socket(town, "eve", G[0]).send("sub", users=["ann"])[-1]
+    assert elsewhere["activities"] == {"push": CHESS}
+    town.run(12_000)
+    assert town.statuses() == [None]
+
+
+def test_the_versions_that_an_activity_keeps_for_blocks_go_with_a_forgotten_user(town):
+    town.sets("push", {"text": "canary"}, offline=True)
+    town.command(Hide("ann", ["eve"]))
+    town.sets("push", GO, offline=True)
+    key, records = ("default/user:ann", "ann", "activity/push"), town.worker(0).replica(0).maps()[1]
+    assert b"canary" in records.get(key).value
+    town.act(G[0], Forget("ann"))
+    town.run(SOON_MS)
+    town.sets("push", CHESS, offline=True)
+    assert b"canary" not in records.get(key).value
+
+
 def test_in_a_partition_both_sides_write_and_expire_and_then_the_later_wins(town):
     Socket(town, activities={"game": CHESS})
     town.sets("brief", {}, 12_000)

@@ -28,6 +28,11 @@ The epoch of an activity is 2 x its time + 1, so the later one wins. An even epo
 switch that is on, which keeps its first value. The record stays for `ACTIVITY_MS_MAX`, however soon
 the activity ends. Otherwise an older and longer one could return from a file.
 
+A block stores the activities that its watcher goes on seeing. A gateway without the user's records
+cannot, and hiding must not wait, so it stores the time for which readers look them up. Later
+changes must not show, so an activity's record keeps each version during which a block was made.
+Any block counts, since an incomplete copy of it may still be behind a cut.
+
 A marker is a rule in every shard, since any shard may have a block that names the user. It has a
 keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
 tombstone, wherever it turns up.
@@ -57,7 +62,7 @@ from presence_actors.core.entries import Meta
 from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.ids import UserId, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import ACTIVITY_MS_MAX, REPEAT_MS_MAX
+from presence_actors.core.limits import ACTIVITY_MS_MAX, ACTIVITY_VERSIONS_MAX, REPEAT_MS_MAX
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
@@ -89,6 +94,7 @@ __all__ = [
     "activities_in",
     "activity_row",
     "changed_at",
+    "completed",
     "ends_at",
     "generation_of",
     "goodbye_in",
@@ -102,11 +108,13 @@ __all__ = [
     "made_by",
     "marker_in",
     "marker_row",
+    "may_show",
     "revocation",
     "rule_key",
     "rule_over",
     "switched_off",
     "switched_on",
+    "with_earlier_versions",
 ]
 
 
@@ -252,6 +260,15 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
 # --- activities -----------------------------------------------------------------------------------
 
 
+class _Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What an `offline` activity was from one write until the next."""
+
+    made: WallMs
+    replaced: WallMs
+    data: Meta
+    until: WallMs
+
+
 class _ActivityValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The value of an activity. Its first fields are those of any rule."""
 
@@ -260,6 +277,8 @@ class _ActivityValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: None if the activity was cleared.
     data: Meta | None
     offline: bool
+    #: Oldest first. Encoded only if set; earlier releases skip it.
+    earlier: tuple[_Version, ...] = ()
 
 
 _ACTIVITY_DECODER: Final = msgspec.msgpack.Decoder(_ActivityValue)
@@ -274,7 +293,7 @@ def activity_row(
     key: Key, made: WallMs, data: Meta | None = None, until: int = 0, *, offline: bool = False
 ) -> Row:
     """Return an unstamped activity, which never outlasts its record. Without `data`, it clears."""
-    value = _ActivityValue(WallMs(min(until, made + ACTIVITY_MS_MAX)), None, data, offline)
+    value = (min(until, made + ACTIVITY_MS_MAX), None, data, offline)
     return Row(key, Stamp(0), Origin(""), 2 * made + 1, 1, "", _ENCODER.encode(value))
 
 
@@ -286,6 +305,40 @@ def activities_in(records: Iterable[Row], wall: WallMs) -> list[TimedActivity]:
         if value.data is not None and value.until > wall:
             running.append(TimedActivity(name, value.data, value.until, value.offline))
     return running
+
+
+def may_show(activity: Row) -> bool:
+    """Return whether an activity's record has data, for all watchers or for blocked ones."""
+    value = _ACTIVITY_DECODER.decode(activity.value)
+    return value.data is not None or bool(value.earlier)
+
+
+def with_earlier_versions(new: Row, current: Row, blocked_at: Iterable[WallMs]) -> Row:
+    """Return an activity's next record, with the versions that the user's blocks may show."""
+    old, made, now = _ACTIVITY_DECODER.decode(current.value), changed_at(current), changed_at(new)
+    versions = [*old.earlier]
+    if old.data is not None and old.offline and max(blocked_at, default=0) >= made:
+        versions.append(_Version(made, now, old.data, old.until))
+    if not (kept := tuple(one for one in versions if one.until > now)[:ACTIVITY_VERSIONS_MAX]):
+        return new
+    value = msgspec.structs.replace(_ACTIVITY_DECODER.decode(new.value), earlier=kept)
+    return new._replace(value=_ENCODER.encode(value))
+
+
+def completed(goodbye: Goodbye, records: Iterable[Row]) -> Goodbye:
+    """Return the goodbye of a block, with the activities that its gateway could not know of."""
+    if (at := goodbye.incomplete_at) is None:
+        return goodbye
+    found: dict[str, TimedActivity] = {}
+    for row in filter(is_activity, records):
+        value, name = _ACTIVITY_DECODER.decode(row.value), row.key[2].removeprefix(ACTIVITY)
+        if value.data is not None and value.offline and changed_at(row) <= at:
+            found[name] = TimedActivity(name, value.data, value.until, offline=True)
+        for one in value.earlier:
+            if one.made <= at < one.replaced:
+                found[name] = TimedActivity(name, one.data, one.until, offline=True)
+    found |= {one.name: one for one in goodbye.activities}
+    return msgspec.structs.replace(goodbye, activities=tuple(found[one] for one in sorted(found)))
 
 
 # --- markers --------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
-from presence_actors.core.shared.rules import activities_in, changed_at, goodbye_in
+from presence_actors.core.shared.rules import activities_in, changed_at, completed, goodbye_in
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
@@ -31,6 +31,7 @@ from tests.golden.records import (
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
     CHANGES_WITH_TIMES,
+    CHANGES_WITH_VERSIONS,
     G0,
     KEY,
     OTHER_KEY,
@@ -98,6 +99,14 @@ def test_a_file_with_activities_opens_for_ever(tmp_path: Path) -> None:
     (shard,) = as_changes(read_only(path).shards)
     assert [shard] == CHANGES_WITH_ACTIVITIES
     assert activities_in(shard.records, AT) == [PUSH] == [*goodbye_in(shard.records[2]).activities]
+
+
+def test_a_file_with_an_incomplete_block_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "versions.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert [shard] == CHANGES_WITH_VERSIONS
+    assert activities_in(shard.records, AT) == []
+    assert completed(goodbye_in(shard.records[0]), shard.records).activities == (PUSH,)
 
 
 def test_a_file_with_the_times_for_repeats_opens_for_ever(tmp_path: Path) -> None:

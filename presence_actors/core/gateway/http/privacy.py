@@ -60,6 +60,7 @@ from presence_actors.core.shared.rules import (
     rule_over,
     switched_off,
     switched_on,
+    with_earlier_versions,
 )
 from presence_actors.core.shared.user_status import as_shared, goodbye_of
 from presence_actors.core.values import Goodbye, TimedActivity, decode_entry
@@ -158,7 +159,7 @@ class RuleCommands:
         at = WallMs(max(made or wall, forgotten_at + 1, made_by(current) + 1 if current else 0))
         if isinstance(command, ClearActivity):
             # Even without a record here, since the other side of a partition may have one.
-            return self._write([activity_row(key, at)], made)
+            return self._write_activity(activity_row(key, at), current, made)
         if command.until > wall + ACTIVITY_MS_MAX + ISSUER_AHEAD_MS_MAX:
             error = f"an activity may last {ACTIVITY_MS_MAX // _DAY_MS} days; give an earlier end"
             return Err(code=ErrorCode.TOO_LONG, message=error)
@@ -167,6 +168,13 @@ class RuleCommands:
             error = f"a backend may set {ACTIVITIES_PER_USER_MAX} activities per user; clear one"
             return Err(code=ErrorCode.TOO_MANY, message=error)
         row = activity_row(key, at, command.data, command.until, offline=command.offline)
+        return self._write_activity(row, current, made)
+
+    def _write_activity(self, row: Row, current: Row | None, made: WallMs | None) -> Outcome:
+        subscriptions = self._gateway.subscriptions
+        if current is not None and not subscriptions.markers.erases(current):
+            blocks = subscriptions.want_user(Topic(row.key[0])).hidden_from
+            row = with_earlier_versions(row, current, blocks.values())
         return self._write([row], made)
 
     def _running(self, namespace: str, user: UserId) -> list[TimedActivity]:
@@ -196,8 +204,10 @@ class RuleCommands:
             error = f"a user may be hidden from {BLOCKS_PER_USER_MAX} watchers"
             return Err(code=ErrorCode.TOO_MANY, message=error)
         entries, records = view.rows[PRESENCE].values(), view.status_records
-        wall = self._gateway.now.wall
-        goodbye = as_shared(goodbye_of(entries, records, wall), records) if is_loaded else Goodbye()
+        if is_loaded:
+            goodbye = as_shared(goodbye_of(entries, records, self._gateway.now.wall), records)
+        else:
+            goodbye = Goodbye(incomplete_at=at)
         frozen = tuple(one for one in self._running(namespace, hide.user) if one.offline)
         goodbye = msgspec.structs.replace(goodbye, activities=frozen)
         blocks = [switched_on(key, at, goodbye) for key in applied]

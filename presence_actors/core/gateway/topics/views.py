@@ -17,7 +17,15 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import complete_until
-from presence_actors.core.shared.rules import HIDDEN_FROM, HIDES, activities_in, goodbye_in, is_on
+from presence_actors.core.shared.rules import (
+    HIDDEN_FROM,
+    HIDES,
+    changed_at,
+    goodbye_in,
+    is_activity,
+    is_on,
+    may_show,
+)
 from presence_actors.core.values import Goodbye
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
@@ -69,7 +77,7 @@ class _SortedRecords:
     def __init__(self, records: Iterable[Row]) -> None:
         #: The records that her status depends on.
         self.shown: dict[str, Row] = {}
-        self.hidden_from: dict[str, None] = {}
+        self.hidden_from: dict[str, WallMs] = {}
         #: The parts of her `Blocks`, each by the hidden user.
         self.hidden: dict[str, Goodbye] = {}
         self.epochs: dict[str, int] = {}
@@ -90,9 +98,9 @@ class _SortedRecords:
                     self.hidden[name], self.epochs[name] = goodbye_in(row), row.epoch
         elif kind.startswith(HIDDEN_FROM):
             self.hidden_from.pop(name, None)
-            if is_on(row):
-                self.hidden_from[name] = None
-        elif row is not None and (not name or activities_in([row], WallMs(0))):
+            if row is not None and is_on(row):
+                self.hidden_from[name] = changed_at(row)
+        elif row is not None and (not name or (is_activity(row) and may_show(row))):
             self.shown[kind] = row
         else:
             self.shown.pop(kind, None)
@@ -228,13 +236,13 @@ class UserView(TopicView):
         return self._blocks
 
     @property
-    def hidden_from(self) -> Collection[str]:
-        """The watchers from which this user is hidden."""
-        return () if self._many is None else self._many.hidden_from
+    def hidden_from(self) -> Mapping[str, WallMs]:
+        """The watchers from which this user is hidden, each with the time of the last command."""
+        return {} if self._many is None else self._many.hidden_from
 
     @property
     def status_records(self) -> Collection[Row]:
-        """The records without blocks, revocations of rooms and cleared activities."""
+        """The records without blocks, revocations of rooms and activities without any data."""
         return self.rows[DURABLE].values() if self._many is None else self._many.shown.values()
 
     @property
