@@ -14,11 +14,14 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.errors import Unavailable
+
 __all__ = [
     "PLAYING",
     "TRAFFIC_STEP_MS",
     "Action",
     "Belief",
+    "FellBehind",
     "Form",
     "History",
     "Layout",
@@ -233,6 +236,10 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     bulk_lost: int = 0
     #: What a real system says that it is.
     version: str = ""
+
+
+class FellBehind(Unavailable):
+    """A run in real time has missed its schedule, so its history would prove nothing."""
 
 
 class StrategyFailed(Exception):

@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -79,11 +81,11 @@ def test_a_broken_adapter_gets_an_error_and_no_history(script, monkeypatch, erro
     assert failure.value.calls == (["no licence"] if "3" in error else [])
 
 
-def experiment(topology, out, *systems, prefix=()):
+def experiment(topology, out, *systems, prefix=(), options=()):
     words = "--users 20 --actions 12 --crashes 0% --warm-up 1s --for 12s --cool-down 4s --fresh 2s"
     command = [*prefix, sys.executable, "-m", "presence_actors.cli", "experiment", topology]
     command += [*words.split(), "--strategies=", "--no-plots", f"--out={out}", "--jobs=4"]
-    command += [f"--system={one}" for one in systems]
+    command += [*options, *(f"--system={one}" for one in systems)]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -105,6 +107,27 @@ def test_a_toy_gets_a_report_in_which_mute_systems_come_last(script, tmp_path):
     ]
     assert order[0].median("wrong_actions") > 0
     assert [one.label for one in report.failures] == ["broken"]
+
+
+def test_a_parallel_run_that_falls_behind_runs_again_and_costs_no_result(script, tmp_path):
+    orders, toy = tmp_path / "orders", f'{sys.executable} {TOY} "$@"'
+    orders.touch()
+    noting = script("noting", toy, f"tee -a {orders} | {toy}")
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(experiment, "halves", tmp_path / "out", noting, TOY, options=["--for=3s"])
+        while '"set"' not in orders.read_text():
+            assert not run.done(), run.result().stderr
+            time.sleep(0.05)
+        started = psutil.Process().children(recursive=True)
+        tee = next(one for one in started if one.name() == "tee")
+        (player,) = (one for one in tee.parents() if "--multiprocessing-fork" in one.cmdline())
+        player.suspend()
+        time.sleep(1.5)
+        player.resume()
+    done = run.result()
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.count("noting, seed 0 fell behind its schedule, and will run again") == 1
+    assert [one.label for one in read_report(tmp_path / "out").outcomes] == ["noting", "toy"]
 
 
 def test_a_user_who_is_not_root_can_kill_a_machine_of_the_toy(tmp_path):

@@ -144,6 +144,10 @@ class TrialProgress:
             text += f"; a run plays for {trial.experiment.end_ms / 1_000:.0f} s after its start"
         self.show(text)
 
+    def repeat(self, trial: Trial) -> None:
+        """Say that a trial gets a second attempt."""
+        self._console.print(f"{_title(trial)} fell behind its schedule, and will run again alone")
+
     def finish(self, trial: Trial) -> None:
         """Count a trial as done."""
         self._finished += _weight(trial)

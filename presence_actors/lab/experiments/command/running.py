@@ -40,6 +40,7 @@ from presence_actors.lab.experiments.runner import (
     trials_of,
     why_left_out,
 )
+from presence_actors.lab.experiments.schedule import FellBehind
 from presence_actors.lab.experiments.trace import Excerpt, read_trace
 from presence_actors.lab.experiments.workload import draw_schedule
 from presence_actors.lab.process_pool import in_processes
@@ -235,13 +236,31 @@ def _finished(
     with in_processes(_run_in_child, trials, jobs, tune_collector) as futures:
         for trial, future in zip(trials, futures, strict=True):
             future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
-        yield (_awaited(*pair, progress) for pair in zip(trials, futures, strict=True))
+        yield _results(trials, futures, progress)
 
 
-def _awaited(trial: Trial, future: Future[Finished], progress: TrialProgress) -> Finished:
-    while wait([future], timeout=1).not_done:
+def _results(
+    trials: list[Trial], futures: list[Future[Finished]], progress: TrialProgress
+) -> Iterator[Finished]:
+    """Yield the results of parallel trials. One that fell behind runs once more, alone.
+
+    The others may have taken its cores, and its failure would discard their results too.
+    """
+    for trial, future in zip(trials, futures, strict=True):
+        _await([future], trial, progress)
+        if not isinstance(future.exception(), FellBehind):
+            yield future.result()
+            continue
+        progress.repeat(trial)
+        _await(futures, trial, progress)
+        with in_processes(_run_in_child, [trial], 1, tune_collector) as again:
+            _await(again, trial, progress)
+        yield again[0].result()
+
+
+def _await(futures: list[Future[Finished]], trial: Trial, progress: TrialProgress) -> None:
+    while wait(futures, timeout=1).not_done:
         progress.wait_for(trial)
-    return future.result()
 
 
 def _run_in_child(trial: Trial) -> Finished:

@@ -20,6 +20,7 @@ from presence_actors.lab.experiments.schedule import (
     PLAYING,
     TRAFFIC_STEP_MS,
     Action,
+    FellBehind,
     History,
     Progress,
     Schedule,
@@ -123,7 +124,8 @@ class Player:
             with self._sigterm_deferred():
                 return asyncio.run(self._play())
         except Unavailable as error:
-            raise Unavailable(what=f"the run has no result: {error}", where="") from error
+            kind = FellBehind if isinstance(error, FellBehind) else Unavailable
+            raise kind(what=f"the run has no result: {error}", where="") from error
 
     @contextlib.contextmanager
     def _sigterm_deferred(self) -> Iterator[None]:
@@ -235,7 +237,7 @@ class Player:
     def _require_on_time(self, at_ms: int) -> None:
         late_ms = self._now_ms() - at_ms
         if late_ms > _LATE_MS_MAX:
-            raise Unavailable(
+            raise FellBehind(
                 what=f"it fell {late_ms / 1_000:.1f} s behind its schedule at {at_ms / 1_000:.1f} "
                 "s; free this machine's processors, or use fewer users, actions or sites",
                 where="",
