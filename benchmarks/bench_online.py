@@ -73,14 +73,19 @@ def rooms(context: RunContext) -> Iterator[Figure]:
         def listed() -> int:
             found = backend.rooms()
             members = sum(one.users for one in found)
-            return members if found.complete else 0
+            if not found.complete:
+                raise InvalidRun(f"a list of rooms with {members:,} users was not complete")
+            return members
 
         def read() -> int:
             found = backend.read_rooms(f"ticket-{n}" for n in range(_TICKETS_READ))
             return sum(len(one.entries) for one in found.values())
 
         deadline = time.monotonic() + _SETTLE_S
-        while listed() != 2 * users and time.monotonic() < deadline:
+        while time.monotonic() < deadline:
+            with contextlib.suppress(InvalidRun):
+                if listed() == 2 * users:
+                    break
             time.sleep(0.5)
         counter("watch", urls=urls)
         viewers = 2 * sum(n % tickets < _TICKETS_READ for n in range(users // 2))
