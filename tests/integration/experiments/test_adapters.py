@@ -118,8 +118,8 @@ def test_a_parallel_run_that_falls_behind_runs_again_and_costs_no_result(script,
         while '"set"' not in orders.read_text():
             assert not run.done(), run.result().stderr
             time.sleep(0.05)
-        started = psutil.Process().children(recursive=True)
-        tee = next(one for one in started if one.name() == "tee")
+        every = psutil.process_iter(["cmdline"])
+        tee = next(one for one in every if one.info["cmdline"] == ["tee", "-a", str(orders)])
         (player,) = (one for one in tee.parents() if "--multiprocessing-fork" in one.cmdline())
         player.suspend()
         time.sleep(1.5)
