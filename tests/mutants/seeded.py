@@ -877,4 +877,20 @@ MUTANTS: Final = (
         "tests/simulation/test_occupied_rooms.py",
         "behind_a_cut",
     ),
+    Mutant(
+        "send webhooks by the reach from before a stall",
+        _REPLICA,
+        "context.is_ready and is_current",
+        "context.is_ready",
+        _WEBHOOKS,
+        "wakes_behind_a_cut",
+    ),
+    Mutant(
+        "stop a gateway whose wait for its clients is running out",
+        "presence_actors/core/gateway/machine.py",
+        " if gateway.upstreams.is_wait_open_ended() else 0",
+        "",
+        _KEPT,
+        "running_out",
+    ),
 )

@@ -95,6 +95,21 @@ def test_kept_sessions_hold_up_no_rolling_restart_and_outlast_it() -> None:
     assert unreachable(alice) == USERS[:1]
 
 
+def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out() -> None:
+    """The phone may be on its way back from a gateway that died just after it had vanished."""
+    world = cluster()
+    (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, 3)
+    world.drop(phone)
+    phone.vanish()
+    world.kill("a/w2", restart_after_ms=5_000)
+    world.run(60_000)
+    assert statuses(alice, USERS[0])[-1] == "unreachable"
+    world.rollout().restart()
+    world.run(KNOBS.lost_grace_ms + 15_000 - 60_000)
+    assert looks(alice) == {Look.ABSENT}
+    assert world.run_until(lambda: world.rollout().step is None, 120_000)
+
+
 def test_a_watcher_that_crosses_a_cut_doubts_the_entries_that_its_new_gateway_lacks() -> None:
     world = cluster(2)
     alice = watcher(world, 0)

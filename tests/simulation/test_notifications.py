@@ -336,6 +336,23 @@ def test_only_an_offline_that_had_a_mark_is_confirmed() -> None:
     assert world.receiver.pushes().count(("bob", "offline")) == 1
 
 
+def test_a_sender_that_wakes_behind_a_cut_finds_the_cut_before_it_sends() -> None:
+    """Alice's `offline` falls due during the stall, and she signs in at the other zone."""
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
+    world.run(2_000)
+    alice = arrive(world, "alice", [0])
+    world.run(DEBOUNCE_MS + 1_000)
+    alice.ask(Bye())
+    world.run(DEBOUNCE_MS // 2)
+    world.pause(W[0])
+    world.cut([W[0], G[0]], [NodeName("b/w0"), NodeName("b/g0")])
+    world.client("alice", gateways=[0], zone="b")
+    world.run(2 * KNOBS.unreachable_after_ms)
+    world.resume(W[0])
+    world.run(DEBOUNCE_MS + 1_000)
+    assert world.receiver.newest("alice") == [ONLINE, MARKED]
+
+
 def test_a_user_who_has_moved_behind_the_cut_is_corrected_and_not_confirmed() -> None:
     world, (alice,) = cut_zones("alice")
     alice.ask(Bye())

@@ -303,6 +303,7 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 # --- random plans
 
 REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
+ONCE_FAILED = (83029, 45406619, 91381565, 91381566)
 
 
 # Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.
@@ -315,7 +316,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*seeds(51, fresh=60), *long_cases(83029, 45406619)])
+@pytest.mark.parametrize("seed", [*seeds(51, fresh=60), *long_cases(*ONCE_FAILED)])
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     assert run_seed(seed, Options(PROMISE)).violation is None
 

@@ -410,8 +410,10 @@ class ReplicaMachine:
         context, now = self._context, self._context.now
         # Behind a cut every replica leads. Its webhooks would contradict those of the zone.
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
+        # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
+        is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
         context.effects += notifications.run_due(
-            now, reach=context.reach, is_synced=context.is_ready, is_sender=is_sender
+            now, reach=context.reach, is_synced=context.is_ready and is_current, is_sender=is_sender
         )
         if self._store.is_clock_usable(now):
             self._writer.write_urgent(notifications.take_records())

@@ -21,7 +21,7 @@ time.
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or the
-  replica is not synced).
+  replica is not synced or has old news).
 * Each `offline` has two numbers. During a silence it is sent with a mark, under the lower one, and
   its record stays `ANNOUNCED`. So whichever replica is the sender when the silence ends sends it
   again without the mark, under the record's own number, which outranks every marked copy.
