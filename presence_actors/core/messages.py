@@ -441,6 +441,8 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     more: bool = False
     #: Whether the gateway has never had a synced replica of the shard. It needs no settled intent.
     is_first: bool = False
+    #: For how long the worker's answers are overdue. The announcement counts as that much older.
+    overdue_ms: _Number = 0
 
 
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -893,4 +893,12 @@ MUTANTS: Final = (
         _KEPT,
         "running_out",
     ),
+    Mutant(
+        "take the announcement of a gateway with overdue answers as timely",
+        _REPLICA,
+        "max(late_ms, message.overdue_ms)",
+        "late_ms",
+        _LOST,
+        "attaching_again",
+    ),
 )

@@ -75,6 +75,16 @@ def test_an_app_can_act_soon_after_the_loss_of_any_machine(fault, lost, nodes) -
     assert [one.certain for one in status_frames(alice, USERS[-1])] == [True, False, True]
 
 
+def test_a_gateway_that_gets_late_answers_ends_no_doubt_by_attaching_again() -> None:
+    """Its own messages are punctual, but it cannot show a new user until it has an answer."""
+    world = machines(4)
+    alice = watcher(world)
+    world.lag(Cut(MACHINES[1:], MACHINES[:1], world.elapsed_ms), 12_000, one_way=True, ramp_ms=1)
+    world.run(5_000)
+    assert not world.run_until(lambda: looks(alice) != {Look.MAYBE_ABSENT}, 14_000)
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 10_000)
+
+
 @pytest.mark.parametrize("zones", ["a", *long_cases("ab")])
 def test_no_offline_is_certain_while_a_gateway_behind_a_cut_has_clients(zones) -> None:
     world = machines(3, zones=zones)

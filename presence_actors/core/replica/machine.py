@@ -295,7 +295,7 @@ class ReplicaMachine:
         if is_outdated or self._has_moved_on(message) or not self.may_stamp(self._context.now):
             return False
         attachment = self._attached.attach(message, stream, self._context.now)
-        attachment.late_ms = late_ms
+        attachment.late_ms = max(late_ms, message.overdue_ms)
         self._writer.write_entries(attachment, message.rows)
         if attachment.whole:
             self._writer.end_unannounced(attachment)

@@ -579,6 +579,9 @@ class Upstreams:
                 is_local=upstream.worker == self._own_worker,
                 pulse_ms=self._pulse.ms_with(upstream.worker),
             )
+        running_ms = self._context.now.instant - self._started
+        if (overdue_ms := min(self._overdue_ms(upstream.worker), running_ms)) > 0:
+            attach = msgspec.structs.replace(attach, overdue_ms=overdue_ms)
         state.stream.release()
         state.stream.queue(attach, is_part=attach.more, urgent=state.stream.pulse_ms > 0)
 
