@@ -95,13 +95,15 @@ def test_kept_sessions_hold_up_no_rolling_restart_and_outlast_it() -> None:
     assert unreachable(alice) == USERS[:1]
 
 
-def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out() -> None:
+@pytest.mark.parametrize("dead", [["a/w2"], ["a/w1", "a/w2"]], ids=["a node", "a whole shard"])
+def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out(dead) -> None:
     """The phone may be on its way back from a gateway that died just after it had vanished."""
     world = cluster()
     (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, 3)
     world.drop(phone)
     phone.vanish()
-    world.kill("a/w2", restart_after_ms=5_000)
+    for name in dead:
+        world.kill(name, restart_after_ms=5_000)
     world.run(60_000)
     assert statuses(alice, USERS[0])[-1] == "unreachable"
     world.rollout().restart()

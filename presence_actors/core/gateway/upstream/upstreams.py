@@ -314,10 +314,12 @@ class Upstreams:
         self.awaited.note(within_ms, self._context.now.instant)
 
     def is_wait_open_ended(self) -> bool:
-        """Return whether a silence or an overload still prolongs the wait for clients."""
+        """Return whether a silent server or an overload still prolongs the wait for clients."""
         knobs, left_ms = self._context.knobs, self.awaited.left_ms(self._context.now.instant)
         renewed_ms_ago = knobs.reconnect_ms_max + knobs.grace_connection_ms - left_ms
-        return self.silence.lasts or (left_ms > 0 and renewed_ms_ago < knobs.unreachable_after_ms)
+        is_renewed = left_ms > 0 and renewed_ms_ago < knobs.unreachable_after_ms
+        # `silence` also has the wait for the clients of a restarted shard, which ends by the clock.
+        return is_renewed or any(one.health.reach.silences() for one in self.by_shard)
 
     def may_have_died_with(self, lost_at: int) -> bool:
         """Return whether a client that was lost then may be returning from a gateway that died."""
