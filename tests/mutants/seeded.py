@@ -901,4 +901,12 @@ MUTANTS: Final = (
         _LOST,
         "attaching_again",
     ),
+    Mutant(
+        "give a status from a user's entries without her records",
+        "presence_actors/core/gateway/topics/statuses.py",
+        " if has_records else ()",
+        "",
+        "tests/simulation/test_unready.py",
+        "records_of_a_resumed_user",
+    ),
 )

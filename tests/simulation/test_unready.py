@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import ClusterConfig
+from presence_actors.core.commands import SetActivity
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Quality, UserStatus
@@ -55,6 +56,26 @@ def test_an_empty_replica_shows_no_user_that_may_be_invisible() -> None:
     assert joins(watcher) == []
     assert in_room(watcher) == []
     assert set(statuses(watcher, "bob")) <= {UserStatus.UNKNOWN, UserStatus.OFFLINE}
+
+
+def test_a_status_is_unknown_until_the_gateway_has_the_records_of_a_resumed_user() -> None:
+    world = small_world()
+    alice = arrive(world, "alice", [1])
+    world.act(G[1], SetActivity("alice", "meeting", {"room": 1}, world.now.wall + 60_000, False))
+    world.run(2_000)
+    world.cut([W[0], *G[:2]], [W[1]])
+    world.kill(W[0], restart_after_ms=100)
+    world.run(2_000)  # The empty replica gets her entry.
+    alice.route = G[0]
+    world.drop(alice)
+    world.run(2_000)
+    assert world.gateway(0).inspect().sessions == 1
+    (status,) = world.query(0, topics=[], users=["alice"]).users
+    assert status.status == UserStatus.UNKNOWN
+    world.heal()
+    world.run(3_000)
+    (status,) = world.query(0, topics=[], users=["alice"]).users
+    assert (status.status, status.activities) == (UserStatus.ONLINE, {"meeting": {"room": 1}})
 
 
 def test_a_session_that_resumes_while_its_intent_is_unknown_stays_visible() -> None:

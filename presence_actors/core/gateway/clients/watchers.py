@@ -86,14 +86,13 @@ class Watchers:
         if not identity.user:
             return NO_BLOCKS
         view = self._gateway.subscriptions.want_user(user_topic(identity.namespace, identity.user))
-        if view.loaded and self._gateway.upstreams.by_shard[view.shard].health.is_current:
-            view.has_blocks = True
-        is_loaded = view.has_blocks and self._gateway.revocations.are_loaded(identity)
+        view.note_replica(is_current=self._gateway.upstreams.by_shard[view.shard].health.is_current)
+        is_loaded = view.has_records and self._gateway.revocations.are_loaded(identity)
         return view.blocks if is_loaded else None
 
     def note_records(self, view: UserView) -> None:
         """Apply a user's blocks after the durable records have loaded or changed."""
-        if not (view.loaded or view.has_blocks):
+        if not (view.loaded or view.has_records):
             return  # The connections are held, and each part would go through all earlier ones.
         for connection in self.of_user(view.topic):
             if self._gateway.subscriptions.blocks.get(connection.id, NO_BLOCKS) != view.blocks:

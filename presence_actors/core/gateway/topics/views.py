@@ -201,7 +201,7 @@ class UserView(TopicView):
         "_blocks",
         "_many",
         "apart",
-        "has_blocks",
+        "has_records",
         "is_outdated",
         "lists",
         "status",
@@ -225,8 +225,12 @@ class UserView(TopicView):
         self._blocks: Blocks | None = NO_BLOCKS
         #: None until the user has a rule, as most never do.
         self._many: _SortedRecords | None = None
-        #: Set once the blocks have come from a synced replica, and never cleared.
-        self.has_blocks = False
+        #: Set once the records are known to have come from a synced replica, and never cleared.
+        self.has_records = False
+
+    def note_replica(self, *, is_current: bool) -> None:
+        """Take whether the attached replica is synced."""
+        self.has_records |= self.loaded and is_current
 
     @property
     def blocks(self) -> Blocks:
