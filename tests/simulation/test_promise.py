@@ -1,7 +1,8 @@
 """The promise, in short schedules and in random plans with their judge.
 
-Of the seeds 90030 to 91029, 90196 has 12 s of needless doubt, and no other has a breach. That is
-the exception in docs/semantics.md: a node with a fast clock restarts behind a cut.
+Two seeds have the exceptions in docs/semantics.md. In 90196, a node with a fast clock restarts
+behind a cut. In 200260, a machine is lost that has both replicas of a shard, and has just taken
+over the only other file.
 """
 
 from __future__ import annotations
