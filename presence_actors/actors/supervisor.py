@@ -41,7 +41,7 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.actors.ray import actor_factory
 from presence_actors.actors.ray.context import is_restarted, ray_node
-from presence_actors.actors.ray.machine_tasks import move_file
+from presence_actors.actors.ray.machine_tasks import copy_file, move_file
 from presence_actors.actors.seats.process import end_process, exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeId, NodeName, name_of
@@ -296,18 +296,16 @@ class SupervisorActor:
 
     async def _fetch_file(self, worker: NodeId, machine: str) -> None:
         """Pass the file that a replaced worker has left on a machine to its successor."""
-        if (heir := self._supervision.heir_of(worker)) is None:
-            return
-        if (heir.name, heir.host) == (name_of(worker), machine):
-            self._supervision.note_ended([worker])  # It has started with that file.
+        if (fetch := self._supervision.plan_fetch(worker, machine)) is None:
             return
         self._fetches[worker] += 1
-        if await _in_thread(_carry_file, self._settings, name_of(worker), machine, heir.host):
-            await self._ask(seat_of(heir.name), "read_arrived_files")
+        carry = partial(_carry_file, is_copy=fetch.is_copy)
+        if await _in_thread(carry, self._settings, name_of(worker), machine, fetch.heir.host):
+            await self._ask(seat_of(fetch.heir.name), "read_arrived_files")
         elif self._fetches[worker] < _FETCHES_MAX:
             return  # The worker may still be exiting.
         del self._fetches[worker]
-        self._supervision.note_ended([worker])
+        self._supervision.note_fetched(worker, fetch)
 
     async def _plan(self) -> Step | None:
         if not self._supervision.is_informed(self._clock.now().instant):
@@ -629,21 +627,24 @@ def _create_node(name: str, settings: Settings, *, first: bool, machine: str) ->
     return actor_factory.create_actor(NodeActor, name, settings, first=first, machine=machine)
 
 
-def _carry_file(settings: Settings, worker: NodeName, source: str, target: str) -> bool:
-    """Move a stopped worker's files, if it has any, to another machine. Return False on failure."""
+def _carry_file(
+    settings: Settings, worker: NodeName, source: str, target: str, *, is_copy: bool = False
+) -> bool:
+    """Move or copy a stopped worker's files to another machine. Return False on failure."""
     if settings.data_folder is None:
         return True
     path = path_of(Path(settings.data_folder), worker)
+    carry = copy_file if is_copy else move_file
     try:
         nodes = actor_factory.machine_addresses()
         run_on = partial(actor_factory.run_on, settings=settings)
         for name, _ in run_on(nodes[source], list_files, path.parent, settings.config.zone):
             if name == path.name:
-                move_file(path, nodes[source], nodes[target], run_on)
+                carry(path, nodes[source], nodes[target], run_on)
             elif name.startswith(f"{path.stem}."):
                 # Fetched for it, and not yet handed over. Another worker may have taken it.
                 with contextlib.suppress(FileLocked):
-                    move_file(path.with_name(name), nodes[source], nodes[target], run_on)
+                    carry(path.with_name(name), nodes[source], nodes[target], run_on)
     except (DiskError, RayError, KeyError) as error:
         _log.warning("FileLeftBehind path=%s machine=%s reason=%r", path, source, repr(error))
         return False

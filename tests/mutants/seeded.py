@@ -909,4 +909,28 @@ MUTANTS: Final = (
         "tests/simulation/test_unready.py",
         "records_of_a_resumed_user",
     ),
+    Mutant(
+        "take the file from a machine whose node has yet to move home",
+        "presence_actors/actors/control/supervision.py",
+        "is_home and name not in self._homes.settled",
+        "False",
+        _LOST,
+        "two_disks",
+    ),
+    Mutant(
+        "keep the replicas that have stamped with an outvoted clock",
+        "presence_actors/core/replica/worker.py",
+        "self._start_afresh(ahead, now)",
+        "pass",
+        _LOST,
+        "behind_a_cut_leaves_no_mark",
+    ),
+    Mutant(
+        "date a zone's start only by the ids of its workers",
+        "presence_actors/core/gateway/upstream/health.py",
+        "min(self._first_wall, self._wall_of(self._first_instant))",
+        "self._first_wall",
+        _LOST,
+        "true_start",
+    ),
 )

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import chain
+
 import pytest
 
 from crdt.hlc import stamp_wall
@@ -256,6 +259,28 @@ def test_the_node_of_a_lost_machine_moves_and_returns_without_a_second_mark() ->
     assert [one.certain for one in status_frames(alice, STAYS)] == [True, False, True]
 
 
+def test_each_shard_stays_on_two_disks_while_a_node_moves_home() -> None:
+    world = machines()
+    sign_in(world, [3])
+    assert {"a/w0", "a/w3"} in map(set, world.directory("a").layout.table.values())
+    world.power_off("a/w3")
+    world.run(40_000)
+    assert places(world)[3] == "a/w0"
+    world.power_on("a/w3")
+
+    def fewest_disks() -> int:
+        stored = (
+            {key for file in disk.files.values() for key in file.shards}
+            for disk in world.disk_on.values()
+        )
+        return min(Counter(chain.from_iterable(stored)).values())
+
+    assert not world.run_until(lambda: fewest_disks() < 2, 30_000)
+    assert [[*world.disk_on[one].files] for one in MACHINES] == [[one] for one in MACHINES]
+    directory = world.supervisors["a"].supervision.directory
+    assert not directory.replaced(directory.files)
+
+
 def test_the_last_of_three_machines_serves_again_once_the_others_are_removed() -> None:
     world = machines(3)
     for machine in MACHINES[1:3]:
@@ -275,3 +300,58 @@ def test_a_worker_that_moves_to_a_slow_clock_drags_no_healthy_one_along() -> Non
     assert places(world) == ["a/w0", "a/w1", "a/w0"]
     replica = next(filter(None, map(world.worker(1).replica, range(4))))
     assert abs(stamp_wall(replica.latest_stamp()) - world.now.wall) < 1_000
+
+
+# --- a node starts with a wrong clock
+
+
+def restart_behind_a_cut(world, *, ahead_ms: int, span_ms: int) -> None:
+    world.set_clock("a/w0", ahead_ms=ahead_ms)
+    world.begin_cut(cut := apart(world, "a/w0"))
+    world.crash("a/w0", 100)
+    world.run(span_ms)
+    world.end_cut(cut)
+
+
+@pytest.mark.parametrize("ahead_ms", [3_600_000, *long_cases(40_000, -3_600_000)])
+def test_a_wrong_clock_that_restarts_behind_a_cut_leaves_no_mark(ahead_ms) -> None:
+    world = machines()
+    clients, alice = sign_in(world, [1]), watcher(world, 2)
+    for client in clients[::2]:
+        client.ask(Intent(status="invisible"))
+    world.run(3_000)
+    restart_behind_a_cut(world, ahead_ms=ahead_ms, span_ms=8_000)
+    world.run(10_000)
+    for one in (alice, watcher(world, 0)):
+        assert (in_room(one), one.machine.view(ROOM).quality) == (sorted(USERS[1::2]), "complete")
+        assert looks(one) == {Look.PRESENT, Look.ABSENT}
+    assert len(leaves(alice)) == len(USERS[::2])
+
+
+@pytest.mark.parametrize("ahead_ms", [3_600_000, *long_cases(0)])
+def test_the_wait_for_clients_counts_from_the_true_start_of_the_oldest_worker(ahead_ms) -> None:
+    """The clients of the nodes that restarted later are then awaited with a mark."""
+    world = machines()
+    restart_behind_a_cut(world, ahead_ms=ahead_ms, span_ms=40_000)
+    for machine in MACHINES[1:]:
+        world.crash(machine, 100)
+    world.run(30_000)
+    alice = watcher(world)
+    assert looks(alice) == {Look.NOTHING}
+    assert world.run_until(lambda: looks(alice) == {Look.MAYBE_ABSENT}, 10_000)
+    assert not world.run_until(lambda: Look.ABSENT in looks(alice), 35_000)
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 20_000)
+
+
+@pytest.mark.parametrize("ahead_ms", [3_600_000, *long_cases(-3_600_000)])
+def test_a_gateway_with_a_wrong_clock_waits_for_the_clients_of_a_restarted_zone(ahead_ms) -> None:
+    world = machines()
+    for client in sign_in(world, [1]):
+        client.freeze()
+    world.set_clock("a/w3", ahead_ms=ahead_ms)
+    for machine in MACHINES:
+        world.crash(machine, 100)
+    world.run(4_000)
+    alice = watcher(world, 3)
+    assert not world.run_until(lambda: Look.ABSENT in looks(alice), 70_000)
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 20_000)

@@ -1,9 +1,4 @@
-"""The promise, in short schedules and in random plans with their judge.
-
-Two seeds have the exceptions in docs/semantics.md. In 90196, a node with a fast clock restarts
-behind a cut. In 200260, a machine is lost that has both replicas of a shard, and has just taken
-over the only other file.
-"""
+"""The promise, in short schedules and in random plans with their judge."""
 
 from __future__ import annotations
 
@@ -304,7 +299,7 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 # --- random plans
 
 REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
-ONCE_FAILED = (83029, 45406619, 91381565, 91381566, 103685959, 200184, 200226)
+ONCE_FAILED = (83029, 90196, 45406619, 91381565, 91381566, 103685959, 200184, 200226, 200260)
 
 
 # Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.

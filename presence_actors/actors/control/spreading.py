@@ -53,6 +53,8 @@ class Homes:
         self._away_ms = min(doubt_ms, AWAY_MS_MAX)
         #: {worker: since when it runs away from its home}.
         self._away_since: dict[NodeName, Instant] = {}
+        #: Those of them that are no longer expected back.
+        self.settled: set[NodeName] = set()
 
     def renew(
         self, homes: Mapping[NodeName, str], actual: Mapping[NodeName, str], instant: Instant
@@ -68,6 +70,7 @@ class Homes:
             for name, since in self._away_since.items()
             if instant < since + self._away_ms
         }
+        self.settled = self._away_since.keys() - visiting
         return {**actual, **visiting}
 
 

@@ -59,6 +59,14 @@ class Missing(NamedTuple):
     workers: dict[NodeId, str]
 
 
+class Fetch(NamedTuple):
+    """Brings the file of a replaced worker to a running one."""
+
+    heir: Description
+    #: Whether the file also stays where it is.
+    is_copy: bool
+
+
 class Supervision:
     """Holds the supervisor's view of the cluster.
 
@@ -82,6 +90,8 @@ class Supervision:
         #: {actor: since when it has not answered}.
         self._silent_since: dict[str, Instant] = {}
         self._homes = Homes(config.knobs.unreachable_ms_max)
+        #: The replaced workers whose files have been copied, and wait at their homes.
+        self._copied: set[NodeId] = set()
         #: {machine: its rack}, also of machines that are away.
         self._racks: dict[str, str] = {}
         #: Set by `set_plan`. Until then the layout stays as it is.
@@ -284,13 +294,29 @@ class Supervision:
         lost = {node: at for node, at in roster.running.items() if at not in live}
         return Missing(directory.replaced(roster) | lost, directory.replaced(directory.files))
 
-    def heir_of(self, worker: NodeId) -> Description | None:
-        """Return the worker that is to get the file of a replaced one, if it can take it now."""
-        running = self._of_role("worker")
-        heir = min(running, key=lambda one: one.name != name_of(worker), default=None)
+    def plan_fetch(self, worker: NodeId, machine: str) -> Fetch | None:
+        """Return how to fetch the file that a replaced worker has left on a machine, if at all now.
+
+        A file at its worker's home is only copied. Until the worker is back, it may share a machine
+        with the other replica of a shard, and that machine would otherwise have the only files.
+        """
+        name, layout = name_of(worker), self._directory.layout
+        heir = min(self._of_role("worker"), key=lambda one: one.name != name, default=None)
         if heir is None or heir.name in self.wish.resting or heir.actor in self._silent_since:
             return None
-        return heir
+        if (heir.name, heir.host) == (name, machine):
+            self.note_ended([worker])  # It has started with that file.
+            return None
+        is_home = layout is not None and layout.hosts.get(name) == machine
+        is_copy = is_home and name not in self._homes.settled
+        return None if is_copy and worker in self._copied else Fetch(heir, is_copy)
+
+    def note_fetched(self, worker: NodeId, fetch: Fetch) -> None:
+        """Record the end of a fetch. A file that stays is moved if its worker gets another home."""
+        if fetch.is_copy:
+            self._copied = {worker, *(self._copied & self._directory.files.running.keys())}
+        else:
+            self.note_ended([worker])
 
     def trace(
         self, missing: Missing, claims: Mapping[str, Sequence[Claim]], wall: WallMs

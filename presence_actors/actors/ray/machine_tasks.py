@@ -20,6 +20,7 @@ from presence_actors.storage.errors import DiskError
 __all__ = [
     "MachineLogs",
     "collect_files",
+    "copy_file",
     "move_file",
     "needs_own_environment",
     "require_installed",
@@ -153,14 +154,19 @@ def collect_files(
         ) from error
 
 
-def move_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
-    """Move a file that no worker has open. The next worker that starts at `target` takes it.
+def copy_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
+    """Copy a file that no worker has open. The next worker that starts at `target` takes it.
 
     Raises:
-        DiskError: The file cannot be moved. It stays where it is.
+        DiskError: The file cannot be read, or its copy stored.
     """
     content = run_on(source, moving.read_file, path.parent, path.name)
     run_on(target, moving.add_file, path.parent, path.name, content)
+
+
+def move_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
+    """Delete a file after `copy_file`. If that fails, the file stays where it is."""
+    copy_file(path, source, target, run_on)
     run_on(source, moving.remove_file, path.parent, path.name)
 
 

@@ -7,6 +7,7 @@ due, and combines their messages into one frame per node.
 With a disk, the replicas start once the driver has read it, one in each tick. The worker answers no
 beats until then, so that gateways use other workers. They also wait a moment for the clocks of the
 zone, since a single stamp from the future would keep a replica from writing until that time.
+Behind a cut they cannot wait. A replica that then turns out to be ahead starts afresh.
 
 The worker hosts the shards that the layout gives it. A replica stamps under the worker's id, unless
 its shard has been here before in this incarnation. It then lacks the earlier writes of that id, and
@@ -145,8 +146,10 @@ class WorkerMachine:
         self._clocks = PeerClocks(node, knobs, now)
         #: Set while the replicas wait for those clocks, to the end of the wait.
         self._starts_by: Instant | None = None
+        #: Set from a start of the replicas without those clocks until they have been heard.
+        self._is_clock_unchecked = False
         self._due: Instant | None = None
-        self._now = now
+        self._now, self._started = now, now.instant
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node, shards=shards, replicas=replicas)
         self._authorship = Authorship(node, knobs, now)
@@ -342,11 +345,11 @@ class WorkerMachine:
     def _on_stall(self, span_ms: int, now: Now) -> None:
         self._attendance.note_stall(span_ms, now.instant)
         if span_ms >= self._knobs.horizon_ms:
-            self._start_afresh(now)
+            self._start_afresh(self._replicas.values(), now)
 
-    def _start_afresh(self, now: Now) -> None:
-        """Replace each replica that has peers by a new one with its records."""
-        old = [one for one in self._replicas.values() if one.peers(now)]
+    def _start_afresh(self, replicas: Iterable[ReplicaMachine], now: Now) -> None:
+        """Replace each of these replicas that has peers by a new one with its records."""
+        old = [one for one in replicas if one.peers(now)]
         for replica in old:
             self._dropped[replica.shard], self._unstarted[replica.shard] = replica.node, False
             if self._disk is not None:
@@ -369,6 +372,7 @@ class WorkerMachine:
         disk = self._disk
         if self._starts_by and self._clocks.awaits_votes and now.instant < self._starts_by:
             return
+        self._is_clock_unchecked |= bool(self._starts_by) and self._clocks.awaits_votes
         self._starts_by = None
         if disk is not None and not disk.may_load:
             return
@@ -434,6 +438,10 @@ class WorkerMachine:
         now, disk = self._now, self._disk
         if self._starts_by or (disk is not None and not disk.has_started):
             self._start_replicas(now)
+        if self._is_clock_unchecked and not self._clocks.awaits_votes:
+            self._is_clock_unchecked = False
+            ahead = (one for one in self._replicas.values() if not one.may_stamp(now))
+            self._start_afresh(ahead, now)
         beats = self._streams.begin_tick(now)
         # The replicas take turns at going first, so that a large update starves no other shard.
         waiting, self._sending = [*self._sending], {}
@@ -581,6 +589,7 @@ class WorkerMachine:
             timing=self._clocks.timing_for(name_of(gateway)),
             is_removed=beat is not None and not self._attendance.vouch(gateway, now.instant),
             is_unsteady=self._attendance.is_unsteady(gateway, now.instant),
+            runs_ms=now.instant - self._started,
             refusals=self._attendance.refusals(now.instant),
         )
 

@@ -349,9 +349,11 @@ class Upstreams:
         if is_lost or state.node != message.worker:
             self._leave(name)
         now = self._context.now
+        # The first answer may have been late, and so have understated the worker's age.
+        if state.node != message.worker or (message.runs_ms and self.restart_grace.is_possible()):
+            self.restart_grace.note_worker(started_wall(message.worker), message.runs_ms)
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
-            self.restart_grace.note_worker(started_wall(message.worker))
         state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
         state.finds_us_unsteady = message.is_unsteady

@@ -146,8 +146,15 @@ class Hosts:
             self._world.disks_of(process).close(process)
             self._world.kill(name, restart_after_ms=None)
 
-    def carry_file(self, _worker: NodeName, _source: str, _target: str) -> bool:
-        """Move the file of a worker that has ended. Return False if that must be tried again."""
+    def carry_file(
+        self,
+        _worker: NodeName,
+        _source: str,
+        _target: str,
+        *,
+        is_copy: bool = False,  # noqa: ARG002
+    ) -> bool:
+        """Move or copy the file of an ended worker. Return False if that must be tried again."""
         return True
 
 
@@ -339,11 +346,13 @@ class Supervisor:
             return
         found = supervision.trace(missing, dict.fromkeys(machines, ()), self._world.now.wall)
         for node, at in found.items():
-            heir = supervision.heir_of(node) if node in workers else None
-            if node in gateways or (
-                heir and (heir.host == at or carry(name_of(node), at, heir.host))
-            ):
+            if node in gateways:
                 supervision.note_ended([node])
+            elif (fetch := supervision.plan_fetch(node, at)) and (
+                fetch.heir.host == at
+                or carry(name_of(node), at, fetch.heir.host, is_copy=fetch.is_copy)
+            ):
+                supervision.note_fetched(node, fetch)
 
     def _directory_at(self, process: Process) -> Directory:
         node, directory = self._told.get(process.name, (None, _NO_DIRECTORY))

@@ -312,6 +312,19 @@ def test_a_machine_is_back_when_its_folder_is(machine, change, back) -> None:
     assert supervision.directory.layout.hosts["a/w1"] == (machine if back else "ray-node")
 
 
+def test_a_file_is_copied_once_from_its_home_and_moved_when_its_worker_has_another() -> None:
+    supervision, worker = replaced_on("other"), NodeId("a/w1/01")
+    copy = supervision.plan_fetch(worker, "ray-node")
+    assert (copy.heir.node, copy.is_copy) == ("a/w1/02", True)
+    supervision.note_fetched(worker, copy)
+    assert supervision.plan_fetch(worker, "ray-node") is None
+    assert worker in replaced(supervision)
+    supervision.renew_directory(instant=Instant(2 + AWAY_MS_MAX), wall=WallMs(3_000))
+    move = supervision.plan_fetch(worker, "ray-node")
+    supervision.note_fetched(worker, move)
+    assert (move.is_copy, worker in replaced(supervision)) == (False, False)
+
+
 def test_a_machine_without_claims_is_known_by_its_address() -> None:
     supervision = replaced_on("other")
     assert trace(supervision, {"new": []}) == {}

@@ -215,10 +215,10 @@ def test_a_late_worker_starts_unsynced_and_is_no_peer_until_it_arrives() -> None
 def test_a_beat_is_answered_with_the_incarnation_and_the_synced_shards() -> None:
     """The answer does not depend on attachments."""
     assert hear(alone(), G0, Beat(0, [])) == [
-        Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL, timing=Timing(0, WALL))])
+        Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL, timing=Timing(0, WALL), runs_ms=0)])
     ]
     assert hear(alone(first=False), G0, Beat(0, [])) == [
-        Send(name_of(G0), [BeatAck(W0, [], wall=WALL, timing=Timing(0, WALL))])
+        Send(name_of(G0), [BeatAck(W0, [], wall=WALL, timing=Timing(0, WALL), runs_ms=0)])
     ]
 
 
