@@ -102,6 +102,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     story = partial(test, **{name: fixtures[name] for name in inspect.signature(test).parameters})
     if "play" in fixtures:
+        # Restart the collector's count. After other tests it can pause a short one for a second.
+        gc.collect(0)
         fixtures["play"](story)
     else:
         asyncio.run(story())
