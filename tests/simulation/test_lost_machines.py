@@ -88,6 +88,16 @@ def test_a_gateway_that_gets_late_answers_ends_no_doubt_by_attaching_again() -> 
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 10_000)
 
 
+def test_a_gateway_that_attached_with_overdue_answers_has_its_writes_acknowledged() -> None:
+    world = machines(4)
+    late = Cut(MACHINES[1:], MACHINES[:1], world.elapsed_ms, world.elapsed_ms + 8_000)
+    world.lag(late, 4_000, one_way=True, ramp_ms=1)
+    world.run(15_000)
+    requests = [world.act("a/g0", Hide(user, [user + "'s friend"])) for user in USERS]
+    world.run(3_000)
+    assert {world.acted[one].refusal for one in requests} == {None}
+
+
 @pytest.mark.parametrize("zones", ["a", *long_cases("ab")])
 def test_no_offline_is_certain_while_a_gateway_behind_a_cut_has_clients(zones) -> None:
     world = machines(3, zones=zones)

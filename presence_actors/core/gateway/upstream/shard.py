@@ -86,12 +86,17 @@ class Upstream:
         self.progress.begin(self.number)
 
     def attach(
-        self, gateway: NodeId, entries: Iterable[Row], topics: list[Topic], unloaded: list[Topic]
+        self,
+        gateway: NodeId,
+        entries: Iterable[Row],
+        topics: list[Topic],
+        unloaded: list[Topic],
+        overdue_ms: int = 0,
     ) -> Attach:
         """Return the announcement: all live entries, and the unacknowledged tombstones.
 
         The rows that superseded our entries are included. Otherwise a replica that lacks them would
-        treat those entries as left.
+        treat those entries as left. The queue awaits the acknowledgement of this very object.
         """
         rows, more = self.queue.take_first_part(entries, self.number)
         is_first, cursors = not self.health.was_synced, self.progress.vectors
@@ -106,6 +111,7 @@ class Upstream:
             beaten=Rows.of(row for key, row in self.queue.superseded.items() if key not in rows),
             more=more,
             is_first=is_first,
+            overdue_ms=overdue_ms,
         )
         self.queue.note_announcement(announcement, unloaded)
         return announcement

@@ -22,12 +22,12 @@ last, and the gateway changes over as soon as another one is synced.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 
-from crdt import VersionVector
+from crdt import Row, VersionVector
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import RestartGrace, ShardHealth
@@ -570,8 +570,10 @@ class Upstreams:
         for upstream in self.by_shard if self._is_unsettled else ():
             yield from upstream.take_outdated()
 
-    def announce(self, upstream: Upstream, attach: Attach) -> None:
-        """Put an announcement into the stream to the chosen worker, which may start that stream."""
+    def announce(
+        self, upstream: Upstream, entries: Iterable[Row], topics: list[Topic], unloaded: list[Topic]
+    ) -> Attach:
+        """Queue and return an announcement to the chosen worker, which may start its stream."""
         assert upstream.worker is not None and upstream.node is not None  # noqa: S101, PT018  # chosen
         state = self._workers[upstream.worker]
         if state.stream is None:
@@ -584,10 +586,11 @@ class Upstreams:
                 pulse_ms=self._pulse.ms_with(upstream.worker),
             )
         running_ms = self._context.now.instant - self._started
-        if (overdue_ms := min(self._overdue_ms(upstream.worker), running_ms)) > 0:
-            attach = msgspec.structs.replace(attach, overdue_ms=overdue_ms)
+        overdue_ms = max(0, min(self._overdue_ms(upstream.worker), running_ms))
+        attach = upstream.attach(self._context.node, entries, topics, unloaded, overdue_ms)
         state.stream.release()
         state.stream.queue(attach, is_part=attach.more, urgent=state.stream.pulse_ms > 0)
+        return attach
 
     def take_segments(self) -> Iterator[tuple[NodeName, Sequence[PeerMessage]]]:
         """Yield the segments of this tick for each worker, and the beats whose slot has come."""

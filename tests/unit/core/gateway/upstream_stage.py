@@ -95,8 +95,7 @@ class Trial:
         self.at = instant
         beats = self.upstreams.take_beats(may_leave=may_leave)
         for upstream in self.upstreams.take_lost():
-            attach = upstream.attach(self.gateway, self.entries, *self.topics)
-            self.upstreams.announce(upstream, attach)
+            self.upstreams.announce(upstream, self.entries, *self.topics)
         return {to: [replace(beat, timing=None)] for to, (beat,) in beats.items()}
 
     def looks_twice(self, instant: int) -> None:
