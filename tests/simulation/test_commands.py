@@ -18,13 +18,13 @@ from presence_actors.core.commands import (
     http_session_id,
 )
 from presence_actors.core.effects import CommandResult, SessionEnded
-from presence_actors.core.entries import Meta
+from presence_actors.core.entries import Meta, entry_ref
 from presence_actors.core.events import DrainRequested
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.views import HttpSessionsView
-from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, UserStatus
+from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
@@ -147,6 +147,24 @@ def test_a_kick_of_one_session_by_its_ref_leaves_the_others() -> None:
     assert ended(desk) == []
     assert [code for code, _ in ended(phone)] == [4403]
     assert in_room(watcher) == ["alice"]
+
+
+def test_a_kick_by_the_ref_of_a_room_follows_a_session_that_has_left_it_and_moved() -> None:
+    world = small_world()
+    place(world, {0: 0, 1: 1})
+    alice, other = arrive(world, "alice", [1]), arrive(world, "alice", [0], device="mobile")
+    world.run(200)
+    world.cut([W[0], G[0]], [W[1], G[1]])
+    done(world, 0, Kick(ALICE, ref=entry_ref((f"default/{ROOM}", ALICE, alice.machine.session))))
+    alice.ask(Unset(topic=ROOM))
+    world.run(200)
+    alice.route = G[0]
+    world.drop(alice)
+    world.run(2_000)
+    assert world.gateway(0).inspect().connections == 2
+    world.heal()
+    world.run(1_000)
+    assert ([code for code, _ in ended(alice)], ended(other)) == ([4403], [])
 
 
 def test_a_kick_ends_a_session_that_a_fast_clock_dated_in_the_future() -> None:

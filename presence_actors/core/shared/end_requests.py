@@ -42,6 +42,7 @@ __all__ = [
     "is_end_request",
     "is_goodbye",
     "matching_end_request",
+    "restated_kick",
 ]
 
 #: Session ids cannot contain control characters (`wire.validation`).
@@ -94,6 +95,26 @@ def end_request_row(
         holder="",
         # Any other request keeps the bytes that earlier releases write.
         value=_ENCODER.encode(value if is_logout else msgspec.structs.astuple(value)[:-1]),
+    )
+
+
+def restated_kick(request: EndRequest, own: Topic, user: UserId, session: SessionId) -> Row | None:
+    """Return a kick of one session under the ref of its entry in the user's own topic.
+
+    The session may have left the room that the kick names, and resumed at a gateway that never knew
+    of that room. Any gateway recognises this ref.
+    """
+    ref = entry_ref((own, user, session))
+    if request.reason != LeaveReason.KICKED or request.ref in (None, ref):
+        return None
+    return end_request_row(
+        own,
+        user,
+        reason=LeaveReason.KICKED,
+        until=request.until,
+        ref=ref,
+        text=request.text,
+        is_logout=request.is_logout,
     )
 
 
