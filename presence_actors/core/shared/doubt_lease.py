@@ -17,6 +17,7 @@ A half and a majority share a machine, so both cannot hold at once. That needs t
 * The voters change as machines come and go. A gateway needs half of each set that may still be
   counted against it, and a lapse needs a majority of each set that it may go by (`with_leases`).
 * A gateway without a lease on the roster never lapses, and neither does one of a small zone.
+  Nobody outwaits a lease of `FOREVER_MS`, so that needs no votes either.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from presence_actors.config import Knobs
+from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Lease, Refusal, Roster
@@ -93,7 +94,7 @@ class Terms:
         """Return whether the beats that were vouched for, by their times, last until then."""
         for ms, voters, size in self._leases:
             machines = {one[1] for one in voters if one in vouched and vouched[one] + ms > until}
-            if size >= MACHINES_MIN and 2 * len(machines) < size:
+            if ms < FOREVER_MS and size >= MACHINES_MIN and 2 * len(machines) < size:
                 return False
         return True
 

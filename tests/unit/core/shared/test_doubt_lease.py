@@ -4,7 +4,7 @@ from itertools import combinations
 
 import pytest
 
-from presence_actors.config import Knobs
+from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.messages import Beat, Lease, Refusal, Roster
 from presence_actors.core.replica.gateways.attendance import Attendance
@@ -68,6 +68,16 @@ def test_a_lease_ends_on_time_and_after_a_stall_or_a_start_with_time_for_a_round
     assert first_end(vouched_at_zero(), 0) == MS
     assert first_end(vouched_at_zero(), 60_000) == 60_000 + notice_ms
     assert first_end(HeldLease(G0, KNOBS), 0) == notice_ms
+
+
+@pytest.mark.parametrize(("ms", "serves"), [(1_800_000, False), (FOREVER_MS, True)])
+def test_a_gateway_that_starts_on_the_smaller_side_serves_only_with_an_endless_lease(ms, serves):
+    lease = HeldLease(G0, KNOBS)
+    lease.note_roster(zone(ms))
+    lease.note_vouched("a/w0/1", 0)
+    for now in (0, MS):
+        lease.check(now)
+    assert lease.has_ended != serves
 
 
 def test_votes_from_before_a_clock_stood_still_do_not_count():
