@@ -79,7 +79,7 @@ def test_i6_allows_an_older_change_marked_unreachable(
 
 
 def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_silent(
-    swarm: Swarm,
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The device moved to another gateway, which a reader behind a partition cannot know.
 
@@ -101,18 +101,24 @@ def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_sile
         )
         return UpdateHappened(room, entry, entry)
 
-    def messages(silent: str, at_ms: int) -> list[str]:
+    def messages(silent: str, at_ms: int, *, is_lost: bool = False) -> list[str]:
         state, newest = EventCheckState(), value.meta["n"]
         assert isinstance(newest, int)
         view = ViewHappened(room, Quality.PARTIAL, [silent], None, [])
-        events = (change(newest), view, change(newest - 1))
-        state.events = [(watcher, at_ms, event) for event in events]
-        return list(watcher_checks.i6_readers_never_go_back(swarm.scene, state))
+        state.events = [(watcher, at_ms, change(newest))]
+        assert list(watcher_checks.i6_readers_never_go_back(swarm.scene, state)) == []
+        state.events = [(watcher, at_ms, event) for event in (view, change(newest - 1))]
+        with monkeypatch.context() as patch:
+            if is_lost:
+                patch.setattr(type(swarm.scene), "replicas", lambda _: ())
+            return list(watcher_checks.i6_readers_never_go_back(swarm.scene, state))
 
     now_ms = swarm.scene.now_ms
     assert messages(name_of(row.origin), now_ms) == []
     assert messages("a/w9", now_ms) != []
     assert messages("a/w9", 1) == []
+    assert messages(name_of(row.origin), now_ms, is_lost=True) == []
+    assert messages("a/w9", now_ms, is_lost=True) != []
 
 
 def test_i6_allows_an_older_change_if_the_newer_one_died_with_an_isolated_node(

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from crdt import Row
+from crdt import Origin, Row
 from crdt.hlc import stamp_wall
 from presence_actors.core.effects import (
     JoinHappened,
@@ -67,6 +67,8 @@ class EventCheckState:
     shown_ms: dict[_Ref, int] = field(default_factory=dict)
     #: {(watcher, ref): the highest change number received}.
     newest: dict[_Ref, int] = field(default_factory=dict)
+    #: {(ref, change number): the origins of its rows when a watcher first received it}.
+    writers: dict[tuple[str, int], set[Origin]] = field(default_factory=dict)
     #: {(watcher, room): the last view event received}.
     views: dict[tuple[int, str], ViewHappened] = field(default_factory=dict)
     #: {(topic, user, session): ref}.
@@ -139,12 +141,37 @@ def i6_readers_never_go_back(scene: Scene, state: EventCheckState) -> Iterator[s
             scene.evaluated += newest >= 0
             if number < newest and scene.last_zombie_ms < max(0, at_ms - SPREAD_MS):
                 view = state.views.get((watcher.number, event.topic))
-                if not _is_marked(scene, watcher, view, entry, newest, at_ms):
+                if not (
+                    _is_marked(scene, watcher, view, entry, newest, at_ms)
+                    or _names_as_silent(view, state.writers[entry.ref, newest])
+                ):
                     yield (
                         f"{watcher.name} saw change {newest} of {entry.key} in {event.topic}, and "
                         f"at {at_ms} change {number}"
                     )
             state.newest[place] = max(newest, number)
+            if (entry.ref, number) not in state.writers:
+                state.writers[entry.ref, number] = _writers_of(scene, event.topic, entry, number)
+
+
+def _writers_of(scene: Scene, room: str, entry: Entry, number: int) -> set[Origin]:
+    """Return the origins of a change. Later, all replicas that have it may be dead."""
+    topic = f"default/{room}"
+    shard = scene.shard_of(topic)
+    return {
+        row.origin
+        for _, replica in scene.replicas()
+        if replica.shard == shard
+        for row in replica.maps()[PRESENCE].topic_rows(topic)
+        if row.key[1] == entry.key and entry_ref(row.key) == entry.ref
+        if row.live and _change_of(row) == number
+    }
+
+
+def _names_as_silent(view: ViewHappened | None, origins: set[Origin]) -> bool:
+    return view is not None and any(
+        name_of(origin) in view.silent or zone_of(origin) in view.silent for origin in origins
+    )
 
 
 def _is_marked(
