@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.gateway.upstream import shard
-from presence_actors.core.vocabulary import Bye, Set, UserStatus
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.vocabulary import Bye, Set, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
@@ -200,3 +201,20 @@ def test_a_session_that_resumed_and_left_does_not_reappear_at_new_replicas(
     assert (joins(watcher), in_room(watcher)) == ([], [])
     seen = [(frame.status, frame.last_seen) for frame in status_frames(watcher, "alice")]
     assert [*dict.fromkeys(seen)] == [(UserStatus.UNKNOWN, None), (UserStatus.OFFLINE, None)]
+
+
+def test_an_unanswered_leave_takes_effect_at_a_gateway_without_the_room():
+    world = _world()
+    watcher, alice = watch(world, [0]), arrive(world, "alice", [0])
+    world.run(200)
+    arrive(world, "alice", [1], device="mobile").ask(Unset(topic=ROOM))  # Loads her intent there.
+    world.run(200)
+    for request in (Unset(topic=ROOM), Set(topic="room:never"), Unset(topic="room:never")):
+        alice.ask(request)
+    alice.route = G[1]
+    world.drop(alice)
+    world.run(KNOBS.grace_connection_ms)
+    assert not world.worker(1).replica(0).maps()[PRESENCE].topic_rows("default/room:never")
+    world.run(ALL_OVER_MS)
+    assert joins(watcher) == 2 * ["alice"]
+    assert leaves(watcher) == 2 * [("alice", "left")]

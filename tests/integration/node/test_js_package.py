@@ -85,7 +85,7 @@ def test_the_documented_test_of_a_component_passes_in_vitest(manual: Path) -> No
 
 @pytest.mark.long
 def test_random_use_of_the_hooks_makes_the_service_tell_no_lie(js_package: None) -> None:
-    seeds = [0, 1, 18961818, 18961820, *fresh_seeds(12)]
+    seeds = [0, 1, 18961818, 18961820, 237665376, *fresh_seeds(12)]
     for first in range(0, len(seeds), 16):
         together = " ".join(map(str, seeds[first : first + 16]))
         _run("node", "--test-reporter=spec", "test/long/random.test.mjs", SEEDS=together)

@@ -60,7 +60,7 @@ from presence_actors.core.vocabulary import (
 __all__ = ["ClientRequests"]
 
 _EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set the device's status"
-#: Frames that end something have no rate limit. Broadcasts have their own.
+#: Frames that end something are never refused for their rate. Broadcasts have their own limit.
 _EXEMPT: Final = (Bye, Unset, Unsub, Unlisten, Speak, Broadcast)
 _USES: Final = (Set, Patch, Unset, Intent, Amend)
 
@@ -126,7 +126,7 @@ class ClientRequests:
             case Patch():
                 self._on_patch(connection.id, session, message)
             case Unset():
-                self._on_unset(connection.id, session, message)
+                self._on_unset(connection, session, message)
             case Sub():
                 self._subscription_requests.on_sub(connection, message)
             case Unsub():
@@ -239,8 +239,8 @@ class ClientRequests:
         since = gateway.registry.set_entry(session, topic, entry.since, meta)
         gateway.accept(connection_id, message.id, since)
 
-    def _on_unset(self, connection_id: ConnectionId, session: Session, message: Unset) -> None:
-        gateway = self._gateway
+    def _on_unset(self, connection: Connection, session: Session, message: Unset) -> None:
+        gateway, connection_id = self._gateway, connection.id
         topic = self._room(connection_id, session, message.topic, message.id)
         if topic is None:
             return
@@ -248,6 +248,10 @@ class ClientRequests:
             left = left_in(gateway.subscriptions.get(topic), session, gateway.node)
             if left is not None:
                 gateway.registry.set_entry(session, topic, left.since, left.meta)
+            elif session.may_have_left_behind(topic) and not self._rate_refusal(
+                connection, message
+            ):
+                gateway.registry.end_left_behind(session, topic)
         if topic not in session.entries:
             error = f"not in {message.topic}: send set first"
             gateway.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, error)

@@ -365,6 +365,11 @@ class Session:
             self.ended = without(self.ended, next(iter(self.ended)))
         self.unconfirmed = without(self.unconfirmed, topic)
 
+    def may_have_left_behind(self, topic: Topic) -> bool:
+        """Return whether the session has resumed since this gateway last knew it outside a room."""
+        ended = self.ended.get(topic)
+        return self.is_native and self.resume > (0 if ended is None else epoch_resume(ended))
+
     def is_written(self, topic: Topic) -> bool:
         """Return whether the entry in this topic goes to replicas."""
         is_invisible = self.intent == IntentStatus.INVISIBLE
@@ -410,10 +415,16 @@ class Session:
         )
 
     def end_row(
-        self, topic: Topic, holder: NodeId, reason: LeaveReason, heard_at: WallMs | None = None
+        self,
+        topic: Topic,
+        holder: NodeId,
+        reason: LeaveReason,
+        heard_at: WallMs | None = None,
+        *,
+        is_unsure: bool = False,
     ) -> Row:
         """Return the entry's tombstone as an unstamped row."""
-        entry, unsure = self.entries[topic], self.announcement is not Announcement.SURE
+        entry, unsure = self.entries[topic], is_unsure or self.announcement is not Announcement.SURE
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,
