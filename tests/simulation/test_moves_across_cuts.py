@@ -214,7 +214,8 @@ def test_an_unanswered_leave_takes_effect_at_a_gateway_without_the_room():
     alice.route = G[1]
     world.drop(alice)
     world.run(KNOBS.grace_connection_ms)
-    assert not world.worker(1).replica(0).maps()[PRESENCE].topic_rows("default/room:never")
+    rows = world.worker(1).replica(0).maps()[PRESENCE].all_rows()
+    assert "default/room:never" not in {row.key[0] for row in rows}
     world.run(ALL_OVER_MS)
     assert joins(watcher) == 2 * ["alice"]
     assert leaves(watcher) == 2 * [("alice", "left")]
