@@ -930,7 +930,7 @@ MUTANTS: Final = (
         "presence_actors/core/gateway/upstream/health.py",
         "min(self._first_wall, self._wall_of(self._first_instant))",
         "self._first_wall",
-        _LOST,
-        "true_start",
+        "tests/unit/core/gateway/upstream/test_restart_grace.py",
+        "survivor",
     ),
 )

@@ -8,8 +8,9 @@ from presence_actors.config import Knobs, for_any_client
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import session_start
 from presence_actors.core.gateway.upstream.health import RestartGrace
-from presence_actors.core.ids import SessionId
+from presence_actors.core.ids import SessionId, mint_node_id
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import Roster
 from tests.unit.core.builders import G0
 
 KNOBS = Knobs()
@@ -59,3 +60,15 @@ def test_no_setting_of_a_server_shortens_the_wait_for_clients_that_back_off(outa
     context = Context(G0, for_any_client(hasty), Now(Instant(0), WallMs(START)))
     grace = RestartGrace(context, ended=WallMs(START - outage_ms))
     assert grace.ends_at() == START + backoff_ms + hasty.startup_grace_ms
+
+
+@pytest.mark.parametrize("ahead_ms", [0, 3_600_000])
+def test_a_survivor_shows_that_a_shard_was_lost_whatever_its_clock_at_its_start(ahead_ms):
+    grace = RestartGrace(Context(G0, KNOBS, Now(Instant(0), WallMs(START))), ended=None)
+    age_ms = 2 * KNOBS.drift_ms_max
+    dead = mint_node_id("a/g1", start_wall_ms=START - age_ms, random_64=1)
+    grace.note_roster(Roster(ended={"a/g1": dead}))
+    grace.note_worker(START, 0)
+    assert not grace.has_lost_entries(START)
+    grace.note_worker(START - age_ms + ahead_ms, age_ms)
+    assert grace.has_lost_entries(START)
