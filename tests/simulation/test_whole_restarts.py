@@ -10,6 +10,7 @@ import pytest
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Publish
 from presence_actors.core.effects import ViewHappened
+from presence_actors.core.events import ClientTurnedAway
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import seeds
@@ -190,3 +191,75 @@ def test_a_phone_that_misses_a_crash_of_all_nodes_is_not_reported_as_offline() -
     assert set(notices) == {UserStatus.ONLINE}
     (absent,) = world.query(0, topics=[], users=["bob"]).users
     assert (absent.status, absent.as_of) == (UserStatus.OFFLINE, None)
+
+
+class Restart:
+    """Four nodes with the default settings have just restarted. Only the watcher is back."""
+
+    def __init__(self, users: int) -> None:
+        config = ClusterConfig(nodes=4, shards=4, webhook="http://127.0.0.1:1/")
+        self.world = world = World(config, seed=0, disks=True)
+        self.reported: set[str] = set()
+        world.notified = self._take
+        world.run(5_000)
+        self.names = [f"user{number}" for number in range(users)]
+        self.clients = [arrive(world, name, [0]) for name in self.names]
+        self.watcher = watch(world, [1], users=self.names)
+        world.run(10_000)
+        for name in list(world.processes):
+            world.kill(name, restart_after_ms=1_000)
+        world.run(10)
+        for client in self.clients:
+            client.freeze()
+        world.run(1_000)
+        self._began_ms = world.elapsed_ms
+
+    def _take(self, _node, notify, _answer) -> None:
+        if notify.status == UserStatus.OFFLINE:
+            self.reported.add(notify.user)
+
+    def run_to(self, second: float) -> None:
+        self.world.run(self._began_ms + int(second * 1_000) - self.world.elapsed_ms)
+
+    def assert_offline(self, names: list[str]) -> None:
+        shown = {one for one in self.names if UserStatus.OFFLINE in statuses(self.watcher, one)}
+        left = {user for user, _ in leaves(self.watcher)}
+        assert (shown, left, self.reported) == ({*names},) * 3
+
+
+def test_the_wait_goes_on_while_a_crowd_is_still_returning() -> None:
+    """A slow proxy lets two clients through in a second, so no gateway turns any away."""
+    restart = Restart(users=70)
+    for number, client in enumerate(restart.clients[1:]):
+        restart.run_to(60 + number / 2)
+        client.thaw()
+    restart.assert_offline([])
+    restart.run_to(160)
+    restart.assert_offline(["user0"])
+
+
+def test_neither_an_early_crowd_nor_a_few_late_clients_prolong_the_wait() -> None:
+    restart = Restart(users=40)
+    for second, clients in (55, restart.clients[10:]), (70, restart.clients[1:10]):
+        restart.run_to(second)
+        come_back(restart.world, *clients)
+    restart.run_to(82)
+    restart.assert_offline(["user0"])
+
+
+def test_a_gateway_that_keeps_turning_clients_away_doubles_the_wait() -> None:
+    restart = Restart(users=1)
+    for second in range(30, 151, 30):
+        restart.run_to(second)
+        restart.world.tell(G[0], ClientTurnedAway(0))
+    restart.assert_offline([])
+    restart.run_to(160)
+    restart.assert_offline(["user0"])
+
+
+def test_an_overload_does_not_bring_back_a_wait_that_has_ended() -> None:
+    restart = Restart(users=1)
+    restart.run_to(82)
+    restart.world.tell(G[0], ClientTurnedAway(0))
+    restart.run_to(87)
+    assert statuses(restart.watcher, "user0")[-1] == UserStatus.OFFLINE

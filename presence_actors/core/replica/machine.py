@@ -111,7 +111,8 @@ class ReplicaMachine:
         if has_disk:
             gossip.saved, gossip.lacks_records = VersionVector(), True
         attached = self._attached = AttachedGateways(knobs)
-        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, awaited)
+        self._awaited = awaited or AwaitedClients()
+        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, self._awaited)
 
         self._writer = Writer(context, records, gossip, attached, liveness, history)
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
@@ -412,6 +413,8 @@ class ReplicaMachine:
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
+        if awaits_ms := self._awaited.left_ms(now.instant):
+            notifications.prolong_restart(Instant(now.instant + awaits_ms))
         context.effects += notifications.run_due(
             now, reach=context.reach, is_synced=context.is_ready and is_current, is_sender=is_sender
         )

@@ -147,7 +147,7 @@ class Admission:
         session_id = hello.session or mint_session(identity, gateway.now.wall, gateway.rng)
         session = gateway.sessions.get((identity.namespace, identity.user, session_id))
         if session is None:
-            gateway.upstreams.restart_grace.note_start(session_start(hello.session or ""))
+            gateway.upstreams.note_return(session_start(hello.session or ""))
             return gateway.registry.admit(identity, hello, session_id, status)
         if hello.resume < session.resume:
             return None

@@ -306,6 +306,16 @@ class Upstreams:
         now = self._context.now
         self._turned_away.note(within_ms, now.instant)
         self.awaited.note(within_ms, now.instant)
+        self.restart_grace.prolong(within_ms)
+
+    def note_return(self, started: WallMs | None) -> None:
+        """Record the start of a session that was resumed here, but began elsewhere.
+
+        A crowd that arrives as the wait after a restart runs out shows a queue before the gateway,
+        such as in a proxy. Those who are still in it are awaited like refused clients.
+        """
+        if self.restart_grace.count_return(started):
+            self.note_turned_away(0)
 
     def await_own_clients(self) -> None:
         """Await clients as `note_turned_away` does, but keep no other gateway waiting."""
@@ -360,6 +370,7 @@ class Upstreams:
         if message.wall is not None:  # Otherwise it answers a segment.
             self._note_round_trip(state, message)
         self.awaited.note(message.awaits_ms, now.instant)
+        self.restart_grace.prolong(message.awaits_ms)
         for shard, relayed in message.relayed.items():
             self.by_shard[shard].relay(message.worker, *relayed)
         state.zones = {

@@ -276,6 +276,7 @@ class Notifications:
         self._returns_until = Instant(0)
         #: When the oldest replica started, and until when the clients from before may reconnect.
         self._began, self._restart_ends = 0, Instant(0)
+        self._restart_ends_max = Instant(0)
         #: The users of those clients, even if their records have changed since.
         self._from_before: set[_UserKey] = set()
         #: When to check each user's status, after a change or while it is uncertain.
@@ -347,8 +348,14 @@ class Notifications:
         self._began = min(map(started_wall, presence.vector.origins()), default=now.wall)
         left_ms = self._returns_ms - max(0, now.wall - self._began)
         self._returns_until = self._restart_ends = Instant(now.instant + left_ms)
+        self._restart_ends_max = Instant(self._restart_ends + self._returns_ms)
         self._unread = {PRESENCE: (0, presence.log_position), DURABLE: (0, durable.log_position)}
         self._read_on(now)
+
+    def prolong_restart(self, until: Instant) -> None:
+        """Wait for clients that an overload delays, at most twice as long, as the gateways do."""
+        self._restart_ends = max(self._restart_ends, min(until, self._restart_ends_max))
+        self._returns_until = max(self._returns_until, self._restart_ends)
 
     def _read_on(self, now: Now) -> None:
         """Take the next rows for `note_all`. Those that change meanwhile come through `note`."""
