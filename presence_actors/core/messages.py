@@ -489,6 +489,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     given_up: tuple[NodeId, ...] = ()
     #: When one of `hiding` was last found dead. Sessions that had moved there unseen may return.
     lost_at: _Wall = WallMs(0)
+    #: The gateways that have lapsed, in all zones. An earlier release names none.
+    lapsed: tuple[NodeId, ...] = ()
 
     def silences(self) -> list[tuple[str, WallMs]]:
         """Return the silent zones, and the silent servers outside them, with the last contacts."""

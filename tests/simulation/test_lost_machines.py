@@ -78,6 +78,18 @@ def test_an_app_can_act_soon_after_the_loss_of_any_machine(fault, lost, nodes) -
     assert [one.certain for one in status_frames(alice, USERS[-1])] == [True, False, True]
 
 
+def test_a_lapse_ends_the_marks_of_a_machine_that_was_silent_on_and_off() -> None:
+    """Its lag is so near the limit that each beat ends a silence, and the next is a relapse."""
+    world = machines(3, replicas=3)
+    alice = watcher(world)
+    world.run(7_000)
+    world.lag(apart(world, "a/w0"), 2_500, one_way=False, ramp_ms=1)
+    world.run(20_000)
+    assert looks(alice) == {Look.MAYBE_ABSENT}
+    world.run(25_000)
+    assert not world.run_until(lambda: looks(alice) != {Look.ABSENT}, 15_000)
+
+
 def test_a_gateway_that_gets_late_answers_ends_no_doubt_by_attaching_again() -> None:
     """Its own messages are punctual, but it cannot show a new user until it has an answer."""
     world = machines(4)

@@ -300,6 +300,7 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
 ONCE_FAILED = (83029, 90196, 45406619, 91381565, 91381566, 103685959, 200184, 200226, 200260)
+ONCE_FAILED += (127311011,)
 
 
 # Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.

@@ -29,10 +29,12 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
 
-def machines(count: int = 4, *, nodes: bool = True, zones: str = "a", **knobs: int) -> Machines:
+def machines(
+    count: int = 4, *, nodes: bool = True, zones: str = "a", replicas: int = 2, **knobs: int
+) -> Machines:
     """Return machines under Ray."""
-    shape = {"zones": [*zones], "workers": count, "gateways": count, "shards": 4, "replicas": 2}
-    shape |= {"nodes": nodes, "knobs": Knobs(**knobs)}
+    shape = {"zones": [*zones], "workers": count, "gateways": count, "shards": 4}
+    shape |= {"replicas": replicas, "nodes": nodes, "knobs": Knobs(**knobs)}
     world = Machines(replace(draw_outages(1), **shape), lambda _: None)
     world.run(6_000)
     return world

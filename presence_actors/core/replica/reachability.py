@@ -316,6 +316,7 @@ class Orphans:
             ),
             holders=gateways.silent,
             lost_at=gateways.lost_at,
+            lapsed=tuple(sorted(gateways.lapsed)),
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
             members=tuple(self._store.members),
             hiding={name_of(g): at for g, at in gateways.silent.items() if not gateways.is_dead(g)},

@@ -42,6 +42,11 @@ class Silence:
         """Whether a server has yet to return."""
         return self.since is not None and self.ends_at is None
 
+    def note_lapse(self) -> None:
+        """Forget the relapses so far, since a server that has lapsed no longer stutters."""
+        self._wary_until = self._stays_until = 0
+        self.ends_at = None
+
     def note(
         self, contacts: Iterable[tuple[str, WallMs]], time: Now, *, may_end: bool = True
     ) -> None:

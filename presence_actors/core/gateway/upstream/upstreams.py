@@ -135,6 +135,8 @@ class Upstreams:
             relapse_ms=context.knobs.relapse_ms,
             meets_until=context.after(context.knobs.relapse_ms // 3),
         )
+        #: The lapses that `silence` has been told of. Each shard learns of one in its own time.
+        self._lapses: set[tuple[ShardId, NodeId]] = set()
         #: The shards with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, None] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
@@ -574,6 +576,10 @@ class Upstreams:
                 silences += [(name, health.last_contact_wall) for name in upstream.candidates]
             elif not health.in_restart_grace and self.restart_grace.has_lost_entries(health.began):
                 silences += [(name, health.began) for name in upstream.candidates]
+        lapses = {(one.shard, node) for one in self.by_shard for node in one.health.reach.lapsed}
+        if lapses - self._lapses:
+            self.silence.note_lapse()
+        self._lapses = lapses
         self.silence.note(silences, self._context.now, may_end=may_end)
 
     def take_outdated(self) -> Iterator[Topic]:
