@@ -14,7 +14,7 @@ from presence_actors import Knobs
 from presence_actors.backend import Backend
 from presence_actors.embedded import Server
 from tests.integration.examples.reader import code_blocks
-from tests.integration.examples.test_readme import Blocks
+from tests.integration.examples.test_readme import block_with
 from tests.integration.node.conftest import js_package, node  # noqa: F401  # fixtures
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
@@ -226,7 +226,7 @@ def test_the_typescript_handler_acts_once_and_only_when_certain(server, route, t
 def test_the_handler_of_the_readme_acts_once_and_only_when_certain(server, route, tmp_path, stack):
     """It leaves out the imports, and lets a refused webhook raise."""
     imports = TYPESCRIPT.partition("export")[0]
-    handler = Blocks(*code_blocks("README.md")).handler
+    handler = block_with("verifyWebhook")
     a_shift(server, route, TypeScriptApp(imports + handler, tmp_path, stack), refusal=500)
 
 

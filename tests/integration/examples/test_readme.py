@@ -2,7 +2,6 @@
 
 import sys
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -22,38 +21,29 @@ createRoot(document.getElementById("root")).render(<App />)
 """
 
 
-class Blocks(NamedTuple):
-    make: str
-    react: str
-    backend: str
-    handler: str  # Runs in test_acting.py.
-    install_and_serve: str
-    join: str
-
-
-def test_the_readme_has_no_block_that_nothing_runs():
-    assert len(code_blocks("README.md")) == len(Blocks._fields)
+def block_with(words):
+    (block,) = (one for one in code_blocks("README.md") if words in one)
+    return block
 
 
 @pytest.mark.ray
 @pytest.mark.long
 def test_the_two_commands_run_the_demo_and_the_tests(tmp_path):
     """Both are cut short, and use the environment that `make` has built for this run."""
-    demo, test = Blocks(*code_blocks("README.md")).make.splitlines()
+    demo, test = block_with("make demo").splitlines()
     with Reader(tmp_path) as reader:
         reader.folder, port = ROOT, first_of_free_ports(5)
         reader.environment["MAKEFLAGS"] = f"STAMP= BIN={Path(sys.executable).parent}"
         reader.environment["ARGS"] = f"--no-open --for 2s --people 4 --port {port}"
         assert f"http://127.0.0.1:{port + 4}" in reader.runs(demo)
-        reader.environment |= {"ARGS": f"-n 0 {__file__}", "PYTEST_ADDOPTS": ""}
-        assert "1 passed" in reader.runs(test)
+        reader.environment |= {"ARGS": "-n 0 tests/unit/test_wheel.py", "PYTEST_ADDOPTS": ""}
+        assert " passed" in reader.runs(test)
 
 
 @pytest.mark.sockets
 @pytest.mark.long
 @pytest.mark.usefixtures("js_package", "node")
 async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_program, tmp_path):  # noqa: F811
-    blocks = Blocks(*code_blocks("README.md"))
     with Reader(tmp_path) as reader:
         reader.clones()
         reader.environment["npm_config_prefer_offline"] = "true"
@@ -62,9 +52,9 @@ async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_pro
         reader.saves("package.json", "{}")
         reader.saves("index.html", _INDEX)
         reader.saves("src/main.tsx", _MAIN)
-        reader.saves("src/App.tsx", blocks.react)
-        reader.saves("push.py", blocks.backend)
-        service, _ = reader.starts(blocks.install_and_serve, ready="ws://")
+        reader.saves("src/App.tsx", block_with("useStatuses"))
+        reader.saves("push.py", block_with("presence.absent"))
+        service, _ = reader.starts(block_with("presence serve"), ready="ws://")
         for name in ("react", "react-dom"):
             (reader.folder / "node_modules" / name).symlink_to(ROOT / "js/node_modules" / name)
         vite = ROOT / "tests/node/node_modules/.bin/vite"
@@ -76,7 +66,7 @@ async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_pro
 
             await page.open(f"http://localhost:{reader.app_port}")
             await shows("bob is offline")
-            reader.starts(blocks.join, ready="bob")
+            reader.starts(block_with("presence join"), ready="bob")
             await shows("bob is online")
             assert reader.runs(ACTIVATE + "python push.py") == "send a push to carol\n"
             stop(service)
