@@ -33,7 +33,7 @@ spec:
           seccompProfile: {type: RuntimeDefault}
         containers:
           - name: ray
-            image: &image presence:0.3.0
+            image: &image presence:0.4.0.dev0
             securityContext: &unprivileged
               allowPrivilegeEscalation: false
               capabilities: {drop: [ALL]}
@@ -159,7 +159,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: presence:0.3.0
+          image: presence:0.4.0.dev0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [bash, -ec]
           args:
