@@ -340,9 +340,13 @@ class DrainRequested(msgspec.Struct, frozen=True, tag=True):
 
 
 class ClientTurnedAway(msgspec.Struct, frozen=True, tag=True):
-    """The gateway had no capacity for a client that may have a session."""
+    """The driver has refused a client, or has kept one waiting until it gave up."""
 
     retry_after_ms: int
+    #: Whether the client has shown that it resumes no session.
+    is_new: bool = False
+    #: Whether its own address was over a limit, so that the gateway may have room for others.
+    is_over_limit: bool = False
 
 
 class DrainCancelled(msgspec.Struct, frozen=True, tag=True):

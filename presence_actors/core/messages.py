@@ -19,6 +19,7 @@ A receiver skips fields that it does not know, so a later release may add fields
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection
 from typing import Annotated, Final
 
@@ -59,6 +60,7 @@ __all__ = [
     "Layout",
     "Lease",
     "Loan",
+    "Memory",
     "Operations",
     "PeerMessage",
     "Position",
@@ -232,6 +234,16 @@ class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
     beat: _Number | None = None
 
 
+class Memory(enum.IntEnum):
+    """A replica's verdict on the sessions from before its start (`core.shared.returns`)."""
+
+    WHOLE = 0
+    #: It takes the cluster for new, so it lacks nothing unless an older client turns up.
+    NEW = 1
+    #: It lacks sessions whose clients may yet return, so a missing entry proves nothing.
+    LACKING = 2
+
+
 class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A range of the change log of one map of one shard (`core.replica.peers.repair`).
 
@@ -316,6 +328,8 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     timing: Timing | None = None
     #: {gateway: `Beat.lapsed` of its reported beat}, unless that is empty.
     lapses: dict[NodeId, tuple[NodeId, ...]] = {}
+    #: The sender's verdict, and how far back it reaches. None from release 0.3.0 or earlier.
+    memory: tuple[Memory, _Number] | None = None
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -375,6 +389,12 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_unanswered: bool = False
     #: The gateways of the zone that have lapsed by this one's count, and itself if it soon will.
     lapsed: tuple[NodeId, ...] = ()
+    #: Like `awaits_ms`, for the clients that found this gateway starved or lapsed.
+    closed_ms: _Number = 0
+    #: How long the gateway has run. None from release 0.3.0 or earlier.
+    runs_ms: _Number | None = None
+    #: Whether it has met a client from before the start of all replicas.
+    has_earlier_clients: bool = False
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -388,7 +408,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: The synced shards.
     ready: list[ShardId]
     lags: dict[ZoneId, _Number | None] = {}
-    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.upstream.upstreams`.
+    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.upstream.beats`.
     beat_sent: _Instant = Instant(0)
     wall: _Wall | None = None
     #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of
@@ -407,7 +427,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_removed: bool = False
     is_unsteady: bool = False
     refusals: dict[NodeId, Refusal] = {}
-    #: How long the worker has run. The start in its id is only as right as its clock was then.
+    #: How long the worker has run. Only a gateway of release 0.3.0 reads that.
     runs_ms: _Number | None = None
 
 
@@ -491,6 +511,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     lost_at: _Wall = WallMs(0)
     #: The gateways that have lapsed, in all zones. An earlier release names none.
     lapsed: tuple[NodeId, ...] = ()
+    #: None from release 0.3.0 or earlier.
+    memory: Memory | None = None
 
     def silences(self) -> list[tuple[str, WallMs]]:
         """Return the silent zones, and the silent servers outside them, with the last contacts."""

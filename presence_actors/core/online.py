@@ -64,6 +64,8 @@ class Slice(msgspec.Struct, frozen=True, omit_defaults=True):
     next: _Hash | None = None
     #: The servers and zones that are silent to the replica, with the last contacts.
     silences: list[tuple[str, WallMs]] = []
+    #: Whether the replica lacks sessions whose clients may yet return.
+    awaits_clients: bool = False
 
 
 class RoomQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -86,6 +88,8 @@ class RoomSlice(msgspec.Struct, frozen=True, omit_defaults=True):
     rooms: dict[str, list[Occupant]] = {}
     next: tuple[_Hash, _Hash] | None = None
     silences: list[tuple[str, WallMs]] = []
+    #: Whether the replica lacks sessions whose clients may yet return.
+    awaits_clients: bool = False
 
 
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,6 +161,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
         self._question: _Question = first
         self._start: object = first.start
         self._silences = dict.fromkeys(sources.silences)
+        self._awaits_clients = sources.awaits_clients
         self._missing: list[ShardId] = []
         #: The workers that gave no answer. Otherwise a silent one would delay each of its shards.
         self._mute: list[NodeName] = []
@@ -179,6 +184,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
             (self._mute if answer is None else self._unsynced).append(worker)
             return
         self._silences.update(dict.fromkeys(answer.silences))
+        self._awaits_clients |= answer.awaits_clients
         self._gather(answer)
         if answer.next is None:
             self._next_shard()
@@ -205,7 +211,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
 
     def _doubts(self) -> _Completeness:
         return _Completeness(
-            complete=not (self._silences or self._missing or self._sources.awaits_clients),
+            complete=not (self._silences or self._missing or self._awaits_clients),
             silent=sorted({name for name, _ in self._silences}),
             as_of=min((at for _, at in self._silences), default=None),
             missing=self._missing,

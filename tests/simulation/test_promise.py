@@ -15,7 +15,7 @@ from presence_actors.lab.sim.command import read_seeds
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Interface, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import PROMISE, draw_outages
+from presence_actors.lab.sim.promise.plans import PROMISE, draw_ailments, draw_outages
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases, seeds
@@ -300,7 +300,7 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
 ONCE_FAILED = (83029, 90196, 45406619, 91381565, 91381566, 103685959, 200184, 200226, 200260)
-ONCE_FAILED += (127311011,)
+ONCE_FAILED += (127311011, 7010)
 
 
 # Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.
@@ -313,9 +313,15 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*seeds(51, fresh=60), *long_cases(*ONCE_FAILED)])
+@pytest.mark.parametrize("seed", seeds(51, fresh=60))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     assert run_seed(seed, Options(PROMISE)).violation is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", ONCE_FAILED)
+def test_the_ailments_that_once_broke_the_promise_no_longer_do(seed: int) -> None:
+    assert Run(Promise(draw_ailments(seed))).execute().violation is None
 
 
 def test_a_restart_behind_a_cut_becomes_known_even_if_no_link_reopens():

@@ -204,3 +204,32 @@ def test_an_offline_activity_must_outlast_a_block_even_during_a_fault(second):
     screen.show(0, push, {"ann": PRESENT})
     screen.show(second * S, push, {"ann": ABSENT})
     assert [one.rule for one in Judge(record).breaches()] == ["false offline"]
+
+
+@pytest.mark.parametrize("interface", [NATIVE, HTTP, WEBHOOK])
+@pytest.mark.parametrize(
+    ("refused_s", "doubt_s", "is_broken"),
+    [
+        pytest.param([25, 90, 160], 1_800, True, id="she is kept out"),
+        pytest.param([25, 90, 160], 60, False, id="for longer than doubt_ms"),
+        pytest.param([40, 90, 160], 1_800, False, id="her first attempt is late"),
+        pytest.param([25, 160], 1_800, False, id="she has paused for too long"),
+    ],
+)
+def test_a_user_who_is_only_kept_out_is_not_certainly_offline(
+    interface, refused_s, doubt_s, is_broken
+) -> None:
+    record = record_of(Stay("a/w0", 0, 20 * S), Stay("a/w1", 200 * S), faults=((20 * S, 200 * S),))
+    record.devices[0].refusals, record.doubt_ms = [(at * S, "a") for at in refused_s], doubt_s * S
+    looks = {0: PRESENT, 36: MAYBE_PRESENT, 150: ABSENT, 201: PRESENT}
+    assert broken(record, interface, looks) == [("no chance to return", 150)] * is_broken
+
+
+@pytest.mark.parametrize(("fault_s", "is_broken"), [(6, True), (4, False)])
+def test_a_user_who_is_back_in_time_has_never_been_offline_if_her_session_was_known(
+    fault_s, is_broken
+) -> None:
+    stays = Stay("a/w0", 0, 20 * S, has_died=True), Stay("a/w1", 90 * S)
+    record = record_of(*stays, faults=((fault_s * S, 30 * S),))
+    found = broken(record, HTTP, {25: ABSENT, 100: PRESENT})
+    assert found == [("no chance to return", 25)] * is_broken

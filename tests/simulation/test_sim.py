@@ -168,7 +168,8 @@ def test_the_shortest_run_that_may_be_asked_for_has_time_for_faults() -> None:
 
 
 def test_each_kind_of_fault_is_drawn_and_has_a_row_of_the_matrix() -> None:
-    drawn = {fault.kind for seed in range(120) for fault in draw_plan(seed).faults}
+    plans = [*map(draw_plan, range(120)), *(draw_plan(one, Options("promise")) for one in range(9))]
+    drawn = {fault.kind for plan in plans for fault in plan.faults}
     assert drawn == set(FaultKind) == set(MATRIX)
 
 

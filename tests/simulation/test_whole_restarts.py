@@ -234,7 +234,7 @@ def test_the_wait_goes_on_while_a_crowd_is_still_returning() -> None:
         restart.run_to(60 + number / 2)
         client.thaw()
     restart.assert_offline([])
-    restart.run_to(160)
+    restart.run_to(172)
     restart.assert_offline(["user0"])
 
 
@@ -247,13 +247,14 @@ def test_neither_an_early_crowd_nor_a_few_late_clients_prolong_the_wait() -> Non
     restart.assert_offline(["user0"])
 
 
-def test_a_gateway_that_keeps_turning_clients_away_doubles_the_wait() -> None:
+def test_a_gateway_that_keeps_turning_clients_away_prolongs_the_wait() -> None:
     restart = Restart(users=1)
     for second in range(30, 151, 30):
         restart.run_to(second)
         restart.world.tell(G[0], ClientTurnedAway(0))
+    restart.run_to(224)
     restart.assert_offline([])
-    restart.run_to(160)
+    restart.run_to(227)
     restart.assert_offline(["user0"])
 
 

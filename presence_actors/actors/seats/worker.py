@@ -77,6 +77,7 @@ class HostedWorker(HostedSeat):
             hasher=KeyHasher.derived_from(ClusterSecret.decode(settings.link_secret.value).hashing),
             first=first,
             joins=bool(config.join),
+            ended=settings.ended,
             now=process.born,
             speaks=bool(config.webhook),
             has_disk=settings.data_folder is not None,

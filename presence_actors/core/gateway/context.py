@@ -12,6 +12,7 @@ from presence_actors.core.gateway.scheduler import Scheduler
 from presence_actors.core.ids import ConnectionId, NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.lease import StallGuard
+from presence_actors.core.shared.returns import GatewayReturns
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
 __all__ = ["Context"]
@@ -20,11 +21,13 @@ __all__ = ["Context"]
 class Context:
     """Collects the effects of all parts of a gateway in one order."""
 
-    def __init__(self, node: NodeId, knobs: Knobs, now: Now) -> None:
+    def __init__(self, node: NodeId, knobs: Knobs, now: Now, ended: WallMs | None = None) -> None:
         self.node = node
         self.knobs = knobs
         #: The time of the event that is being handled, or else of the last one.
         self.now = now
+        self.started = now.instant
+        self.returns = GatewayReturns(knobs, now, ended)
         self.stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )

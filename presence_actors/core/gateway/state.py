@@ -35,12 +35,12 @@ class GatewayState(Context):
         own_worker: NodeName | None,
         limits: AbuseLimits,
     ) -> None:
-        super().__init__(node, knobs, now)
+        super().__init__(node, knobs, now, ended)
         self.rng = rng
         #: The URL of each gateway of the zone, sorted by name.
         self.urls: dict[NodeName, str] = {}
         self.upstreams = Upstreams(
-            self, host=host, shards=shards, replicas=replicas, ended=ended, own_worker=own_worker
+            self, host=host, shards=shards, replicas=replicas, own_worker=own_worker
         )
         self.pending_acks = PendingAcks()
         self.subscriptions = Subscriptions(self, self.upstreams)
@@ -51,3 +51,7 @@ class GatewayState(Context):
         self.registry = SessionRegistry(
             self, self.sessions, self.upstreams, self.subscriptions, self.revocations
         )
+
+    def note_closed(self) -> None:
+        """Record that no client can get in here at present."""
+        self.returns.keep_out(self.now, is_closed=True, has_own=bool(self.sessions))

@@ -9,6 +9,7 @@ imports from one above it.
 * Its steps: `writer` writes rows and publishes changes. `reachability` decides when the replica is
   synced and which nodes are silent, and `departure` when it may go.
 * Its neighbours and records: `peers`, `gateways` and `records`; for explanations, `row_history`.
+* What app servers are told: `webhooks`.
 * What all parts share: `context`, and `store` with the two maps and the clock.
 
 A change must keep the machine contract and invariants A3 to A10 of ARCHITECTURE.md. They are tested

@@ -10,6 +10,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import PeerMessage, Reach
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.returns import WorkerReturns
 
 __all__ = ["Context"]
 
@@ -29,6 +30,8 @@ class Context:
     is_ready: bool
     #: What the gateways were last told of unreachable nodes. Only `Reachability` sets it.
     reach: Reach
+    #: The rule for lost clients, with what the zone's gateways have told this worker.
+    returns: WorkerReturns
     #: What the next tick returns.
     effects: list[ReplicaEffect] = field(default_factory=list)
 

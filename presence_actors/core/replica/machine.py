@@ -13,8 +13,8 @@ The main rules (see the invariants in ARCHITECTURE.md):
   the gateway is overdue, or omits the entry from its announcement. That tombstone has the row's
   epoch and no holder, so a live holder can refute it with a greater epoch, unless it has
   lost its lease.
-* A silent gateway's entries are unreachable. It is overdue `lost_grace_ms` after the evidence of
-  its death, and otherwise after `unreachable_ms_max`. Clients that are turned away postpone it.
+* A silent gateway's entries are unreachable. It is overdue once it is dead and its clients have had
+  their chance to return (`core.shared.returns`), and otherwise after `unreachable_ms_max`.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 * With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
   its local peers and of every handover, and one of them had the shard in a file. Otherwise it could
@@ -63,14 +63,15 @@ from presence_actors.core.replica.peers.gossip import Gossip, GossipReceiver, Pe
 from presence_actors.core.replica.reachability import Reachability, Readiness
 from presence_actors.core.replica.records.adoption import records_to_compact, sessions_since
 from presence_actors.core.replica.records.durable import DurableRecords
-from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.replica.records.user_records import rule_records
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.scanning import scan, scan_rooms
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.replica.webhooks.notifications import Notifications
 from presence_actors.core.replica.writer import Writer
-from presence_actors.core.shared.lease import AwaitedClients, StallGuard
+from presence_actors.core.shared.lease import StallGuard
 from presence_actors.core.shared.reliable_stream import Stream
+from presence_actors.core.shared.returns import ShardMemory, WorkerReturns
 from presence_actors.core.shared.rules import is_marker, is_rule
 from presence_actors.core.stored import Restored, Sessions
 from presence_actors.core.values import FOR_ALL, LeaveReason
@@ -96,12 +97,15 @@ class ReplicaMachine:
         speaks: bool = False,
         has_disk: bool = False,
         history: RowHistory | None = None,
-        awaited: AwaitedClients | None = None,
+        awaited: WorkerReturns | None = None,
+        began: Instant | None = None,
     ) -> None:
         is_ready = first and not has_disk
-        reach = Reach(ready=is_ready, origins={}, holders={}, zones={})
+        returns = awaited or WorkerReturns(knobs, now)
+        memory = ShardMemory(returns, now.instant if began is None else began, now, is_first=first)
+        reach = Reach(ready=is_ready, origins={}, holders={}, zones={}, memory=memory.verdict)
         store = self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
-        context = self._context = Context(node, shard, knobs, store, now, is_ready, reach)
+        context = self._context = Context(node, shard, knobs, store, now, is_ready, reach, returns)
         self._replicas = replicas
         self._history = history
 
@@ -111,14 +115,13 @@ class ReplicaMachine:
         if has_disk:
             gossip.saved, gossip.lacks_records = VersionVector(), True
         attached = self._attached = AttachedGateways(knobs)
-        self._awaited = awaited or AwaitedClients()
-        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, self._awaited)
+        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
 
         self._writer = Writer(context, records, gossip, attached, liveness, history)
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
         self._readiness = Readiness(context, gossip, attached, first=first, has_disk=has_disk)
         self._reachability = Reachability(
-            context, gossip, attached, liveness, self._readiness, first=first
+            context, gossip, attached, liveness, self._readiness, memory, first=first
         )
         self.departure = Departure(node, store, gossip, attached, knobs)
 
@@ -413,10 +416,11 @@ class ReplicaMachine:
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
-        if awaits_ms := self._awaited.left_ms(now.instant):
-            notifications.prolong_restart(Instant(now.instant + awaits_ms))
-        context.effects += notifications.run_due(
-            now, reach=context.reach, is_synced=context.is_ready and is_current, is_sender=is_sender
+        notifications.run_due(
+            now,
+            is_synced=context.is_ready and is_current,
+            is_sender=is_sender,
+            found_dead_at=self._liveness.found_dead_at,
         )
         if self._store.is_clock_usable(now):
             self._writer.write_urgent(notifications.take_records())
@@ -437,6 +441,7 @@ class ReplicaMachine:
                 delays=delays,
                 awaited_s=awaited_s,
                 lapses=self._liveness.lapses.copy(),
+                memory=self._reachability.memory.report(now),
             )
         else:
             messages = gossip.deltas(now, ready=context.is_ready)
@@ -456,6 +461,7 @@ class ReplicaMachine:
             self._attached.expire(now)
             if self._writer.deferred_ends or not self._reachability.is_calm(age_ms):
                 self._sweep()
+            self._reachability.update_memory()
         self._expire_records()
 
     def _sweep(self) -> None:

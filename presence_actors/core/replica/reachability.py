@@ -34,6 +34,7 @@ from presence_actors.core.replica.gateways.attachments import AttachedGateway, A
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip, Peer
 from presence_actors.core.shared.cursors import is_departed
+from presence_actors.core.shared.returns import ShardMemory
 
 __all__ = ["Orphans", "Reachability", "Readiness"]
 
@@ -103,6 +104,7 @@ class Reachability:
         attached: AttachedGateways,
         liveness: GatewayLiveness,
         readiness: Readiness,
+        memory: ShardMemory,
         *,
         first: bool,
     ) -> None:
@@ -111,6 +113,7 @@ class Reachability:
         self._attached = attached
         self._liveness = liveness
         self._readiness = readiness
+        self.memory = memory
         self.orphans = Orphans(context, liveness)
         #: Whether a synced peer has said which gateways are silent, or none is expected to.
         self._has_reports = first
@@ -158,6 +161,10 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
+        if promise.ready and is_level and not self.memory.is_settled:
+            is_local = zone_of(sender) == zone_of(context.node)
+            report = promise.memory or self.memory.guess(promise.seen[PRESENCE], context.now)
+            self.memory.note_peer(*report, context.now, is_local=is_local)
         if not self._has_reports and promise.ready and is_level:
             # The peer may itself be too new to know whether the holders of its entries are silent.
             unheard = (one.gateway for one in reports if one.beat == 0 and not one.silent_since)
@@ -203,11 +210,21 @@ class Reachability:
             # Sessions wait for the shard. A gateway that has just started has seen no sign of that.
             ours = {name_of(context.node): WallMs(started_wall(context.node))}
             reach = msgspec.structs.replace(reach, hiding=reach.hiding | ours)
+        self.memory.update(now, self._liveness.news(now), is_ready=context.is_ready)
+        reach = msgspec.structs.replace(reach, memory=self.memory.verdict)
         has_trouble = reach.origins or self.zones or reach.holders or self._gossip.unmet()
         self._is_whole = reach.ready and may_stamp and not has_trouble
         self._set_reach(reach)
         while self._untold:
             self._untold.pop().gather_reach(reach)
+
+    def update_memory(self) -> None:
+        """Renew the verdict on lost sessions, which can change without a sweep."""
+        context, memory = self._context, self.memory
+        if not memory.is_settled:
+            memory.update(context.now, self._liveness.news(context.now), is_ready=context.is_ready)
+        if memory.verdict is not context.reach.memory:
+            self._set_reach(msgspec.structs.replace(context.reach, memory=memory.verdict))
 
     def _set_reach(self, reach: Reach) -> None:
         if reach != self._context.reach:

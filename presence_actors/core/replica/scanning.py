@@ -12,7 +12,7 @@ from presence_actors.core import limits
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import NodeId, UserId, user_topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import Reach
+from presence_actors.core.messages import Memory, Reach
 from presence_actors.core.online import Occupant, RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.user_status import fold_user
@@ -44,7 +44,13 @@ def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs)
         if status.status != UserStatus.OFFLINE:
             # Without the backend's activities, those of devices could be the wrong ones.
             users.append(msgspec.structs.replace(status, activities={}))
-    return Slice(is_synced=True, users=users, next=following, silences=reach.silences())
+    return Slice(
+        is_synced=True,
+        users=users,
+        next=following,
+        silences=reach.silences(),
+        awaits_clients=reach.memory is Memory.LACKING,
+    )
 
 
 def scan_rooms(store: ShardStore, reach: Reach, question: RoomQuestion) -> RoomSlice:
@@ -63,7 +69,13 @@ def scan_rooms(store: ShardStore, reach: Reach, question: RoomQuestion) -> RoomS
             # The earliest doubt decides whether the gateway can know the user's intent.
             since = min(_doubts(reach, row), default=None)
             rooms.setdefault(topic.removeprefix(namespace), []).append((UserId(user), since))
-    return RoomSlice(is_synced=True, rooms=rooms, next=following, silences=reach.silences())
+    return RoomSlice(
+        is_synced=True,
+        rooms=rooms,
+        next=following,
+        silences=reach.silences(),
+        awaits_clients=reach.memory is Memory.LACKING,
+    )
 
 
 def _doubts(reach: Reach, row: Row) -> Iterator[WallMs]:

@@ -57,7 +57,7 @@ from presence_actors.core.ids import (
     successor_of,
     zone_of,
 )
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
     DURABLE,
@@ -86,10 +86,10 @@ from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.shared.clocks import PeerClocks
 from presence_actors.core.shared.doubt_lease import Testimony
-from presence_actors.core.shared.lease import AwaitedClients
 from presence_actors.core.shared.placement import Progress, layout_of, members_of
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.shared.reliable_stream import Stream
+from presence_actors.core.shared.returns import WorkerReturns
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]
@@ -114,6 +114,7 @@ class WorkerMachine:
         speaks: bool = False,
         has_disk: bool = False,
         joins: bool = False,
+        ended: WallMs | None = None,
     ) -> None:
         self._node = node
         #: The same in the whole cluster, because replicas exchange keys as hashes.
@@ -128,6 +129,8 @@ class WorkerMachine:
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
+        #: The shards of the first directory. Their clients could return since the worker's start.
+        self._first_shards: set[ShardId] | None = None
         #: {shard that this incarnation has dropped: the id of its last replica here}.
         self._dropped: dict[ShardId, NodeId] = {}
         self._disk = (
@@ -141,7 +144,7 @@ class WorkerMachine:
         self._sending: dict[ShardId, None] = {}
         self._streams = GatewayStreams(node, knobs)
         self._history = RowHistory(node)
-        self._awaited = AwaitedClients()
+        self._returns = WorkerReturns(knobs, now, ended)
         self._attendance = Attendance(node, knobs, now.instant)
         self._clocks = PeerClocks(node, knobs, now)
         #: Set while the replicas wait for those clocks, to the end of the wait.
@@ -170,6 +173,7 @@ class WorkerMachine:
             case ClusterChanged():
                 self._clocks.note_cluster(event.workers, event.gateways, event.roster)
                 self._attendance.note_cluster(event, now.instant)
+                self._returns.note_roster(event.roster)
                 if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
                     self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)
                     self._tick_by(self._starts_by)
@@ -323,6 +327,8 @@ class WorkerMachine:
                 self._drop(shard)
             elif shard not in self._replicas:
                 self._unstarted.setdefault(shard, self._first)
+        if self._first_shards is None:
+            self._first_shards = {*self._unstarted}
         # Replicas that are created later must sync first.
         self._first = False
         cluster = self._cluster_with_zones()
@@ -386,6 +392,7 @@ class WorkerMachine:
     def _start_replica(self, shard: ShardId, now: Now) -> bool:
         """Start one replica, and return whether it has loaded records from the file."""
         disk, before = self._disk, self._dropped.get(shard)
+        is_from_start = before is None and shard in (self._first_shards or ())
         replica = self._replicas[shard] = ReplicaMachine(
             self._node if before is None else successor_of(before, start_wall_ms=now.wall),
             shard,
@@ -397,7 +404,8 @@ class WorkerMachine:
             speaks=self._notifies,
             has_disk=disk is not None,
             history=self._history,
-            awaited=self._awaited,
+            awaited=self._returns,
+            began=self._started if is_from_start else None,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
             disk.vouch_for(replica)
@@ -551,10 +559,10 @@ class WorkerMachine:
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
         self._clocks.note(sender, beat.timing)
         self._attendance.note_beat(sender, beat, self._now.instant)
+        self._returns.note_beat(sender, beat, self._now)
         if self._unstarted:
             self._tick_by(self._starts_by and self._now.instant)
             return
-        self._awaited.note(beat.awaits_ms, self._now.instant)
         stream = self._streams.note_message(sender, beat.stream, self._now.instant)
         if stream is not None and stream.is_open:
             self._tick_by(stream.deadline())  # Retransmissions stop while a gateway is silent.
@@ -585,7 +593,7 @@ class WorkerMachine:
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
             lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
-            awaits_ms=self._awaited.left_ms(now.instant),
+            awaits_ms=self._returns.refusals_ms(now),
             timing=self._clocks.timing_for(name_of(gateway)),
             is_removed=beat is not None and not self._attendance.vouch(gateway, now.instant),
             is_unsteady=self._attendance.is_unsteady(gateway, now.instant),

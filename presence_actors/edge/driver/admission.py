@@ -45,9 +45,6 @@ _RETRY_FACTOR: Final = 2
 #: sit idle while its clients wait for their slots.
 _RETRIES_PER_S_MIN: Final = 250
 
-#: One event stands for the refusals whose retries are due within this time.
-_REPORTED_MS: Final = 250
-
 
 class Lane(enum.Enum):
     """The kinds of clients. The first two take turns, and go before the third."""
@@ -215,8 +212,6 @@ class AdmissionGate:
             retry_ms_max=limits.retry_ms_max,
         )
         self._timer: asyncio.TimerHandle | None = None
-        #: The machine knows of retries up to this time.
-        self._reported_ms = 0.0
 
     @property
     def waiting(self) -> int:
@@ -238,13 +233,13 @@ class AdmissionGate:
 
         def admit_late() -> bool:
             is_there = admit()
-            if not is_there and lane is not Lane.NEW:
-                self.await_return(0)
+            if not is_there:
+                self._post(ClientTurnedAway(0, is_new=lane is Lane.NEW))
             return is_there
 
         def turn_away() -> None:
             retry_ms = self.assign_retry()
-            self.note_turned_away(retry_ms, may_return=lane is not Lane.NEW)
+            self.note_turned_away(retry_ms, is_new=lane is Lane.NEW)
             refuse(retry_ms)
 
         patience_ms = self._limits.upgrade_wait_ms_max
@@ -274,21 +269,14 @@ class AdmissionGate:
         self.enter(Lane.STOCK, admit, settle)
         return await outcome
 
-    def note_turned_away(self, retry_ms: int = 0, *, may_return: bool = True) -> None:
+    def note_turned_away(self, retry_ms: int = 0, *, is_new: bool = False) -> None:
         """Record that the gateway had no time for a client."""
         self._counts["turned_away"] += 1
-        if may_return:
-            self.await_return(retry_ms)
+        self._post(ClientTurnedAway(retry_ms, is_new=is_new))
 
     def assign_retry(self) -> int:
         """Return the retry delay in ms for a client that is refused for any reason."""
         return self._queue.assign_retry(_now_ms())
-
-    def await_return(self, retry_ms: int) -> None:
-        """Report a refused client that may have a session, so that the zone keeps it."""
-        if _now_ms() + retry_ms >= self._reported_ms:
-            self._reported_ms = _now_ms() + retry_ms + _REPORTED_MS
-            self._post(ClientTurnedAway(retry_ms + _REPORTED_MS))
 
     @property
     def _is_loading(self) -> bool:

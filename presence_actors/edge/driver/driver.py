@@ -36,6 +36,7 @@ from presence_actors.core.events import (
     ClientDisconnected,
     ClientRefused,
     ClientSent,
+    ClientTurnedAway,
     DeadlineReached,
     DrainCancelled,
     DrainRequested,
@@ -251,14 +252,9 @@ class GatewayDriver:
         return self._unauthenticated.is_crowded(address, self.limits)
 
     def note_refused(self, address: str) -> int:
-        """Record that a connection got a `refusal`, and return its retry delay in ms.
-
-        Its token is unread. So it is awaited only if the gateway is full for everybody.
-        """
+        """Record that a connection got a `refusal`, and return its retry delay in ms."""
         retry_ms = self.admission.assign_retry()
-        is_closed = self._drained or self.host.stopped or self._machine.has_lapsed
-        if not (is_closed or self.is_crowded(address)):
-            self.admission.await_return(retry_ms)
+        self.host.post(ClientTurnedAway(retry_ms, is_over_limit=self.is_crowded(address)))
         return retry_ms
 
     async def command(

@@ -80,6 +80,8 @@ class FaultKind(enum.StrEnum):
     STORM = "storm"
     CLIENT_CUT = "client-cut"
     GARBAGE = "garbage"
+    #: Gateways that turn clients away. Only the scenario `promise` has that.
+    OVERLOAD = "overload"
 
 
 #: {kind of fault: the row of the fault matrix that it covers}.
@@ -109,6 +111,7 @@ MATRIX: Final[dict[FaultKind, str]] = {
     FaultKind.DRIFT: "clocks",
     FaultKind.POISON: "poisoned stamp",
     FaultKind.STORM: "reconnect storm",
+    FaultKind.OVERLOAD: "reconnect storm",
     FaultKind.CLIENT_CUT: "reconnect storm",
     FaultKind.GARBAGE: "poisoned stamp",
 }

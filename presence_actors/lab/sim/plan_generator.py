@@ -318,11 +318,12 @@ _STILL: Final = "still"
 _MANY_SHARDS: Final = 0.25
 #: {what the network faults of a plan with nodes hit: its weight}.
 _LINKS: Final = {"nodes": 7, "seats": 2, "stores": 1}
+_SWARM: Final = tuple(kind for kind in FaultKind if kind is not FaultKind.OVERLOAD)
 
 #: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
-    "swarm": tuple(FaultKind),
-    _STILL: tuple(kind for kind in FaultKind if kind not in (*_MOVES, *_RESTARTS)),
+    "swarm": _SWARM,
+    _STILL: tuple(kind for kind in _SWARM if kind not in (*_MOVES, *_RESTARTS)),
     "moves": _MOVES,
     "restarts": _RESTARTS,
     "calm": (),

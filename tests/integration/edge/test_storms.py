@@ -165,27 +165,27 @@ async def test_queued_disconnects_reach_the_machine_before_a_reconnect(
         assert last not in gone
 
 
-async def test_s_dos_storm_only_a_refused_resume_with_a_valid_token_keeps_sessions(
+async def test_s_dos_storm_only_a_refusal_with_a_valid_token_is_reported_and_says_if_it_resumes(
     play: Play,
 ) -> None:
     limits = EdgeLimits(admissions_per_s=1, admissions_burst=0, hello_wait_ms_max=0)
     async with Gateway(limits=limits) as gateway:
         for hello, code, reports in (
-            (Hello(token="forged", session="s", resume=1), "unauthorized", 0),
-            (Hello(token="dev:new"), "rate_limited", 0),
-            (Hello(token="dev:back", session="s", resume=1), "rate_limited", 1),
+            (Hello(token="forged", session="s", resume=1), "unauthorized", []),
+            (Hello(token="dev:new"), "rate_limited", [True]),
+            (Hello(token="dev:back", session="s", resume=1), "rate_limited", [True, False]),
         ):
             client = await gateway.connect()
             await client.say(hello)
             assert (await client.hear())["code"] == code
-            assert len(gateway.machine.told(ClientTurnedAway)) == reports
+            assert [one.is_new for one in gateway.machine.told(ClientTurnedAway)] == reports
 
 
 @pytest.mark.parametrize(
-    ("limit", "reports"), [("connections_max", 1), ("unauthenticated_per_address_max", 0)]
+    ("limit", "is_own"), [("connections_max", False), ("unauthenticated_per_address_max", True)]
 )
-async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
-    limit: str, reports: int, play: Play
+async def test_a_refused_upgrade_is_reported_with_whether_its_address_is_to_blame(
+    limit: str, is_own: bool, play: Play
 ) -> None:
     async with Gateway(key=KEY, limits=EdgeLimits(**{limit: 1})) as gateway:
         connect = partial(
@@ -197,7 +197,7 @@ async def test_a_refused_upgrade_keeps_sessions_only_if_nobody_gets_in(
         first = await connect()
         with pytest.raises(aiohttp.WSServerHandshakeError):
             await connect()
-        assert len(gateway.machine.told(ClientTurnedAway)) == reports
+        assert [one.is_over_limit for one in gateway.machine.told(ClientTurnedAway)] == [is_own]
         await first.close()
 
 

@@ -147,7 +147,9 @@ class Admission:
         session_id = hello.session or mint_session(identity, gateway.now.wall, gateway.rng)
         session = gateway.sessions.get((identity.namespace, identity.user, session_id))
         if session is None:
-            gateway.upstreams.note_return(session_start(hello.session or ""))
+            if (started := session_start(hello.session or "")) is not None:
+                gateway.upstreams.health.note_client(started)
+                gateway.upstreams.health.restart.count_return(started)
             return gateway.registry.admit(identity, hello, session_id, status)
         if hello.resume < session.resume:
             return None

@@ -8,7 +8,7 @@ from typing import Final
 
 from crdt import Row
 from presence_actors.core.effects import CloseClient, Deliver
-from presence_actors.core.events import DrainRequested
+from presence_actors.core.events import ClientTurnedAway, DrainRequested
 from presence_actors.core.explanation import Cause
 from presence_actors.core.gateway.access.credentials import TOKEN_REVOKED
 from presence_actors.core.gateway.clients.broadcasts import Broadcaster
@@ -218,9 +218,17 @@ class Connections:
         had_lapsed, self.has_lapsed = self.has_lapsed, has_lapsed
         if has_lapsed and not had_lapsed:
             self.send_away(list(self.by_id))
-        if (had_lapsed or has_lapsed) and self._gateway.sessions:
-            # All other gateways may have refused them too.
-            self._gateway.upstreams.await_own_clients()
+        if had_lapsed or has_lapsed:
+            self._gateway.note_closed()
+
+    def on_turned_away(self, event: ClientTurnedAway) -> None:
+        """Await a refused client if she may have a session, and the service is to blame.
+
+        A drain or a lapse sends her to the other gateways, which must not wait because of that.
+        """
+        is_closed = self.has_lapsed or self.drain.reason is not None
+        if not (event.is_new or event.is_over_limit or is_closed):
+            self._gateway.returns.keep_out(self._gateway.now, event.retry_after_ms)
 
     def send_away_due(self) -> None:
         """Send away the clients that are due in the current drain."""

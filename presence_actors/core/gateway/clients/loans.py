@@ -40,7 +40,7 @@ class Loans:
         if not missing or len(unseen) == len(gateway.upstreams.by_shard):
             return
         lenders = [name for name in gateway.urls if name != name_of(gateway.node)]
-        if lenders and (workers := gateway.upstreams.timely_workers()):
+        if lenders and (workers := gateway.upstreams.workers.timely()):
             turn = gateway.now.instant // gateway.knobs.gateway_beat_ms
             lender, worker = (
                 lenders[turn % len(lenders)],

@@ -129,7 +129,7 @@ class Commands:
                 event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} commands are already pending"
             )
             return
-        if self._gateway.upstreams.lease.has_ended and not isinstance(event.act, _READS):
+        if self._gateway.upstreams.beats.lease.has_ended and not isinstance(event.act, _READS):
             self._refuse(event, ErrorCode.UNAVAILABLE, LAPSED)
             return
         if self._is_abandoned(event):
@@ -191,7 +191,7 @@ class Commands:
 
     def _in_zone_time(self, made: WallMs) -> WallMs | None:
         """Correct the time of a repeat as our own is. Return None if it is not in the past."""
-        made = WallMs(made + self._gateway.upstreams.clocks.correction_ms)
+        made = WallMs(made + self._gateway.upstreams.beats.clocks.correction_ms)
         return made if made < self._gateway.now.wall else None
 
     def _age_ms(self, event: ActRequested) -> int:

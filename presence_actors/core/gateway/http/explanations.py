@@ -76,8 +76,10 @@ class Explanations:
             entries=[self._stored(view, row, decides=row in deciding) for row in live],
             intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
             restrictions=self._restrictions(namespace, user, view),
-            silent=gateway.upstreams.silence.names,
-            awaits_clients_until=gateway.upstreams.awaits_clients_until(view.topic),
+            silent=gateway.upstreams.health.silence.names,
+            awaits_clients_until=gateway.upstreams.health.awaits_clients_until(
+                gateway.upstreams.of(view.topic)
+            ),
             activities=[
                 ExplainedActivity(
                     one.name,

@@ -352,7 +352,7 @@ class ForgetCommands:
         if current is not None and not times:
             return current
         # Other gateways have dated these rows, by clocks that may be ahead.
-        at = max([self._gateway.now.wall, self._gateway.upstreams.clock.wall(), *times])
+        at = max([self._gateway.now.wall, self._gateway.upstreams.beats.clock.wall(), *times])
         # The marker replaces the user's revocations and the current marker, so it covers theirs.
         revoked = [made_by(row) for row in records if is_revocation(row)]
         if current is None:

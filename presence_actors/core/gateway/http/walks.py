@@ -26,12 +26,12 @@ def _sources(gateway: GatewayState, namespace: str, command: FindSources) -> Sou
         first = upstreams.of(user_topic(namespace, command.after)).shard
     elif command.after_room is not None:
         first = upstreams.of(Topic(f"{namespace}/{command.after_room}")).shard
-    since = upstreams.silence.since
+    since = upstreams.health.silence.since
     return Sources(
         workers=[sorted(one.candidates, key=lambda name: name != one.worker) for one in upstreams],
         first=first,
-        silences=[(name, since) for name in upstreams.silence.names if since],
-        awaits_clients=any(one.health.in_restart_grace for one in upstreams),
+        silences=[(name, since) for name in upstreams.health.silence.names if since],
+        awaits_clients=any(one.health.is_starting for one in upstreams),
     )
 
 

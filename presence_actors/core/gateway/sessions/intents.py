@@ -155,7 +155,7 @@ class Intents:
         return value.status != IntentStatus.INVISIBLE and lead_ms > self._context.knobs.drift_ms_max
 
     def _ago(self, age_ms: int) -> WallMs:
-        return WallMs(self._upstreams.clock.wall() - age_ms)
+        return WallMs(self._upstreams.beats.clock.wall() - age_ms)
 
     def _current(self, topic: Topic, user: UserId) -> Row | None:
         """Return the current intent: the stored one, or one in flight to a replica."""

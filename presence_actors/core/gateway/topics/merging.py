@@ -13,6 +13,7 @@ from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.topics.table import View
 from presence_actors.core.gateway.topics.views import UserView
 from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.gateway.upstream.zone_health import ZoneHealth
 from presence_actors.core.ids import ShardId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
@@ -25,8 +26,9 @@ __all__ = ["Merger"]
 class Merger:
     """Takes each `Changed` of a replica."""
 
-    def __init__(self, context: Context, topics: Subscriptions) -> None:
+    def __init__(self, context: Context, topics: Subscriptions, health: ZoneHealth) -> None:
         self._context = context
+        self._health = health
         self._topics = topics
 
     def merge(self, upstream: Upstream, changed: Changed) -> list[UserView]:
@@ -104,11 +106,11 @@ class Merger:
         before = upstream.health.reach
         if reach.ready and not upstream.health.was_synced:
             self._topics.review_rooms()  # Entries of this shard's users may have been withheld.
-        upstream.note_reach(reach)
+        self._health.note_reach(upstream, reach)
         if reach.ready != before.ready:
             self._topics.review_shard(upstream.shard)
         # Subscribers see nothing of the members, and a move changes them in all shards at once.
-        elif reach != msgspec.structs.replace(before, members=reach.members):
+        elif reach != msgspec.structs.replace(before, members=reach.members, memory=reach.memory):
             silent = frozenset([*before.origins, *before.holders, *reach.origins, *reach.holders])
             self._topics.review_servers(upstream.shard, silent)
 

@@ -99,7 +99,7 @@ class ResumedTopics:
         now = self._context.now
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
         before = WallMs(now.wall - self._context.knobs.unreachable_after_ms)
-        lost = () if self._upstreams.silence.lasts else replaced_origins(ours, before)
+        lost = () if self._upstreams.health.silence.lasts else replaced_origins(ours, before)
         is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
         return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 
@@ -141,7 +141,7 @@ class ResumedTopics:
     def _waits_ms(self) -> tuple[int, int]:
         """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""
         knobs = self._context.knobs
-        if self._upstreams.silence.lasts:
+        if self._upstreams.health.silence.lasts:
             return knobs.unreachable_ms_max, knobs.unreachable_ms_max
         return knobs.unreachable_after_ms, -knobs.drift_ms_max
 

@@ -109,7 +109,7 @@ class TopicTable:
     def is_authoritative(self, view: TopicView) -> bool:
         """Return whether the view is loaded and its replica synced.
 
-        Unlike `ShardHealth.is_synced`, this ignores the restart grace period.
+        Unlike `ShardHealth.is_synced`, this ignores the wait after a restart.
         """
         return view.loaded and self.upstream(view).health.reach.ready
 
@@ -231,7 +231,10 @@ class TopicTable:
         self._next_cleanup = Instant(now.instant + knobs.horizon_ms // ROUNDS_PER_HORIZON)
         self._unconfirmed = set()
         for upstream, views in zip(self._upstreams, self.shards, strict=True):
-            if self.invisible.intents_of(upstream.shard) and not self._upstreams.silence.since:
+            if (
+                self.invisible.intents_of(upstream.shard)
+                and not self._upstreams.health.silence.since
+            ):
                 self._unconfirmed.add(upstream.shard)
                 upstream.queue.request_vectors()
             newest = max(upstream.progress.vectors[PRESENCE].stamps(), default=Stamp(0))

@@ -40,6 +40,8 @@ class _Outages:
     until: int = 0
     #: Where they happened. A seat that moves to another machine leaves them behind.
     machine: str | None = None
+    #: When it was last heard before its latest gap.
+    lost_at: int | None = None
 
 
 class Attendance:
@@ -115,12 +117,23 @@ class Attendance:
             self._late_at[gateway] = now
         if (its := self._outages.get(name_of(gateway))) is None:
             its = self._outages[name_of(gateway)] = _Outages(gateway, now)
-        if now - its.heard_at >= self._knobs.unreachable_after_ms or is_newer(gateway, its.node):
+        has_gap = now - its.heard_at >= self._knobs.unreachable_after_ms
+        its.lost_at = its.heard_at if has_gap else its.lost_at
+        if (has_gap and not self._is_gap_shared(its, now)) or is_newer(gateway, its.node):
             its.count = its.count + 1 if now < its.until else 1
             its.node, its.until = gateway, now + self._knobs.relapse_ms
         self._heard_at[gateway] = its.heard_at = now
         if self._roster and (machine := self._roster.running.get(its.node)):
             its.count, its.machine = its.count if machine == its.machine else 0, machine
+
+    def _is_gap_shared(self, its: _Outages, now: Instant) -> bool:
+        """Return whether most third machines fell silent too, so that the fault is ours."""
+        span_ms, leases = self._knobs.unreachable_after_ms, (self._roster or Roster()).leases
+        ends = {its.machine, *(one.voters.get(self._node) for one in leases)}
+        others = [one for one in self._outages.values() if one.machine not in ends]
+        gaps = (one.heard_at if now - one.heard_at >= span_ms else one.lost_at for one in others)
+        shared = sum(at is not None and abs(at - its.heard_at) < span_ms for at in gaps)
+        return 2 * shared > len(others)
 
     def is_unsteady(self, gateway: NodeId, now: Instant) -> bool:
         """Return whether a gateway keeps failing, while most others do not and can stand in."""

@@ -26,7 +26,7 @@ from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.shared.contact import Finding, PeerState
-from presence_actors.core.shared.lease import AwaitedClients
+from presence_actors.core.shared.returns import LONG_AGO, News, Returns
 
 __all__ = ["GatewayLiveness"]
 
@@ -58,8 +58,8 @@ class _Contact:
 class GatewayLiveness:
     """Tracks the last contact with each incarnation that may be running or has entries."""
 
-    def __init__(self, zone: ZoneId, knobs: Knobs, awaited: AwaitedClients | None = None) -> None:
-        self._awaited: Final = awaited or AwaitedClients()
+    def __init__(self, zone: ZoneId, knobs: Knobs, returns: Returns) -> None:
+        self._returns: Final = returns
         self._zone: Final = zone
         self._knobs: Final = knobs
         self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
@@ -80,7 +80,7 @@ class GatewayLiveness:
         self.is_left_behind = False
         #: Those of `silent` that may be running, and when one of them was last found dead.
         self._hiding: set[NodeId] = set()
-        self.lost_at = WallMs(0)
+        self.found_dead_at, self.lost_at = LONG_AGO, WallMs(0)
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the rosters. A gateway that is new on one has the usual time to be heard."""
@@ -204,6 +204,12 @@ class GatewayLiveness:
                 oldest = contact.at
         return now.instant - oldest
 
+    def news(self, now: Now) -> News:
+        """Return what is known of the gateways that can have clients. A beat lasts to the next."""
+        heard = (one.at for one in self._contacts.values() if one.state is not PeerState.DEAD)
+        heard_at = min(now.instant, min(heard, default=now.instant) + self._knobs.gateway_beat_ms)
+        return News(LONG_AGO if self._hiding else heard_at, self.found_dead_at)
+
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether a gateway can have no clients, because it has ended or lapsed."""
         return gateway in self.lapsed or self._has_ended(gateway)
@@ -251,19 +257,19 @@ class GatewayLiveness:
             if now.instant - one.at >= self._after_ms or g in self.lapsed
         }
         dead = [*filter(self.is_dead, due)]
-        self.lost_at = self.lost_at if self._hiding.isdisjoint(dead) else now.wall
+        if not self._hiding.isdisjoint(dead):
+            self.found_dead_at, self.lost_at = now.instant, now.wall
         self._hiding = due.keys() - dead
+        for gateway, contact in due.items():
+            contact.note(Finding.ENDED if gateway in dead else Finding.TIMED_OUT, now)
+        news, needs_ms = self.news(now), knobs.lost_grace_ms
         for gateway, contact in sorted(due.items()):
             silent_ms = now.instant - contact.at
             unheard_ms = min(silent_ms, now.instant - (contact.reported_at or contact.at))
             is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max
-            # The clients of a dead gateway may have resumed at one that is only silent.
-            if gateway not in dead or (len(dead) < len(due) and not is_overdue):
-                contact.note(Finding.TIMED_OUT, now)
-            else:
-                contact.note(Finding.ENDED, now)
-                may_end = is_overdue or not self._awaited.left_ms(now.instant)
-                is_overdue = may_end and now.instant - contact.since >= knobs.lost_grace_ms
+            if gateway in dead:
+                is_overdue &= now.instant - contact.since >= needs_ms
+                is_overdue |= self._returns.has_had_chance(contact.since, needs_ms, news, now)
             # No evidence will come from a zone without a roster.
             is_over = is_overdue and self._rosters[zone_of(gateway)] is None
             if (is_over or self._has_ended(gateway)) and not has_entries(gateway):

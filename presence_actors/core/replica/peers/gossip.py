@@ -32,6 +32,7 @@ from presence_actors.core.messages import (
     GossipAck,
     GossipDelta,
     GossipPromise,
+    Memory,
     Position,
 )
 from presence_actors.core.replica.context import Context
@@ -419,6 +420,7 @@ class Gossip:
         delays: dict[NodeId, int] | None = None,
         awaited_s: dict[NodeId, int] | None = None,
         lapses: dict[NodeId, tuple[NodeId, ...]] | None = None,
+        memory: tuple[Memory, int] | None = None,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
@@ -459,6 +461,7 @@ class Gossip:
                 awaited_s=awaited_s or {},
                 hears_late=peer.is_late,
                 lapses=lapses or {},
+                memory=memory,
             )
             if not peer.is_local:
                 promise = self._for_other_zone(promise, name, now)

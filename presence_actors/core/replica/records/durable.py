@@ -15,7 +15,6 @@ from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.records.adoption import newer_records, restored_records
 from presence_actors.core.replica.records.erasure import Erasure
-from presence_actors.core.replica.records.notifications import Notifications
 from presence_actors.core.replica.records.retention import Retention
 from presence_actors.core.replica.records.user_records import (
     InvisibleIntents,
@@ -23,6 +22,7 @@ from presence_actors.core.replica.records.user_records import (
     intents_to_repeat,
     records_of_last_seen,
 )
+from presence_actors.core.replica.webhooks.notifications import Notifications
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import FOR_ALL
@@ -42,9 +42,7 @@ class DurableRecords:
         )
         markers = self.erasure.markers
         #: None if webhooks are disabled.
-        self.notifications = (
-            Notifications(zone, context.shard, store, knobs, markers) if has_webhooks else None
-        )
+        self.notifications = Notifications(context, markers) if has_webhooks else None
         self.retention = Retention(store.durable, knobs, zone if has_webhooks else None)
         self.invisible = InvisibleIntents(markers)
         #: What the file had at the start.

@@ -23,7 +23,7 @@ from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.replica.records.adoption import last_seen_records
-from presence_actors.core.replica.records.notifications import is_known_offline
+from presence_actors.core.replica.webhooks.ledger import is_known_offline
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import (
     INTENT_KEY,

@@ -8,6 +8,9 @@ A machine is named after the worker whose home it is. At most two faults run at 
 * `PAUSE`: a machine stands still; with `amount`, for all but one second in each such period.
 * `MOVE`: a machine loses power. `amount` is its `Fate`.
 
+One plan in three also has an `OVERLOAD`, in which the gateways of some machines turn clients away.
+Mostly it follows a `RESTART` of several machines together.
+
 Beside them, one machine's `CLOCK` may be wrong by `amount` ms, which excuses nothing. Nine plans
 in ten have the default settings, and the others a short `unreachable_ms_max`.
 
@@ -33,6 +36,7 @@ __all__ = [
     "PROMISE",
     "ROOMS",
     "Fate",
+    "draw_ailments",
     "draw_outages",
     "draw_promise",
     "lost_by",
@@ -41,7 +45,8 @@ __all__ = [
 
 PROMISE: Final = "promise"
 _OUTAGES: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
-KINDS: Final = (*_OUTAGES, FaultKind.DELAY, FaultKind.CRASH, FaultKind.PAUSE, FaultKind.CLOCK)
+_AILMENTS: Final = (FaultKind.DELAY, FaultKind.CRASH, FaultKind.PAUSE)
+KINDS: Final = (*_OUTAGES, *_AILMENTS, FaultKind.CLOCK, FaultKind.OVERLOAD)
 ROOMS: Final = ("room:a", "room:b", "room:c")
 
 #: {number: its weight}. The cost of a run grows with the square of both.
@@ -59,6 +64,8 @@ _SMALL_MS: Final = 180_000
 #: A machine counts as lost if its links lag by this much.
 _LATE_MS: Final = 2_500
 _FAULTS: Final = (2, 5)
+#: Around the usual waits for clients, and beyond twice the longest.
+_OVERLOAD_MS: Final = (10_000, 180_000)
 _WARM_UP_MS: Final = 20_000
 #: Ray is done with a fault this long after its end.
 _AFTERMATH_MS: Final = 15_000
@@ -93,7 +100,28 @@ def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
 
 
 def draw_promise(seed: int) -> RunPlan:
-    """Return the plan of a seed: its outages, of which about half become other ailments."""
+    """Return the plan of a seed. An overload comes with its last fault, or some time after it."""
+    plan, random = draw_ailments(seed), Random(f"{seed}/overload")
+    if not _one_in(3, random):
+        return plan
+    faults = [one for one in plan.faults if one.kind is not FaultKind.CLOCK]
+    machines = machines_of(plan, random.choice(plan.zones))
+    at_ms, crash = faults[-1].at_ms + random.randrange(20_000), list[PlannedFault]()
+    if together := random.sample(machines, random.choice([0, 1, 2, 2, len(machines)])):
+        at_ms = max(one.at_ms + one.span_ms for one in faults) + random.randrange(15_000, 60_000)
+        span_ms = random.randrange(100, 5_000)
+        crash = [PlannedFault(kind=FaultKind.RESTART, at_ms=at_ms, span_ms=span_ms, where=together)]
+    overload = PlannedFault(
+        kind=FaultKind.OVERLOAD,
+        at_ms=at_ms + random.choice([0, 0, 0, 10_000]),
+        span_ms=random.randrange(*_OVERLOAD_MS),
+        where=random.sample(machines, 1) if _one_in(5, random) else machines,
+    )
+    return replace(plan, faults=[*plan.faults, *crash, overload])
+
+
+def draw_ailments(seed: int) -> RunPlan:
+    """Return the plan of a seed without overloads. About half of its outages become ailments."""
     is_large, random = seed % _LARGE_EVERY == 0, Random(f"{seed}/ailments")
     plan = draw_outages(seed // _LARGE_EVERY) if is_large else draw_outages(seed, is_small=True)
     faults = [_ailment(one, random) for one in plan.faults]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import product
 from random import Random
 from typing import Final
 
@@ -80,6 +81,7 @@ class Promise(Scenario):
         world.notified = lambda node, notify, answer: receivers[zone_of(node)].take(notify, answer)
         world.on_change = self._note_change
         self.record.doubt_ms = plan.knobs.unreachable_ms_max
+        self.record.backoff_ms = plan.knobs.reconnect_ms_max
         self._troubles = Troubles(world, plan, self.record)
         world.on_rejoin = lambda machine: self._troubles.strike(machine, 0)
         Backend(world, plan.people, self.record)
@@ -208,6 +210,11 @@ class Promise(Scenario):
             world.set_clock(machine, ahead_ms=int(fault.amount))
             world.after(span_ms, partial(world.set_clock, machine, ahead_ms=0))
             return
+        if fault.kind is FaultKind.OVERLOAD:
+            for one in fault.where:
+                world.overload(one, span_ms)
+            self._troubles.note_overload(zone_of(machine), span_ms)
+            return
         if fault.kind is FaultKind.MOVE:
             fate = Fate(int(fault.amount))
             if fate is Fate.GONE and not world.is_spread(zone_of(machine)):
@@ -219,8 +226,10 @@ class Promise(Scenario):
                 still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
                 world.after(at_ms, partial(world.stand_still, machine, still_ms))
         else:
-            seat = node_seats(machine)[fault.at_ms % 2]
-            for at_ms in range(0, span_ms, period_ms):
+            seats = [node_seats(machine)[fault.at_ms % 2]]
+            if len(fault.where) > 1:
+                seats = [seat for one in fault.where for seat in node_seats(one)]
+            for seat, at_ms in product(seats, range(0, span_ms, period_ms)):
                 down_ms = period_ms // 2 if fault.amount else span_ms
                 world.after(at_ms, partial(self._crash, seat, down_ms, period_ms))
             return

@@ -18,7 +18,7 @@ from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, RESTART, Cut, Record
-from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.promise.machines import RETRY_MS_MAX, Machines
 from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]
@@ -40,6 +40,9 @@ class Troubles:
         self._synced: dict[tuple[NodeId, ShardId], int] = {}
         #: Until when the clients of a zone that has restarted as a whole may return.
         self.restarts_until = 0
+        #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
+        self._overloads: dict[str, int] = {}
+        self._awaits_until: dict[str, int] = {}
         users = [one.user for one in plan.people] + [one.user for one in record.screens]
         topics = {user: user_topic("default", user) for user in users}
         topics |= {room: Topic(f"default/{room}") for room in ROOMS}
@@ -50,6 +53,10 @@ class Troubles:
         """Record a fault of a machine, or of a process there."""
         self._struck[machine] = max(self._struck.get(machine, 0), self._world.elapsed_ms + span_ms)
         self.note_failover()
+
+    def note_overload(self, zone: str, span_ms: int) -> None:
+        """Record that gateways of a zone turn clients away."""
+        self._overloads[zone] = self._world.elapsed_ms + span_ms
 
     def note_failover(self) -> None:
         """Record that a fault has just struck."""
@@ -76,7 +83,10 @@ class Troubles:
         world.after(_ROUND_MS, self._round)
 
     def _note_restarts(self) -> None:
-        """Find the machines that reach no worker of their zone from before the clients' wait."""
+        """Find the machines that reach no worker of their zone from before the clients' wait.
+
+        That wait goes on while the zone keeps clients out, and then for their longest pause.
+        """
         world, knobs = self._world, self._plan.knobs
         recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
         workers = [world.processes[name] for name in self._all]
@@ -85,12 +95,17 @@ class Troubles:
             for one in workers
             if one.alive and world.started_ms[one.node] <= recently
         ]
-        for machine in (one for one in self._all if one not in world.off):
-            if not any(
-                zone_of(at) == zone_of(machine) and self._reaches(machine, at) for at in old
-            ):
+        now, running = world.elapsed_ms, [one for one in self._all if one not in world.off]
+        for machine in running:
+            zone, until = zone_of(machine), self._awaits_until.get(machine, -1)
+            if not any(zone_of(at) == zone and self._reaches(machine, at) for at in old):
+                until = max(until, now + _ROUND_MS)
+            if now <= until and now <= self._overloads.get(zone, -1):
+                until = now + RETRY_MS_MAX + knobs.reconnect_ms_max + knobs.grace_connection_ms
+            if now < until:
+                self._awaits_until[machine] = until
                 self._add(machine, RESTART)
-                self.restarts_until = world.elapsed_ms + _ROUND_MS
+                self.restarts_until = now + _ROUND_MS
 
     def _cuts(self) -> list[Cut]:
         return [one for one in self._record.cuts if self._world.elapsed_ms <= one.end]

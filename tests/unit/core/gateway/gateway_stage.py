@@ -29,6 +29,7 @@ from presence_actors.core.messages import (
     Beat,
     BeatAck,
     Changed,
+    Memory,
     Operations,
     PeerMessage,
     Reach,
@@ -63,7 +64,7 @@ __all__ = [
 ]
 
 KNOBS: Final = Knobs()
-ALL_REACHABLE: Final = Reach(ready=True, origins={}, holders={}, zones={})
+ALL_REACHABLE: Final = Reach(ready=True, origins={}, holders={}, zones={}, memory=Memory.WHOLE)
 NOT_READY: Final = Reach(ready=False, origins={}, holders={}, zones={})
 
 

@@ -17,6 +17,7 @@ from presence_actors.core.messages import (
     PRESENCE,
     BeatAck,
     GatewayReport,
+    Memory,
     Operations,
     PeerMessage,
     Reach,
@@ -82,7 +83,9 @@ def test_an_announcement_is_written_and_answered_with_the_requested_topics() -> 
     assert (stored.origin, stored.holder) == (Origin(W0), G0)
     (told,) = stage.flushes()
     assert (list(told.rows), told.loaded) == ([stored], [LOBBY])
-    assert told.reach == Reach(ready=True, origins={}, holders={}, zones={}, members=("a/w0",))
+    assert told.reach == Reach(
+        ready=True, origins={}, holders={}, zones={}, members=("a/w0",), memory=Memory.NEW
+    )
     assert told.vectors == tuple(source.vector for source in stage.machine.maps())
 
 

@@ -398,7 +398,9 @@ def test_gateways_are_notified_when_their_replica_is_synced() -> None:
     stage.hears(G0, attach())
     assert [reach.ready for reach in reaches(stage, 300)] == [False]
     stage.hears(W1, gossip(), gossip(which=DURABLE))
-    assert reaches(stage, 600) == [], "it has yet to learn which gateways are silent"
+    assert not any(one.ready for one in reaches(stage, 600)), (
+        "it has yet to learn which gateways are silent"
+    )
     stage.hears(W1, promise())
     assert [reach.ready for reach in reaches(stage, 900)] == [True]
 

@@ -14,6 +14,7 @@ from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.reachability import Orphans
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.returns import WorkerReturns
 from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, stamp
 from tests.unit.core.replica.replica_stage import Stage, attach, bodies, gossip, merge, operations
 
@@ -33,10 +34,11 @@ class Scene:
     def __init__(self) -> None:
         self.store = ShardStore(LATER, horizon=KNOBS.horizon, hasher=HASHER)
         merge(self.store, gossip(OURS, OLD, THEIRS, ABROAD), at(10))
-        self.gateways = GatewayLiveness(ZoneId("a"), KNOBS)
+        returns = WorkerReturns(KNOBS, at(0))
+        self.gateways = GatewayLiveness(ZoneId("a"), KNOBS, returns)
         self.lists(Roster({G0: "x", G1: "y"}))
         context = Context(
-            LATER, ShardId(0), KNOBS, self.store, at(0), True, Reach(True, {}, {}, {})
+            LATER, ShardId(0), KNOBS, self.store, at(0), True, Reach(True, {}, {}, {}), returns
         )
         self.orphans = Orphans(context, self.gateways)
 

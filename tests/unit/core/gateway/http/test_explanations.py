@@ -6,11 +6,12 @@ import msgspec
 
 from presence_actors.core.commands import Choose, Explain, Hide, Revoke
 from presence_actors.core.explanation import Cause, Explanation, Recorded, SeatReport, explain
-from presence_actors.core.gateway.upstream.health import RestartGrace
+from presence_actors.core.messages import Memory
 from presence_actors.core.vocabulary import Intent, Set
 from presence_actors.wire.peer import answer_question, decode_report, encode_question
 from tests.unit.core.builders import G0, G1, W0, W1, WALL, at, entry, incarnation, name
 from tests.unit.core.gateway.access_stage import AccessStage, token
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE
 
 ALICE = "default/user:alice"
 
@@ -104,10 +105,9 @@ def test_a_cause_of_a_newer_release_is_shown_by_its_name_and_garbage_counts_as_s
 
 def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     stage = AccessStage()
-    upstreams = stage.machine._gateway.upstreams
-    upstreams.by_shard[0].health.began = WALL
-    upstreams.restart_grace = RestartGrace(stage.machine._gateway, ended=None)
-    stage.opens(token("bob"), session=f"{WALL - 600_000:012x}-00ff", resume=1)
+    lacking = msgspec.structs.replace(ALL_REACHABLE, memory=Memory.LACKING)
+    stage.hears(stage.replica.says(reach=lacking))
+    stage.machine._gateway.upstreams.health.restart._zone_began = WALL
     stage.passes(1_000)
     found = explained(stage)
     assert (found.rule, found.shown.status) == ("not_synced", "unknown")
@@ -115,6 +115,6 @@ def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     assert (
         found.awaits_clients_until == stage.machine.inspect().awaits_clients_until == WALL + 78_000
     )
-    stage.passes(78_000)
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     found = explained(stage)
     assert (found.shown.status, found.awaits_clients_until) == ("offline", None)

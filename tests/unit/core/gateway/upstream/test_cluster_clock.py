@@ -4,7 +4,7 @@ import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.context import Context
-from presence_actors.core.gateway.upstream.upstreams import ClusterClock
+from presence_actors.core.gateway.upstream.cluster_clock import ClusterClock
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import BeatAck
 from tests.unit.core.builders import G0, SHARD, W0, W1

@@ -385,21 +385,21 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     lost = BEAT + SILENCE
     assert trial.chosen() is None
     after = KNOBS.unreachable_after_ms
-    assert trial.when(lost + after - 1).take_reach_changes() == []
-    assert trial.when(lost + after).take_reach_changes() == [trial.upstream]
+    assert trial.when(lost + after - 1).health.take_changes() == []
+    assert trial.when(lost + after).health.take_changes() == [trial.upstream]
     assert trial.upstream.health.cut_off
     assert trial.upstream.health.last_contact_wall <= WALL + BEAT
-    assert trial.when(lost + after + 1).take_reach_changes() == []
+    assert trial.when(lost + after + 1).health.take_changes() == []
     trial.at = lost + after + 2
     trial.acks(W0)
     trial.runs(trial.at)
-    assert trial.upstreams.take_reach_changes() == []
+    assert trial.upstreams.health.take_changes() == []
     trial.attached()
-    assert trial.upstreams.take_reach_changes() == []
+    assert trial.upstreams.health.take_changes() == []
     trial.upstream.note_reach(NOT_READY)
-    assert trial.upstreams.take_reach_changes() == []
+    assert trial.upstreams.health.take_changes() == []
     trial.upstream.note_reach(ALL_REACHABLE)
-    assert trial.upstreams.take_reach_changes() == [trial.upstream]
+    assert trial.upstreams.health.take_changes() == [trial.upstream]
     assert not trial.upstream.health.cut_off
 
 
@@ -408,13 +408,14 @@ def test_a_silence_ends_only_when_every_shard_has_a_synced_replica() -> None:
     trial, silent = standing(), WallMs(7)
     upstreams, origins = trial.upstreams, {NodeId("b/w0/1"): silent, NodeId("a/w9/1"): silent}
     trial.upstream.note_reach(Reach(True, origins, {}, {ZoneId("b"): silent}))
-    trial.when(0).note_silences()
-    assert upstreams.silence.names == ["a/w9", "b"]
+    trial.when(0).health.note_silences()
+    assert upstreams.health.silence.names == ["a/w9", "b"]
     trial.upstream.note_reach(ALL_REACHABLE)
-    trial.when(1).note_silences()
+    trial.when(1).health.note_silences()
     trial.moves()
-    trial.when(1 + KNOBS.peer_silence_ms).note_silences()
-    assert (upstreams.silence.names, upstreams.silence.since) == (["a/w0", "a/w1"], silent)
+    trial.when(1 + KNOBS.peer_silence_ms).health.note_silences()
+    silence = upstreams.health.silence
+    assert (silence.names, silence.since) == (["a/w0", "a/w1"], silent)
 
 
 def test_the_last_contact_with_a_replica_is_kept_in_wall_time() -> None:
@@ -449,9 +450,9 @@ def test_a_new_gateway_is_not_ready_while_shards_are_attaching() -> None:
     trial.attached()
     first, second = trial.upstreams
     first.note_reach(ALL_REACHABLE)
-    before = trial.upstreams.unready
+    before = trial.upstreams.health.unready
     second.note_reach(ALL_REACHABLE)
-    assert [before, trial.upstreams.unready] == ["starting", None]
+    assert [before, trial.upstreams.health.unready] == ["starting", None]
     assert trial.upstreams.inspect() == [
         AttachmentView(ShardId(shard), name(W0), W0, 1, attached=True, ready=True)
         for shard in (0, 1)
@@ -477,11 +478,11 @@ def test_the_lag_of_another_zone_is_that_of_the_worker_that_is_worst_off() -> No
     trial.at = 1_000
     for node, lag_ms in ((W0, 200), (W1, 700)):
         trial.when(1_000).note_beat_ack(BeatAck(node, [], {B: lag_ms}))
-    assert trial.when(1_100).zones() == [
+    assert trial.when(1_100).workers.zones() == [
         ZoneView(B, lag_ms=800, heard=WallMs(at(300).wall), silent=False)
     ]
     trial.when(1_500).note_beat_ack(BeatAck(W0, [], {B: 2_600}))
-    (view,) = trial.when(1_500 + KNOBS.unreachable_after_ms - 2_600).zones()
+    (view,) = trial.when(1_500 + KNOBS.unreachable_after_ms - 2_600).workers.zones()
     assert (view.lag_ms, view.silent) == (KNOBS.unreachable_after_ms, True)
 
 
@@ -490,7 +491,7 @@ def test_a_zone_that_a_worker_has_never_reached_is_silent() -> None:
     trial = standing()
     trial.when(0).note_beat_ack(BeatAck(W0, [], {B: 200}))
     trial.when(0).note_beat_ack(BeatAck(W1, [], {B: None}))
-    assert trial.when(0).zones() == [ZoneView(B, lag_ms=None, heard=None, silent=True)]
+    assert trial.when(0).workers.zones() == [ZoneView(B, lag_ms=None, heard=None, silent=True)]
 
 
 def test_the_zone_lags_of_a_silent_worker_are_ignored() -> None:
@@ -498,7 +499,7 @@ def test_the_zone_lags_of_a_silent_worker_are_ignored() -> None:
     trial = standing()
     trial.when(0).note_beat_ack(BeatAck(W0, [], {B: 100}))
     trial.when(5_000).note_beat_ack(BeatAck(W1, [], {B: 100}))
-    (view,) = trial.when(5_000).zones()
+    (view,) = trial.when(5_000).workers.zones()
     assert view.lag_ms == 100
 
 

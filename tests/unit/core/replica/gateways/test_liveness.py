@@ -12,17 +12,19 @@ from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.shared.returns import WorkerReturns
 from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, incarnation
 
 KNOBS = Knobs()
 SILENT = KNOBS.unreachable_after_ms
 G0_LATER, FAR = incarnation("a/g0", 2), incarnation("b/g0")
+WAIT = KNOBS.client_lease_ms + KNOBS.grace_connection_ms
 BOTH = Roster({G0: "x", G1: "y"})
 
 
 def liveness(roster: Roster | None = BOTH, far: Roster | None = None) -> GatewayLiveness:
     """Return the tracker of a replica in zone a, which has had these rosters since instant 0."""
-    found, zone = GatewayLiveness(ZoneId("a"), KNOBS), ZoneId("b")
+    found, zone = GatewayLiveness(ZoneId("a"), KNOBS, WorkerReturns(KNOBS, at(0))), ZoneId("b")
     found.note_cluster(
         ClusterChanged([], zones={zone: []}, roster=roster, rosters={zone: far}), at(0)
     )
@@ -114,18 +116,26 @@ def restarted() -> GatewayLiveness:
 
 
 def test_the_clients_of_a_dead_gateway_have_their_lease_and_grace() -> None:
-    found, due = restarted(), SILENT + KNOBS.client_lease_ms + KNOBS.grace_connection_ms
+    found, due = restarted(), SILENT + WAIT
     assert [overdue(found, now, G0_LATER, G1) for now in (SILENT, due - 1, due)] == [[], [], [G0]]
     found.sweep(at(due), lambda _: False)
     assert (found.silent, G0 in found) == ({}, False)
 
 
-def test_that_time_counts_only_while_no_other_gateway_is_silent() -> None:
-    """The clients may have resumed there."""
+def test_that_time_does_not_end_while_another_gateway_is_silent() -> None:
+    """The clients may have resumed there. Once it is back, they would be seen."""
     found, back = restarted(), 10 * KNOBS.lost_grace_ms
     assert [overdue(found, now, G0_LATER) for now in (SILENT, back - 1)] == [[], []]
-    times = (back, back + KNOBS.lost_grace_ms - 1, back + KNOBS.lost_grace_ms)
-    assert [overdue(found, now, G0_LATER, G1) for now in times] == [[], [], [G0]]
+    assert overdue(found, back, G0_LATER, G1) == [G0]
+
+
+def test_that_time_begins_again_if_the_silent_gateway_is_found_dead() -> None:
+    found, dead = restarted(), 10 * KNOBS.lost_grace_ms
+    assert overdue(found, SILENT, G0_LATER) == []
+    roster = BOTH.started(G0_LATER, "x").without([G1])
+    found.note_cluster(ClusterChanged([], roster=roster), at(dead))
+    times = (dead, dead + WAIT - 1, dead + WAIT)
+    assert [overdue(found, now, G0_LATER) for now in times] == [[], [], [G0, G1]]
 
 
 def test_a_gateway_of_another_zone_is_silent_but_never_overdue() -> None:

@@ -1,6 +1,6 @@
 """The id of a forgotten user leaves memory, unless its last webhook still waits."""
 
-from presence_actors.core.replica.records.notifications import Farewell, Farewells
+from presence_actors.core.replica.webhooks.farewells import Farewell, Farewells
 from presence_actors.core.values import NotifiedValue
 
 ANN = ("default/user:ann", "ann")

@@ -99,10 +99,7 @@ def test_a_change_undone_within_the_debounce_is_not_notified() -> None:
 @pytest.mark.parametrize(("reason", "statuses"), [("left", ["offline"]), ("replaced", [])])
 def test_an_ephemeral_user_that_has_moved_gets_time_to_reappear(reason, statuses) -> None:
     """No last-seen record has the reason."""
-    stage = Notifier()
-    stage.writes(ALICE)
-    stage.answers(*stage.waits(DEBOUNCE + 100))
-    stage.machine._records.notifications._returns_until = at(stage.at + 3 * DEBOUNCE).instant
+    stage = in_a_silence()
     stage.writes(ALICE._replace(status=0, value=encode_value(EndValue(reason, ephemeral=True))))
     assert [one.status for one in stage.waits(DEBOUNCE + 100)] == statuses
 

@@ -1,0 +1,119 @@
+"""Gives the replicas a gateway's signs of a restart, and decides how their verdict is shown.
+
+A replica says whether it lacks sessions whose clients may yet return (`core.shared.returns`). If
+all shards do, the zone has restarted: absent users are `unknown`, and rooms `starting`. If only
+some do, absent users get a mark instead. Stock clients cannot be sent a room that is `starting`,
+and must not go without the rooms of a zone that otherwise serves.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.upstream.health import ShardHealth
+from presence_actors.core.ids import started_wall
+from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import Memory, Roster
+from presence_actors.core.shared.returns import LONG_AGO
+
+__all__ = ["Restart"]
+
+#: Late clients are a crowd from this number on, and from this share of all that have returned.
+#: Some are always late, such as laptops that wake up.
+_CROWD_MIN: Final = 20
+_CROWD_SHARE_MIN: Final = 0.01
+
+
+class Restart:
+    """What one gateway knows of the time before the replicas started."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        #: The starts of the oldest client, of the oldest dead gateway, and of the oldest replica.
+        self._oldest_client = 0 if context.returns.had_clients else math.inf
+        self._oldest_dead = self._zone_began = math.inf
+        #: When no shard was last known to be whole, and whether some then awaited clients.
+        self._unsure_at, self._is_waiting = LONG_AGO, False
+        #: How many clients have returned, and how many were late since the last crowd.
+        self._returned = self._late = 0
+
+    # Signs.
+
+    def note_roster(self, roster: Roster | None) -> None:
+        """Record the dead gateways."""
+        dead = () if roster is None else roster.ended.values()
+        self._oldest_dead = min(map(started_wall, dead), default=math.inf)
+
+    def note_began(self, began: WallMs) -> None:
+        """Record how far back the state of a shard reaches."""
+        self._zone_began = min(self._zone_began, began)
+
+    def note_client(self, started: WallMs) -> bool:
+        """Record the start of a session or cursor. Return whether it first shows a restart."""
+        had_any, self._oldest_client = self.has_earlier_clients, min(self._oldest_client, started)
+        return self.has_earlier_clients and not had_any
+
+    @property
+    def has_earlier_clients(self) -> bool:
+        """Whether a client is older than all replicas, and these have started only recently."""
+        return self._predates(self._oldest_client, self._zone_began)
+
+    def _predates(self, started: float, began: float) -> bool:
+        context = self._context
+        is_recent = context.now.wall - context.returns.restart_ms < began < math.inf
+        return is_recent and started + context.knobs.drift_ms_max < began
+
+    def count_return(self, started: WallMs) -> None:
+        """Record a resumed session by its start.
+
+        A crowd that arrives as the wait runs out shows a queue before the gateway, such as in a
+        proxy. The clients that are still in it are being kept out.
+        """
+        context = self._context
+        if not self._is_waiting or started >= self._zone_began:
+            return
+        self._returned += 1
+        self._late += self._usual_end - context.now.instant <= context.knobs.grace_connection_ms
+        if self._late >= max(_CROWD_MIN, _CROWD_SHARE_MIN * self._returned):
+            self._late = 0
+            context.returns.keep_out(context.now)
+
+    # The verdict.
+
+    def awaits_clients(self, health: ShardHealth) -> bool:
+        """Return the verdict of a shard's replica.
+
+        One that takes the cluster for new will hear of earlier clients with our next beat. One of
+        release 0.3.0 or earlier has no verdict, and is given the usual wait by the wall clock.
+        """
+        reach = health.reach
+        if not reach.ready:
+            return False
+        if reach.memory is None:
+            return self._predates(min(self._oldest_client, self._oldest_dead), health.began)
+        is_new = reach.memory is Memory.NEW
+        return self.has_earlier_clients if is_new else reach.memory is Memory.LACKING
+
+    def shows_unknown(self, *, has_whole: bool, has_awaiting: bool) -> bool:
+        """Return whether the shards that await clients are `starting`, given those of the zone.
+
+        They end their waits within a moment of each other, which must cause no marks.
+        """
+        context, now = self._context, self._context.now.instant
+        self._unsure_at = self._unsure_at if has_whole else now
+        self._is_waiting = has_awaiting and not has_whole
+        return now - self._unsure_at < context.knobs.unreachable_after_ms
+
+    @property
+    def _usual_end(self) -> int:
+        context, now = self._context, self._context.now
+        began = min(context.started, self._zone_began - now.wall + now.instant)
+        return int(began) + context.returns.restart_ms
+
+    def ends_at(self) -> WallMs:
+        """Return for operators when the replicas will probably end their wait."""
+        now = self._context.now
+        due = max(self._usual_end, self._context.returns.kept_out_until(now))
+        return WallMs(now.wall + max(0, due - now.instant))

@@ -1,0 +1,133 @@
+"""Reads from a replica's maps what a webhook says about one user."""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+from typing import Final
+
+from crdt import Row, VersionVector, epoch_resume
+from crdt.hlc import stamp_wall
+from presence_actors.core.ids import NodeId, Topic, UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import Reach
+from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.end_requests import is_end_request
+from presence_actors.core.shared.rules import Markers
+from presence_actors.core.shared.user_status import fold_user
+from presence_actors.core.values import (
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
+    LeaveReason,
+    NotifiedValue,
+    decode_end,
+    decode_last_seen,
+    decode_notified,
+    is_ephemeral,
+)
+from presence_actors.core.vocabulary import StatusFrame, UserStatus
+
+__all__ = ["ACCEPTED", "ANNOUNCED", "DISPUTED", "UserKey", "UserRows", "user_of"]
+
+#: A user's topic and name.
+UserKey = tuple[str, str]
+
+#: The states of a webhook record. Of two records with the same number, the greater state wins.
+ANNOUNCED, ACCEPTED, DISPUTED = range(3)
+_NEVER_NOTIFIED: Final = NotifiedValue(UserStatus.OFFLINE, ACCEPTED, UserStatus.OFFLINE, WallMs(0))
+_NOTHING: Final = VersionVector()
+
+
+def user_of(row: Row) -> UserKey | None:
+    """Return the user of a row in that user's own topic, or None for any other row."""
+    topic, user, _ = row.key
+    return (topic, user) if Topic(topic).endswith(f"/user:{user}") else None
+
+
+class UserRows:
+    """Answers questions about the rows and records in a user's own topic."""
+
+    def __init__(self, store: ShardStore, markers: Markers) -> None:
+        self._store = store
+        self._markers = markers
+
+    def status(self, key: UserKey, reach: Reach, wall: WallMs) -> StatusFrame:
+        """Return the user's status at a synced replica."""
+
+        def doubt(row: Row) -> WallMs | None:
+            return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
+
+        topic, user = key
+        return fold_user(
+            UserId(user),
+            filterfalse(self._markers.ends, self._store.presence.topic_rows(topic)),
+            filterfalse(self._markers.erases, self._store.durable.topic_rows(topic)),
+            doubt=doubt,
+            is_synced=True,
+            wall=wall,
+        )
+
+    def has_moved(self, key: UserKey, offline: StatusFrame) -> bool:
+        """Return whether the user's last session has gone on at a gateway of which we lack news."""
+        return LeaveReason.REPLACED in (offline.reason, self._ephemeral_end(key))
+
+    def is_forgotten(self, key: UserKey) -> bool:
+        """Return whether the user is forgotten, and has not returned."""
+        if self._markers.forgotten_at(*key) is None or self.last_notified(key)[1]:
+            return False
+        return all(map(self._markers.ends, self._store.presence.topic_rows(key[0])))
+
+    def last_seen(self, key: UserKey) -> WallMs | None:
+        """Return the time in the user's last-seen record."""
+        record = self._store.durable.get((*key, LAST_SEEN_KEY))
+        return None if record is None else decode_last_seen(record.value).at
+
+    def _session_rows(self, key: UserKey) -> list[Row]:
+        rows = self._store.presence.topic_rows(key[0], beyond=_NOTHING)
+        return [*filterfalse(is_end_request, rows)]
+
+    def _ephemeral_end(self, key: UserKey) -> str | None:
+        """Return why the user's last session ended, if no last-seen record says so."""
+        last = max(self._session_rows(key), key=lambda row: row.stamp, default=None)
+        if last is None or last.live or not is_ephemeral(last):
+            return None
+        return decode_end(last.value).reason
+
+    def is_ephemeral(self, key: UserKey) -> bool:
+        """Return whether the user has had only ephemeral sessions."""
+        rows = self._session_rows(key)
+        return all(map(is_ephemeral, rows)) if rows else self.last_notified(key)[0].ephemeral
+
+    def last_notified(self, key: UserKey) -> tuple[NotifiedValue, int]:
+        """Return the user's webhook record and its number, which is 0 without one."""
+        row = self._store.durable.get((*key, NOTIFIED_KEY))
+        if row is None or self._markers.erases(row):
+            return _NEVER_NOTIFIED, 0
+        return decode_notified(row.value), epoch_resume(row.epoch)
+
+    def has_rows(self, key: UserKey) -> bool:
+        """Return whether the user has an entry, or a tombstone since the last notification.
+
+        An older tombstone does not show that the session of that notification has ended.
+        """
+        rows, since = (
+            self._store.presence.topic_rows(key[0], beyond=_NOTHING),
+            self.last_notified(key)[0].at,
+        )
+        return any(row.live or stamp_wall(row.stamp) >= since for row in rows)
+
+    def changed_at(self, key: UserKey) -> WallMs:
+        """Return the wall time of the user's newest row, ignoring rules and notifications.
+
+        A user that did not return after a restart has no entry, and left when last seen.
+        """
+        last_seen = self.last_seen(key)
+        if last_seen is not None and not self.has_rows(key):
+            return last_seen
+        newest = [
+            stamp_wall(row.stamp)
+            for source in self._store.maps
+            for row in source.topic_rows(key[0], beyond=_NOTHING)
+            if source is self._store.presence or row.key[2] in (INTENT_KEY, LAST_SEEN_KEY)
+        ]
+        return WallMs(max(newest, default=0))

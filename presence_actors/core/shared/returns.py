@@ -1,0 +1,266 @@
+"""Decides when a lost client has had her chance to return. Until then she is not `offline`.
+
+    has_had_chance = heard_at >= max(lost_at + needs_ms, kept_out_until)
+
+The holder of a lost session asks that of `Returns`, with what the client needs in a calm:
+
+* A gateway asks for a connection that has closed: `grace_connection_ms`.
+* A replica asks for the entries of a dead gateway: `lost_grace_ms`.
+* A replica that starts empty has lost sessions that it cannot name, and asks once for them all:
+  `restart_ms`. Watchers, lists and webhooks all go by its answer (`ShardMemory`).
+
+`heard_at` is the time up to which there is news of every server that can have clients, since she
+may have resumed at any of them. If a silent one is found dead, she gets as long as its own clients.
+
+`kept_out_until` is set by `GatewayReturns.keep_out`, the one call for all that keeps clients out.
+It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
+
+* A client that was *turned away* may have her session at any gateway, so the whole zone waits.
+* A gateway that is *closed*, because it is starved or has lapsed, waits for its own sessions. The
+  replicas wait only while no gateway is open. Otherwise one sick machine would hold up its zone.
+
+No gateway repeats what it was told, so an echo prolongs nothing. Times travel as ages, so a wrong
+wall clock shortens no wait.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Final, NamedTuple
+
+from crdt import VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeId, name_of, started_wall
+from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.messages import Beat, Memory, Roster
+
+__all__ = ["LONG_AGO", "GatewayReturns", "News", "Returns", "ShardMemory", "WorkerReturns"]
+
+LONG_AGO: Final = -sys.maxsize
+
+
+class News(NamedTuple):
+    """What is known of the servers at which a client may have resumed, as instants."""
+
+    #: `LONG_AGO` while one of them is silent.
+    heard_at: int
+    #: When a silent gateway was last found dead.
+    found_dead_at: int = LONG_AGO
+
+
+class Returns:
+    """The rule. `ended` is when the cluster's previous run ended, or None if there was none.
+
+    >>> from presence_actors.core.instants import Instant
+    >>> now = Now(Instant(10_000), WallMs(0))
+    >>> returns = GatewayReturns(Knobs(), now)
+    >>> returns.due(0, 15_000, now)
+    15000
+    >>> returns.keep_out(now)
+    >>> returns.due(0, 15_000, now)
+    85000
+    """
+
+    def __init__(self, knobs: Knobs, now: Now, ended: WallMs | None = None) -> None:
+        self._knobs = knobs
+        #: Whether the cluster is known to have had clients before its present run.
+        self.had_clients = ended is not None
+        outage_ms = knobs.reconnect_ms_max if ended is None else max(0, now.wall - ended)
+        self.restart_ms = knobs.returns_ms(outage_ms)
+        #: What a client needs once nothing keeps her out: her longest backoff, and a grace period.
+        self._backoff_ms = knobs.reconnect_ms_max + knobs.grace_connection_ms
+        self._refused_until = LONG_AGO
+
+    def kept_out_until(self, now: Now) -> int:
+        """Return until when clients that were kept out may still return."""
+        raise NotImplementedError
+
+    def due(self, lost_at: int, needs_ms: int, now: Now, found_dead_at: int = LONG_AGO) -> int:
+        """Return when a client will have had her chance, unless something else happens."""
+        usual = lost_at + needs_ms
+        moved = found_dead_at + self._knobs.lost_grace_ms if found_dead_at >= lost_at else usual
+        latest = usual + self._knobs.unreachable_ms_max
+        return min(max(usual, moved, self.kept_out_until(now)), latest)
+
+    def has_had_chance(self, lost_at: int, needs_ms: int, news: News, now: Now) -> bool:
+        """Return whether a client that was lost then would have been seen by now."""
+        return news.heard_at >= self.due(lost_at, needs_ms, now, news.found_dead_at)
+
+    def note_refusals(self, left_ms: int, now: Now) -> None:
+        """Record how long the clients that another process knows as turned away may still take."""
+        if left_ms:
+            self._refused_until = max(self._refused_until, now.instant + left_ms)
+
+
+class GatewayReturns(Returns):
+    """Collects what keeps clients out of one gateway, and what the workers say of the others."""
+
+    def __init__(self, knobs: Knobs, now: Now, ended: WallMs | None = None) -> None:
+        super().__init__(knobs, now, ended)
+        #: What the beats report of this gateway.
+        self._turned_away_until = self._closed_until = LONG_AGO
+        #: Like `_closed_until`, for the times at which it had sessions to lose.
+        self._own_until = LONG_AGO
+
+    def keep_out(
+        self, now: Now, retry_after_ms: int = 0, *, is_closed: bool = False, has_own: bool = True
+    ) -> None:
+        """Record that the service keeps clients out at this moment.
+
+        Args:
+            now: The current time.
+            retry_after_ms: How long they were told to wait.
+            is_closed: Whether this gateway takes nobody. Otherwise it has turned somebody away.
+            has_own: Whether it has sessions. One that is only slow to start delays no later ones.
+        """
+        until = now.instant + retry_after_ms + self._backoff_ms
+        if is_closed:
+            self._closed_until = max(self._closed_until, until)
+        else:
+            self._turned_away_until = max(self._turned_away_until, until)
+        if has_own:
+            self._own_until = max(self._own_until, until)
+
+    def kept_out_until(self, now: Now) -> int:  # noqa: ARG002  # a worker's answer depends on it
+        """Return until when the clients of this gateway's sessions may still return."""
+        return max(self._own_until, self._refused_until)
+
+    def is_keeping_out(self, now: Now) -> bool:
+        """Return whether clients are still being kept out, so that no end is in sight."""
+        stopped_at = self.kept_out_until(now) - self._backoff_ms
+        return now.instant - stopped_at < self._knobs.unreachable_after_ms
+
+    def patience_ms(self, now: Now) -> int:
+        """Return how long a session may outlast its usual end, whatever the news."""
+        knobs = self._knobs
+        if self.kept_out_until(now) > now.instant:
+            return knobs.unreachable_ms_max
+        return min(knobs.unreachable_ms_max, knobs.grace_silence_ms)
+
+    def report(self, now: Now) -> tuple[int, int]:
+        """Return `awaits_ms` and `closed_ms` for a `Beat`."""
+        at = now.instant
+        return max(0, self._turned_away_until - at), max(0, self._closed_until - at)
+
+
+class _Gateway(NamedTuple):
+    """A gateway's last beat, as instants."""
+
+    heard_at: int
+    started: int
+    closed_until: int
+
+
+class WorkerReturns(Returns):
+    """Collects the beats of a zone's gateways for the replicas of one worker."""
+
+    def __init__(self, knobs: Knobs, now: Now, ended: WallMs | None = None) -> None:
+        super().__init__(knobs, now, ended)
+        self._roster = Roster()
+        self._gateways: dict[NodeId, _Gateway] = {}
+
+    def note_roster(self, roster: Roster | None) -> None:
+        """Set which gateways have ended, and which may be running."""
+        self._roster = roster or Roster()
+        self._gateways = {g: one for g, one in self._gateways.items() if g in self._roster.running}
+
+    def note_beat(self, gateway: NodeId, beat: Beat, now: Now) -> None:
+        """Record a gateway's report. One of release 0.3.0 or earlier tells no age."""
+        runs_ms = now.wall - started_wall(gateway) if beat.runs_ms is None else beat.runs_ms
+        closed_until = now.instant + beat.closed_ms if beat.closed_ms else LONG_AGO
+        self._gateways[gateway] = _Gateway(now.instant, now.instant - runs_ms, closed_until)
+        self.note_refusals(beat.awaits_ms, now)
+        self.had_clients |= beat.has_earlier_clients
+
+    def refusals_ms(self, now: Now) -> int:
+        """Return `awaits_ms` for a `BeatAck`."""
+        return max(0, self._refused_until - now.instant)
+
+    def kept_out_until(self, now: Now) -> int:
+        """Return until when clients may still return to any gateway.
+
+        Beside a closed gateway, one that has only just started does not show that they could.
+        """
+        recently = now.instant - 2 * self._knobs.unreachable_after_ms
+        heard = [one for one in self._gateways.values() if one.heard_at > recently]
+        if all(one.closed_until == LONG_AGO for one in heard):
+            return self._refused_until
+        open_from = (max(one.closed_until, one.started + self._backoff_ms) for one in heard)
+        return max(self._refused_until, min(open_from))
+
+    def has_lost_no_gateway(self, at: int, now: Now) -> bool:
+        """Return whether each session of that time is still at a gateway, which announces it."""
+        if not all(one in self._gateways for one in self._roster.running):
+            return False
+        starts = {name_of(one): self._gateways[one].started for one in self._roster.running}
+        # A gateway was lost before its successor started.
+        lost = {*self._roster.ended, *(starts if self.had_clients else ())}
+        return all(
+            self.has_had_chance(starts.get(g, at), self.restart_ms, News(at), now) for g in lost
+        )
+
+
+class ShardMemory:
+    """A replica's verdict on whether it lacks sessions whose clients may yet return.
+
+    The first replica of a cluster is `NEW`, and lacks nothing unless that cluster turns out to have
+    had clients. Any other one is `LACKING`. It is `WHOLE` once a replica that reaches further back
+    has filled it, or all gateways have survived to announce their sessions, or the clients have had
+    their chance.
+    """
+
+    def __init__(self, returns: WorkerReturns, began: int, now: Now, *, is_first: bool) -> None:
+        self._returns = returns
+        #: Since when this replica, or one that has filled it, has had all sessions.
+        self._began = began
+        self.verdict = self._state = Memory.NEW if is_first else Memory.LACKING
+        self.update(now, News(LONG_AGO), is_ready=False)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the verdict is `WHOLE` for good."""
+        return self._state is Memory.WHOLE
+
+    def report(self, now: Now) -> tuple[Memory, int]:
+        """Return the verdict and the age for peers. That stops growing, so that promises repeat."""
+        age_ms = now.instant - self._began
+        is_whole = self.verdict is Memory.WHOLE
+        return self.verdict, min(age_ms, self._returns.restart_ms) if is_whole else age_ms
+
+    def guess(self, seen: VersionVector, now: Now) -> tuple[Memory, int]:
+        """Return the `report` for a peer of release 0.3.0 or earlier, by its oldest origin."""
+        age_ms = now.wall - min(map(started_wall, seen.origins()), default=now.wall)
+        is_recent = age_ms < self._returns.restart_ms and self._returns.had_clients
+        return Memory.LACKING if is_recent else Memory.WHOLE, age_ms
+
+    def note_peer(self, theirs: Memory, age_ms: int, now: Now, *, is_local: bool) -> None:
+        """Take over the verdict of a peer whose rows we have, if its memory reaches further back.
+
+        The wait of another zone is no wait for our clients.
+        """
+        began = now.instant - age_ms
+        if self.is_settled or began >= self._began:
+            return
+        if theirs is Memory.WHOLE or (theirs is Memory.NEW and self._state is Memory.LACKING):
+            self.verdict = self._state = Memory.WHOLE
+        if is_local or self.is_settled:
+            self._began = began
+
+    def update(self, now: Now, news: News, *, is_ready: bool) -> None:
+        """Renew the verdict.
+
+        It goes by the clock, since a silence has marks of its own. But it is final only with news
+        of all gateways, because a silent one may be turning clients away.
+        """
+        if self.is_settled:
+            return
+        returns = self._returns
+        due = returns.due(self._began, returns.restart_ms, now)
+        is_lacking = self._state is Memory.LACKING
+        has_all = is_lacking and is_ready and returns.has_lost_no_gateway(self._began, now)
+        if has_all or news.heard_at >= due:
+            self._state = Memory.WHOLE
+        if now.instant >= due or self.is_settled:
+            self.verdict = Memory.WHOLE
+        else:
+            self.verdict = Memory.LACKING if is_lacking or returns.had_clients else Memory.NEW

@@ -1,0 +1,282 @@
+"""Each loss, against each hindrance, for each kind of reader. All settings are defaults.
+
+Six users never leave. They lose their sessions, are kept out for 100 s, and return by their own
+backoff. A seventh has gone for good, so that a service which says nothing fails too.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count, islice, product
+
+import pytest
+
+from presence_actors.config import ClusterConfig
+from presence_actors.core.commands import FindSources
+from presence_actors.core.events import ClientTurnedAway, NoticeAnswered, QueryReceived
+from presence_actors.core.ids import user_topic
+from presence_actors.core.online import Walk
+from presence_actors.core.shared.placement import placed_on, shard_of
+from presence_actors.core.vocabulary import Bye, Quality, Set
+from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.promise.judge import STATUS, Cut, Look, Record
+from presence_actors.lab.sim.promise.plans import ROOMS
+from presence_actors.lab.sim.promise.workload import Native, Stream
+from tests.simulation.test_lost_machines import webhooks
+from tests.simulation.test_promise import USERS, looks, sign_in, watcher
+from tests.simulation.test_sick_machine import MACHINES, machines
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+ROOM = ROOMS[0]
+LOSSES = ("connection", "gateway", "shard", "zone")
+HINDRANCES = ("none", "refused", "starved", "lapsed")
+OUT_S = 100
+#: (loss, hindrance, how many seconds a clock is ahead, at which replica of the users' shard).
+CLOCKS = product(LOSSES[1:], ("none", "refused"), (-3_600, -40, 40, 3_600), (0, 1))
+
+
+class Case:
+    """Four machines. The users' records are in the shard of their room, or in another one."""
+
+    def __init__(self, *, nodes: bool = True, shard: int = 0, holder: int = 0) -> None:
+        self.world = world = machines(nodes=nodes)
+        world.check_every = world.encode_every = 100_000
+        shard = (shard_of(f"default/{ROOM}", shards=4) + shard) % 4
+        names = (f"user{number}" for number in count())
+        in_shard = (one for one in names if shard_of(user_topic("default", one), shards=4) == shard)
+        self.users = list(islice(in_shard, 7))
+        self.gone = self.users[-1]
+        self.owners = [*placed_on(shard, world.directory("a").layout)]
+        self.holder = self.owners[holder]
+        self.far = next(one for one in MACHINES if one not in self.owners).replace("/w", "/g")
+        self.clients = [world.client(one, gateways=[int(self.holder[-1])]) for one in self.users]
+        for client in self.clients:
+            client.ask(Set(topic=ROOM, meta={}))
+        #: {reader: the users that it has had as certainly gone since the loss}.
+        self.gone_for = {one: set() for one in ("native", "stream", "http", "list", "webhook")}
+        self._record, self._lost_ms = Record(0, 0), None
+        watchers = [kind(world, self._record, self.users, self.far) for kind in (Native, Stream)]
+        world.on_change = lambda: [one.refresh() for one in watchers]
+        world.notified = self._take_webhook
+        world.run(10_000)
+
+    @property
+    def second(self) -> float:
+        return (self.world.elapsed_ms - self._lost_ms) / 1_000
+
+    def lose(self, loss: str) -> None:
+        world = self.world
+        self._lost_ms = world.elapsed_ms
+        for client in self.clients:
+            client.reachable = False
+            if loss == "connection":
+                world.drop(client)
+        lost = {"connection": [], "gateway": [self.holder], "shard": self.owners, "zone": MACHINES}
+        for machine in lost[loss]:
+            for seat in (machine, machine.replace("/w", "/g")):
+                world.crash(seat, 100)
+
+    def hinder(self, hindrance: str, *, until_s: int) -> None:
+        world, cuts = self.world, []
+        if hindrance == "lapsed":
+            world.run(6_000)
+            cuts = [Cut([one], {*MACHINES} - {one}, world.elapsed_ms) for one in MACHINES]
+            for cut in cuts:
+                world.begin_cut(cut)
+        while self.second < until_s:
+            if hindrance == "refused":
+                world.tell(self.far, ClientTurnedAway(0))
+            if hindrance == "starved" and self.second >= 5:
+                world.stall(2_000)
+            self.run(100 if hindrance == "starved" and self.second >= 5 else 1_000)
+        for cut in cuts:
+            world.end_cut(cut)
+
+    def let_in(self) -> None:
+        for client in self.clients[:-1]:
+            client.reachable = True
+        self.clients[-1].vanish()
+
+    def run_until_all_know(self, *, by_s: float) -> None:
+        """Run until each reader has the seventh user as gone. It must have nobody else so."""
+        while self.second < by_s and not all(self.gone_for.values()):
+            self.run(1_000)
+        self.run(1_000)
+        assert self.gone_for == {reader: {self.gone} for reader in self.gone_for}
+        assert all(one.link for one in self.clients[:-1])
+
+    def run(self, span_ms: int) -> None:
+        """Let time pass, and have each reader look."""
+        world = self.world
+        world.run(span_ms)
+        for screen in self._record.screens:
+            for (topic, user), shown in screen.looks.items():
+                if topic in (STATUS, ROOM) and any(map(self._is_gone, shown)):
+                    self.gone_for[screen.interface].add(user)
+        if world.processes[self.far].alive:
+            query = QueryReceived(
+                world.tap_request(self._take_answer), "default", [ROOM], self.users
+            )
+            world.tell(self.far, query)
+            self._read_list()
+
+    def _is_gone(self, shown) -> bool:
+        return shown[0] >= self._lost_ms and shown[1] is Look.ABSENT
+
+    def _take_answer(self, answer) -> None:
+        gone = self.gone_for["http"]
+        gone.update(one.user for one in answer.users if one.status == "offline" and one.certain)
+        if (room := answer.topics[0]).quality == Quality.COMPLETE:
+            gone.update({*self.users} - {one.key for one in room.entries})
+
+    def _read_list(self) -> None:
+        """Walk over the online users as a gateway's driver does."""
+        world = self.world
+        result = world.acted.get(world.act(self.far, FindSources()))
+        if result is None or result.sources is None:
+            return
+        walk = Walk(result.sources, "default", after=None, limit=100)
+        while asked := walk.question():
+            worker = world.processes[asked[0]]
+            answer = worker.machine.online(asked[1], world.now) if worker.alive else None
+            walk.take(asked[0], answer)
+        if (page := walk.page()).complete:
+            self.gone_for["list"].update({*self.users} - {one.user for one in page.users})
+
+    def _take_webhook(self, _node, notify, answer) -> None:
+        if notify.status == "offline":
+            self.gone_for["webhook"].add(notify.user)
+        self.world.after(1, lambda: answer(NoticeAnswered(notify.shard, notify.id, True)))
+
+
+def play(loss: str, hindrance: str, *, ahead_s: int = 0, clock: int = 0, **shape) -> None:
+    case = Case(**shape)
+    if ahead_s:
+        case.world.set_clock(case.owners[clock], ahead_ms=1_000 * ahead_s)
+    case.lose(loss)
+    # Without a hindrance, the clients are as slow to notice their loss as they may be.
+    out_s = OUT_S if hindrance != "none" else 0 if loss == "connection" else 15
+    case.hinder(hindrance, until_s=out_s)
+    case.let_in()
+    case.run_until_all_know(by_s=out_s + 100)
+
+
+@pytest.mark.parametrize(("loss", "hindrance"), [*product(LOSSES, HINDRANCES)])
+def test_only_a_user_who_has_gone_is_certainly_offline(loss, hindrance) -> None:
+    play(loss, hindrance)
+
+
+@pytest.mark.parametrize(
+    ("loss", "hindrance", "ahead_s", "clock"),
+    [("shard", "none", -300, 0), *(pytest.param(*one, marks=pytest.mark.long) for one in CLOCKS)],
+)
+def test_a_wrong_clock_shortens_no_wait(loss, hindrance, ahead_s, clock) -> None:
+    play(loss, hindrance, ahead_s=ahead_s, clock=clock)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("loss", "hindrance"), [*product(LOSSES[1:], HINDRANCES)])
+@pytest.mark.parametrize(
+    ("nodes", "shard", "holder"), [(True, 1, 1), (True, 2, 0), (True, 3, 1), (False, 0, 1)]
+)
+def test_it_does_not_matter_which_machines_are_lost(loss, hindrance, nodes, shard, holder) -> None:
+    play(loss, hindrance, nodes=nodes, shard=shard, holder=holder)
+
+
+# --- what must not wait
+
+
+@pytest.mark.parametrize(
+    ("sickness", "loss", "by_s"),
+    [
+        ("stalls", "connection", 19),
+        ("stalls", "gateway", 82),
+        ("stalls", "shard", 82),
+        ("lapsed", "connection", 19),
+        # The restarted workers need a lease of their own to confirm the lapse.
+        ("lapsed", "gateway", 101),
+        ("lapsed", "shard", 101),
+    ],
+)
+def test_one_sick_gateway_beside_healthy_ones_delays_only_its_own_sessions(sickness, loss, by_s):
+    case = Case()
+    world, others = case.world, {*case.owners, case.far.replace("/g", "/w")}
+    (sick,) = {*MACHINES} - others
+    if sickness == "stalls":
+        for at_ms in range(0, 150_000, 1_500):
+            world.after(at_ms, partial(world.stand_still, sick, 1_000))
+        world.run(15_000)
+    else:
+        world.begin_cut(Cut([sick], others, world.elapsed_ms))
+        world.run(25_000)
+    assert world.gateway(int(sick[-1]))._gateway.returns.report(world.now)[1]
+    case.lose(loss)
+    case.let_in()
+    case.run_until_all_know(by_s=by_s)
+
+
+def test_the_sessions_of_a_starved_gateway_wait_although_the_others_are_well() -> None:
+    case = Case()
+    for at_ms in range(0, 60_000, 1_500):
+        case.world.after(at_ms, partial(case.world.stand_still, case.holder, 1_000))
+    case.world.run(15_000)
+    case.lose("connection")
+    case.hinder("none", until_s=50)
+    case.let_in()
+    case.run_until_all_know(by_s=125)
+
+
+def test_a_calm_restart_of_the_zone_is_over_after_78_seconds() -> None:
+    case = Case()
+    case.lose("zone")
+    case.let_in()
+    case.run_until_all_know(by_s=79)
+    assert case.second > 78
+
+
+def test_a_lost_machine_is_over_after_24_seconds() -> None:
+    world = machines(3)
+    alice = watcher(world)
+    world.power_off("a/w2")
+    world.run(5_000)
+    assert looks(alice) == {Look.MAYBE_ABSENT}
+    assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 19_000)
+
+
+def test_a_new_cluster_waits_for_nobody_even_if_a_node_restarts_at_once() -> None:
+    world = machines()
+    alice = watcher(world)
+    assert looks(alice) == {Look.ABSENT}
+    world.crash("a/w2", 100)
+    assert not world.run_until(lambda: looks(alice) != {Look.ABSENT}, 20_000)
+
+
+def test_workers_that_restart_without_a_gateway_have_lost_nobody() -> None:
+    world = machines(nodes=False)
+    alice = watcher(world)
+    for worker in MACHINES:
+        world.crash(worker, 100)
+    world.run(12_000)
+    assert looks(alice) == {Look.ABSENT}
+
+
+# --- a cluster that does not know of its earlier run
+
+
+def test_one_client_from_before_makes_all_gateways_and_webhooks_wait() -> None:
+    world = World(ClusterConfig(nodes=2, shards=4, webhook="http://127.0.0.1:1/"), disks=True)
+    world.run(5_000)
+    early, late = sign_in(world, [0], USERS[:2])
+    world.run(5_000)
+    late.freeze()
+    world.replace_cluster(world.config)
+    early.route = "a/g0"
+    assert world.run_until(lambda: world.gateway(0).inspect().sessions, 10_000)
+    hooks, alice = webhooks(world), watcher(world, 1)
+    early.ask(Bye())
+    assert not world.run_until(lambda: Look.ABSENT in looks(alice), 65_000)
+    assert "offline" not in {status for _, status, _ in hooks}
+    world.run(15_000)
+    assert looks(alice) == {Look.ABSENT}
+    assert {user for user, status, _ in hooks if status == "offline"} == {*USERS[:2]}

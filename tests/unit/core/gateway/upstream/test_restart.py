@@ -1,0 +1,67 @@
+"""How a gateway reads the verdict of a replica, and which refusals make it wait."""
+
+from __future__ import annotations
+
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClientTurnedAway, DrainRequested
+from presence_actors.core.gateway.context import Context
+from presence_actors.core.gateway.upstream.health import ShardHealth
+from presence_actors.core.gateway.upstream.restart import Restart
+from presence_actors.core.ids import mint_node_id
+from presence_actors.core.messages import Memory, Reach, Roster
+from tests.unit.core.builders import G0, WALL, at
+from tests.unit.core.gateway.gateway_stage import Stage
+
+MINUTE = 60_000
+DEAD = mint_node_id("a/g1", start_wall_ms=WALL - MINUTE, random_64=1)
+
+
+def awaits(memory, *, client=None, dead=None, began=0, after_ms=10) -> bool:
+    restart, health = Restart(context := Context(G0, Knobs(), at(0))), ShardHealth(at(0))
+    health.note_reach(Reach(True, {}, {}, {}, memory=memory), WALL + began)
+    restart.note_began(health.began)
+    restart.note_roster(dead and Roster(ended={"a/g1": dead}))
+    if client is not None:
+        restart.note_client(WALL + client)
+    context.now = at(after_ms)
+    return restart.awaits_clients(health)
+
+
+@pytest.mark.parametrize("memory", [Memory.NEW, None], ids=["new", "of 0.3.0"])
+@pytest.mark.parametrize(
+    ("signs", "expected"),
+    [
+        pytest.param({}, False, id="a new cluster expects no clients"),
+        pytest.param({"client": -1_000}, False, id="a client changes gateways in a new cluster"),
+        pytest.param({"client": -MINUTE}, True, id="a client is older than the cluster"),
+        pytest.param({"client": -MINUTE, "after_ms": 77_000}, True, id="it may need its lease"),
+        pytest.param({"client": -MINUTE, "after_ms": 78_000}, False, id="the wait is over"),
+        pytest.param({"client": -9 * MINUTE, "began": -2 * MINUTE}, False, id="long over"),
+    ],
+)
+def test_a_client_from_before_the_replicas_shows_a_restart(memory, signs, expected) -> None:
+    assert awaits(memory, **signs) is expected
+
+
+def test_only_for_a_replica_without_a_verdict_does_a_gateway_judge_the_dead_itself() -> None:
+    assert [awaits(one, dead=DEAD) for one in (None, *Memory)] == [True, False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("events", "is_awaited"),
+    [
+        ([ClientTurnedAway(0)], True),
+        ([ClientTurnedAway(0, is_new=True)], False),
+        ([ClientTurnedAway(0, is_over_limit=True)], False),
+        ([DrainRequested("deploy"), ClientTurnedAway(0)], False),
+    ],
+)
+def test_s_dos_storm_only_a_client_that_may_resume_and_is_not_to_blame_is_awaited(
+    events, is_awaited
+) -> None:
+    stage = Stage()
+    for event in events:
+        stage.happens(event)
+    assert stage.machine._gateway.returns.is_keeping_out(at(stage.at)) is is_awaited
