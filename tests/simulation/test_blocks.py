@@ -119,6 +119,7 @@ BLOCKED = {"she goes on": Situation(["a/g0"], after=keeps_busy), **SITUATIONS}
 @pytest.mark.slow
 @pytest.mark.parametrize("name", tiered(BLOCKED, "one device", "reconnects", "a worker dies"))
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Guarantee G8."""
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     blocked, gone = (run_situation(BLOCKED[name], hides=hides) for hides in (True, False))
     assert blocked[1] == gone[1]
@@ -214,7 +215,10 @@ def test_a_long_poll_wakes_for_a_block_but_not_for_the_hidden_user() -> None:
 
 
 def test_rules_reach_a_gateway_whose_replica_is_cut_off_from_the_one_that_has_them() -> None:
-    """Gateway g1 can reach both replicas, and relays the rules to its own."""
+    """Gateway g1 can reach both replicas, and relays the rules to its own.
+
+    Guarantee G9.
+    """
     config = ClusterConfig(workers=2, gateways=2, shards=2, replicas=2)
     world = World(config, seed=1)
     world.run(3_000)

@@ -105,6 +105,8 @@ def test_a_kick_reaches_every_session_of_the_user_behind_whatever_gateway() -> N
 def test_a_kick_crosses_a_healed_partition_and_spares_later_sessions() -> None:
     """The kick is acknowledged on its own side, and the remote holder applies it after the heal.
 
+    Guarantee G10.
+
     ```
     g0 w0  --kick alice--> ok        heal -- the old session ends
       X    (cut)                     |

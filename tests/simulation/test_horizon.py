@@ -269,6 +269,8 @@ def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgot
 def test_memory_returns_to_its_baseline_after_many_sessions() -> None:
     """Ten generations of sessions leave no state behind.
 
+    Known bug of another system: the fix for a race leaked memory.
+
     ```
     alice --------------------------------------------------------------->
     ten at a time come and go, ten times --retention--> rows, origins, log as before

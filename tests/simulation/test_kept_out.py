@@ -164,6 +164,7 @@ def play(loss: str, hindrance: str, *, ahead_s: int = 0, clock: int = 0, **shape
 
 @pytest.mark.parametrize(("loss", "hindrance"), [*product(LOSSES, HINDRANCES)])
 def test_only_a_user_who_has_gone_is_certainly_offline(loss, hindrance) -> None:
+    """Guarantee G4."""
     play(loss, hindrance)
 
 

@@ -1,5 +1,6 @@
-"""Scripted scenarios for known bugs of other presence systems.
+"""Scripted scenarios for known bugs of other presence systems and stores.
 
+`git grep -p 'Known bug' tests` also finds those that are tested elsewhere.
 Timelines read from left to right; `X` marks a loss or a failure.
 """
 
@@ -73,7 +74,9 @@ PART: int = 6
 def test_two_replicas_exchange_all_rows_at_first_contact(
     left: int, right: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each replica's row count is just below, at, or just above the size of one part (P1).
+    """Each replica's row count is just below, at, or just above the size of one part.
+
+    Known bug: two populated nodes had different counts after their first contact.
 
     ```
     w0  --left users--   (first contact) --parts--> left + right
@@ -101,7 +104,9 @@ def test_two_replicas_exchange_all_rows_at_first_contact(
 
 
 def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
-    """Each change at one end of the broken link appears at the other, step by step (P2).
+    """Each change at one end of the broken link appears at the other, step by step.
+
+    Known bug: a third node relayed joins but not leaves.
 
     ```
     w0 --X-- w2        w0 -- w1 -- w2: + user0, + user1, - user0, + user2, - user1 ...
@@ -130,7 +135,10 @@ def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
 
 
 def test_a_user_of_dead_servers_leaves_once() -> None:
-    """A gateway and its worker die together. Restarting the worker alone ends the entry (P8).
+    """A gateway and its worker die together. Restarting the worker alone ends the entry.
+
+    Known bug: a dead node's entries stayed. Not tested: a worker that is never replaced. Its
+    entries stay `unreachable` until the supervisor restarts it.
 
     ```
     w0, g0, alice   X (both for ever)            w0' (empty)
@@ -186,7 +194,9 @@ def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("goes", ["first", "after the row"])
 def test_rows_in_flight_from_a_retired_zone_do_not_stay(goes: str) -> None:
-    """The last row of a retired replica arrives late through a third one, and must end too (P4).
+    """The last row of a retired replica arrives late through a third one, and must end too.
+
+    Known bug: entries in flight survived the removal of their node.
 
     ```
     b  bob arrives --> b/w0 --X (cut from a/w0)   retired by an operator
@@ -259,7 +269,9 @@ _DOUBLED: Final = (Beat, BeatAck, Segment, GossipDelta, GossipPromise, GossipAck
     "kind", [*_DOUBLED, None], ids=lambda kind: getattr(kind, "__name__", "all")
 )
 def test_duplicated_messages_have_no_further_effect(kind: type[PeerMessage] | None) -> None:
-    """An immediate or late duplicate ends no entry twice and crashes no process (P6).
+    """An immediate or late duplicate ends no entry twice and crashes no process.
+
+    Known bug: a duplicate removal crashed the process.
 
     ```
     alice joins, changes, leaves a room, says goodbye; bob vanishes; g0 moves; w1 restarts
@@ -304,7 +316,9 @@ def test_duplicated_messages_have_no_further_effect(kind: type[PeerMessage] | No
 
 @pytest.mark.parametrize("forgotten", [False, True], ids=["kept", "forgotten"])
 def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> None:
-    """A copy of the tombstone arrives after a rejoin, with the original kept or dropped (P9).
+    """A copy of the tombstone arrives after a rejoin, with the original kept or dropped.
+
+    Known bug: an old removal hit a recreated entry.
 
     ```
     w0   - alice --(clog: to w1)--     (retention)   + alice        - alice arrives at w1
@@ -340,7 +354,10 @@ def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> N
 
 
 def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
-    """An old incarnation keeps running beside the new one, and both write (P9).
+    """An old incarnation keeps running beside the new one, and both write.
+
+    Known bug: a node that had lost its state reused its name. Not tested: two live processes with
+    one origin, since an origin contains 64 random bits.
 
     ```
     w0   (old) --- carol ---X          w0' (new) --- dave ---
@@ -366,7 +383,9 @@ def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
 
 @pytest.mark.parametrize("ahead_ms", [KNOBS.drift_ms_max + 50, 3_600_000, 315_360_000_000, -1])
 def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms: int) -> None:
-    """Replicas refuse an entry from the future, although its epoch would supersede all (P10).
+    """Replicas refuse an entry from the future, although its epoch would supersede all.
+
+    Known bug: a stamp from the future won forever.
 
     ```
     w0 --{poison, from the future}--> w1: refused whole; alice's next change is seen at once

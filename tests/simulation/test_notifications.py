@@ -172,6 +172,8 @@ def test_the_next_replica_takes_over_when_the_sender_dies() -> None:
 def test_an_unconfirmed_notification_of_a_dead_sender_is_corrected() -> None:
     """The sender reports alice online and dies before it can record the delivery. She leaves.
 
+    Guarantee G12.
+
     ```
     w0   sends: alice online --X (the response is lost, w0 dies)
     w1                             alice has gone: no delivery on record, sends offline anyway
@@ -314,7 +316,10 @@ def cut_zones(*names: str) -> tuple[WebhookWorld, list[Client]]:
 
 
 def test_only_an_offline_that_had_a_mark_is_confirmed() -> None:
-    """Alice has left before the cut. A receiver that ignores marks passes Bob's leave on once."""
+    """Alice has left before the cut. A receiver that ignores marks passes Bob's leave on once.
+
+    Guarantee G12.
+    """
     world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
     world.run(2_000)
     alice, bob = arrive(world, "alice", [0]), arrive(world, "bob", [0])

@@ -307,6 +307,7 @@ ONCE_FAILED += (127311011, 7010)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [10, 11, *long_cases(*REGRESSIONS)])
 def test_the_judge_finds_no_breach(seed: int) -> None:
+    """Guarantee G1."""
     verdict = Run(Promise(draw_outages(seed))).execute()
     assert verdict.violation is None
     assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
@@ -315,6 +316,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(51, fresh=60))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
+    """Guarantee G1."""
     assert run_seed(seed, Options(PROMISE)).violation is None
 
 

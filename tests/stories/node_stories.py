@@ -64,7 +64,10 @@ def _came_or_went(person: Person, before: int) -> set[str]:
 
 
 async def a_node_is_killed(stage: Stage, *, may_be_late: bool = False) -> None:
-    """The node's clients reconnect, a watcher sees no user change, and the worker resyncs."""
+    """The node's clients reconnect, a watcher sees no user change, and the worker resyncs.
+
+    Guarantee G3.
+    """
     await at_home(stage)
     old = await stage.incarnation("w0")
     await a_crowd_outlives_its_gateway(stage, _processes(stage), may_be_late=may_be_late)
@@ -74,6 +77,8 @@ async def a_node_is_killed(stage: Stage, *, may_be_late: bool = False) -> None:
 
 async def a_node_stands_still(stage: Stage) -> None:
     """A node stops for two thirds of the grace period and continues. No user leaves.
+
+    Guarantee G3.
 
     w0 g0  sam, mia   ---- | stopped | ---- sam is back; mia has moved to g1
     w1 g1  wanda      ---------------------

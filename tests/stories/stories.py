@@ -75,7 +75,10 @@ async def people_meet(stage: Stage) -> None:
 
 
 async def many_devices(stage: Stage) -> None:
-    """A user stays present when one of two devices closes; the most available device counts."""
+    """A user stays present when one of two devices closes; the most available device counts.
+
+    Guarantee G7.
+    """
     desk = await stage.person("bob", gateway=0)
     phone = await stage.person("bob", gateway=1, device="mobile")
     alice = await stage.person("alice", gateway=1)
@@ -95,6 +98,8 @@ async def many_devices(stage: Stage) -> None:
 
 async def silence_is_not_leaving_at_once(stage: Stage) -> None:
     """A silent client goes offline with `timeout` after its lease and grace period, no earlier.
+
+    Guarantee G5.
 
     bob    joins --x  (silent)
     alice        online ......................... offline, reason timeout
@@ -122,7 +127,10 @@ async def silence_is_not_leaving_at_once(stage: Stage) -> None:
 
 
 async def back_within_the_grace(stage: Stage) -> None:
-    """A client that loses its connection and reconnects to the other gateway causes no event."""
+    """A client that loses its connection and reconnects to the other gateway causes no event.
+
+    Guarantee G4.
+    """
     alice = await stage.person("alice", gateway=0)
     bob = await stage.person("bob", gateway=1)
     await bob.join("lobby", mood="steady")
@@ -184,6 +192,8 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
 
 async def a_restarted_worker_says_unknown(stage: Stage) -> None:
     """A new incarnation is not synced until it reaches its peer.
+
+    Guarantee G6.
 
     w0   --X  (restarts)  unknown ......... heal, synced, ready
     w1        x- - - - cut - - - - x
@@ -265,7 +275,10 @@ async def a_crowd_outlives_its_gateway(
 
 
 async def a_gateway_is_drained(stage: Stage) -> None:
-    """Clients move to the other gateway one by one without an event, and none moves back."""
+    """Clients move to the other gateway one by one without an event, and none moves back.
+
+    Guarantee G3.
+    """
     watcher = await stage.person("watcher", gateway=1, stays=True)
     crowd = [await stage.person(f"c{n:02}", gateway=0) for n in range(60)]
     names = {person.name for person in crowd}
@@ -308,6 +321,8 @@ async def _change_on_both_sides(stage: Stage, clients: list[Person]) -> None:
 
 async def two_sides_of_a_cut(stage: Stage) -> None:
     """Both sides keep working, no user goes offline, and the heal delivers only the net change.
+
+    Guarantee G2.
 
     w0 g0  alice, eve's desk     --------- x 10 s x --------- same as
     w1 g1  carol, eve's phone    --------- x      x --------- w1

@@ -39,6 +39,8 @@ async def people_of_two_zones(stage: Stage) -> list[Person]:
 async def two_zones_cut_apart(stage: Stage) -> None:
     """Both zones keep working, no user goes offline, and the heal delivers only the net change.
 
+    Guarantee G2.
+
     zone a   alice, anna   ----- x  30 s  x --- contact, equal within 1 s
     zone b   bert, bea     ----- x        x ---
     """
@@ -84,7 +86,10 @@ def _online(person: Person, user: str) -> bool:
 
 
 async def a_zone_killed_for_good(stage: Stage) -> None:
-    """The zone's users stay unreachable until an operator retires it; then they leave."""
+    """The zone's users stay unreachable until an operator retires it; then they leave.
+
+    Guarantee G5.
+    """
     alice, anna, *_ = await people_of_two_zones(stage)
     before = {person.name: len(person.heard) for person in (alice, anna)}
     await stage.end_zone("b")

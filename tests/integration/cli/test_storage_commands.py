@@ -137,7 +137,10 @@ class Service:
 def test_down_and_up_with_other_sizes_are_a_pause(
     operator: Operator, tmp_path_factory, first, second, workers: int
 ) -> None:
-    """Also covers a backup, a file that is deleted while its worker runs, and forgetting."""
+    """Also covers a backup, a file that is deleted while its worker runs, and forgetting.
+
+    Guarantee G11.
+    """
     service = Service(operator)
     backup = str(tmp_path_factory.mktemp("backups") / "monday")
     data = operator.state_dir / "a" / "data"
@@ -198,7 +201,10 @@ def test_down_and_up_with_other_sizes_are_a_pause(
 @pytest.mark.long
 @pytest.mark.timeout(repeats(600))
 def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator: Operator) -> None:
-    """Also covers `down` on a full disk, which needs no cluster of its own."""
+    """Also covers `down` on a full disk, which needs no cluster of its own.
+
+    Guarantee G11.
+    """
     service, moments = Service(operator), random.Random(0)
 
     async def scenario() -> None:

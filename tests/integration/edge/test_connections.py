@@ -116,6 +116,8 @@ async def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_a
 ) -> None:
     """The slow client gets close 4513 after its backlog, and delays no other client.
 
+    Guarantee G13.
+
     slow   . . . . . (does not read) . . . . . reads ... 4513
     quick  1 2 3 4 ...                           n
     """

@@ -66,32 +66,28 @@ def test_each_test_and_story_that_a_document_names_exists() -> None:
     assert not report(broken)
 
 
-@pytest.mark.parametrize(
-    ("document", "heading"),
-    [
-        ("docs/internals/failure-model.md", "Guarantees"),
-        ("ARCHITECTURE.md", "Invariants"),
-        ("docs/internals/failure-model.md", "Faults"),
-        ("docs/internals/failure-model.md", "Known bugs of other systems"),
-        ("docs/internals/failure-model.md", "Counterexamples of the design"),
-        ("docs/internals/failure-model.md", "The fault matrix"),
-    ],
-)
-def test_each_promise_names_what_checks_it(document: str, heading: str) -> None:
+def test_each_invariant_names_what_checks_it() -> None:
     """The last column of each row names a test or a story."""
-    rows = list(rows_of(document, heading))
+    rows = list(rows_of("ARCHITECTURE.md", "Invariants"))
     assert rows
     broken = [
-        f"{document}: {cells[0]}: names no test"
+        f"ARCHITECTURE.md: {cells[0]}: names no test"
         for cells in rows
         if not (NAMED_TEST.search(cells[-1]) or NAMED_STORY.search(cells[-1]))
     ]
     assert not report(broken)
 
 
+def test_the_tests_name_exactly_the_guarantees_that_exist() -> None:
+    listed = set(re.findall(r"\bG\d+\b", text_of(ROOT / "docs/internals/failure-model.md")))
+    tests = "\n".join(text_of(path) for path in python_files("tests"))
+    assert listed
+    assert set(re.findall(r"Guarantee (G\d+)", tests)) == listed
+
+
 def test_the_scenarios_and_topologies_that_are_named_exist() -> None:
-    """`presence sim` accepts the option values in the fault matrix."""
-    text = text_of(ROOT / "docs/internals/failure-model.md")
+    """`presence sim` accepts the option values that the documents show."""
+    text = "\n".join(text_of(path) for path in markdown_files())
     scenarios = set(re.findall(r"`--scenario ([a-z-]+)`", text))
     topologies = set(re.findall(r"`--topology ([a-z-]+)`", text))
     assert scenarios

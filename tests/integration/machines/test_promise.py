@@ -64,6 +64,7 @@ def cuts(zone: Zone, machine: Machine, seconds: int) -> Fault:
 
 
 def test_a_cut_of_ten_seconds_ends_nothing(zone: Zone) -> None:
+    """Guarantee G1."""
     before = zone.incarnations()
     judge(zone, cuts(zone, zone.workers[-1], 10), zone.workers[-1:], settled_ms=10_000)
     assert zone.incarnations() == before

@@ -159,6 +159,8 @@ async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
 ) -> None:
     """Handlers are called for the users' changes, and never for a cluster fault.
 
+    Guarantee G2. Guarantee G3.
+
     ```
     w0 --- w1   --- x 4 s x ---   w0 killed   ---   g0 killed, ten changes a second
     ```

@@ -1,4 +1,7 @@
-"""Rules of the map, each with the shortest history that goes wrong without it."""
+"""Rules of the map, each with the shortest history that goes wrong without it.
+
+Some rules look as if they could be simpler. Read a rule's test before you remove the rule.
+"""
 
 from itertools import permutations
 
@@ -90,7 +93,10 @@ def test_vector_dominance_else_wall_clock_is_not_associative() -> None:
 
 
 def test_a_tie_is_decided_by_the_name_of_the_origin() -> None:
-    """With equal epochs and stamps, the greater origin wins in any order of arrival."""
+    """With equal epochs and stamps, the greater origin wins in any order of arrival.
+
+    Known bug of another system: the merge order decided between two writes.
+    """
     tied = [write(A, 7), write(C, 7), write(B, 7)]
     assert winners_in_every_order(tied) == {write(C, 7)}
 
@@ -147,6 +153,8 @@ def test_a_truncated_delta_with_a_lowered_vector_claims_what_it_never_sent() -> 
 
 def test_a_lost_delta_is_not_covered_by_the_next() -> None:
     """A delta with an unseen base is refused.
+
+    Known bug of another system: deltas were merged across a gap.
 
     ::
 
@@ -256,6 +264,8 @@ def test_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombstone(
     *, observes: bool
 ) -> None:
     """Each message carries the sender's clock and advances the receiver's, even without rows.
+
+    This covers skew between two clocks. A chain of three is not tested.
 
     ::
 

@@ -195,7 +195,10 @@ def test_a_returning_peer_gets_rows_only_after_it_reports_its_vector() -> None:
 
 
 def test_gossip_from_an_old_incarnation_or_an_unknown_node_is_ignored() -> None:
-    """A late message must not reset the state of the current incarnation."""
+    """A late message must not reset the state of the current incarnation.
+
+    Known bug of another system: such a message displaced the new incarnation.
+    """
     replica = Replica()
     replica.hear(incarnation("a/w1", 2), 0)
     assert replica.note(W1, 1, ready=True) is None
