@@ -1,7 +1,7 @@
 """Posts each notification to an app server as a signed request, and reports the result.
 
 `signing/webhooks.py` describes the signature, and retries are scheduled in
-`core/replica/records/notifications.py`.
+`core/replica/webhooks/`.
 """
 
 from __future__ import annotations
