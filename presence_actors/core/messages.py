@@ -427,7 +427,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_removed: bool = False
     is_unsteady: bool = False
     refusals: dict[NodeId, Refusal] = {}
-    #: How long the worker has run. Only a gateway of release 0.3.0 reads that.
+    #: How long the worker has run. The start in its id is only as right as its clock was then.
     runs_ms: _Number | None = None
 
 

@@ -952,7 +952,7 @@ MUTANTS: Final = (
         "max(usual, moved, self.kept_out_until(now))",
         "max(usual, moved)",
         _PROMISE,
-        "overload",
+        "sick_machines and 31",
     ),
     Mutant(
         "let a hindrance prolong a wait for ever",
@@ -1101,10 +1101,18 @@ MUTANTS: Final = (
     Mutant(
         "end the wait for lost sessions for good without news of all gateways",
         _RETURNS,
-        "if has_all or news.heard_at >= due:",
-        "if has_all or now.instant >= due:",
+        "(has_all or news.heard_at >= due)",
+        "(has_all or now.instant >= due)",
         _RULE,
         "gone_unheard",
+    ),
+    Mutant(
+        "count a wait from a replica's start, although gateways were lost before it synced",
+        _RETURNS,
+        "max(self._began, returns.last_loss())",
+        "self._began",
+        _TABLE,
+        "restarted_earlier",
     ),
     Mutant(
         "show no mark for a shard that awaits clients",

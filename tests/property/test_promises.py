@@ -13,6 +13,7 @@ from presence_actors.core.messages import (
     PRESENCE,
     GossipDelta,
     GossipPromise,
+    Memory,
     Position,
 )
 from tests.unit.core.builders import (
@@ -83,6 +84,7 @@ def test_one_promise_has_the_same_effect_as_two_deltas(data: st.DataObject) -> N
         holders=[],
         bridges=(),
         shards={SHARD: data.draw(st.tuples(POSITIONS, POSITIONS))},
+        memory=(Memory.LACKING, 0),  # Like a delta, it says nothing of the time before our start.
     )
     one, two = (Stage(peers=[W1], first=False) for _ in range(2))
     for stage in (one, two):

@@ -20,13 +20,14 @@ from presence_actors.core.gateway.topics.invisible import InvisibleUsers
 from presence_actors.core.gateway.topics.schedule import PublishSchedule
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant
-from presence_actors.core.messages import PRESENCE, Reach
+from presence_actors.core.messages import PRESENCE, Memory, Reach
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.reachability import Orphans, Reachability
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
+from presence_actors.core.shared.returns import ShardMemory
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone
 from presence_actors.lab.sim.plan import is_worker
@@ -261,7 +262,7 @@ def test_i7_reports_a_session_that_ends_before_its_grace(
     device = room_member(swarm)
     assert pass_time(swarm, 10_000) == []
     monkeypatch.setattr(SessionRegistry, "_grace_end", lambda *_: Instant(swarm.world.instant))
-    monkeypatch.setattr(SessionRegistry, "_may_time_out", lambda *_: True)
+    monkeypatch.setattr(SessionRegistry, "_has_had_chance", lambda *_: True)
     swarm.world.drop(device.client)
     messages = pass_time(swarm, 3_000)
     assert reported(messages, "I7", f"that {device.name} left ")
@@ -297,6 +298,9 @@ def test_i13_reports_offline_from_an_unsynced_replica(
     ```
     """
     original = Orphans.reach
+    monkeypatch.setattr(
+        ShardMemory, "update", lambda one, *_, **__: setattr(one, "verdict", Memory.WHOLE)
+    )
     monkeypatch.setattr(
         Orphans, "reach", lambda *given, **others: original(*given, **{**others, "ready": True})
     )

@@ -185,6 +185,18 @@ def test_it_does_not_matter_which_machines_are_lost(loss, hindrance, nodes, shar
     play(loss, hindrance, nodes=nodes, shard=shard, holder=holder)
 
 
+def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_the_others() -> None:
+    case = Case()
+    world, early = case.world, case.owners[1]
+    world.begin_cut(cut := Cut([early], {*MACHINES} - {early}, world.elapsed_ms))
+    world.crash(early, 100)
+    world.run(12_000)
+    world.end_cut(cut)
+    case.lose("gateway")
+    case.hinder("none", until_s=74)
+    assert not any(case.gone_for.values())
+
+
 # --- what must not wait
 
 

@@ -188,16 +188,22 @@ class WorkerReturns(Returns):
         open_from = (max(one.closed_until, one.started + self._backoff_ms) for one in heard)
         return max(self._refused_until, min(open_from))
 
+    def last_loss(self) -> int:
+        """Return the latest time by which a gateway was lost: the start of its successor."""
+        ended = self._roster.ended
+        starts = (one.started for g, one in self._gateways.items() if name_of(g) in ended)
+        return max(starts, default=LONG_AGO)
+
     def has_lost_no_gateway(self, at: int, now: Now) -> bool:
         """Return whether each session of that time is still at a gateway, which announces it."""
-        if not all(one in self._gateways for one in self._roster.running):
+        roster = self._roster
+        if not all(one in self._gateways for one in roster.running):
             return False
-        starts = {name_of(one): self._gateways[one].started for one in self._roster.running}
-        # A gateway was lost before its successor started.
-        lost = {*self._roster.ended, *(starts if self.had_clients else ())}
-        return all(
-            self.has_had_chance(starts.get(g, at), self.restart_ms, News(at), now) for g in lost
-        )
+        starts = {name_of(one): self._gateways[one].started for one in roster.running}
+        lost = [
+            starts.get(name, at) for name in (*roster.ended, *(starts if self.had_clients else ()))
+        ]
+        return all(self.has_had_chance(one, self.restart_ms, News(at), now) for one in lost)
 
 
 class ShardMemory:
@@ -213,6 +219,8 @@ class ShardMemory:
         self._returns = returns
         #: Since when this replica, or one that has filled it, has had all sessions.
         self._began = began
+        #: Whether it has synced, or knows how far back the peer reaches that fills it.
+        self._is_filled = False
         self.verdict = self._state = Memory.NEW if is_first else Memory.LACKING
         self.update(now, News(LONG_AGO), is_ready=False)
 
@@ -244,7 +252,7 @@ class ShardMemory:
         if theirs is Memory.WHOLE or (theirs is Memory.NEW and self._state is Memory.LACKING):
             self.verdict = self._state = Memory.WHOLE
         if is_local or self.is_settled:
-            self._began = began
+            self._began, self._is_filled = began, True
 
     def update(self, now: Now, news: News, *, is_ready: bool) -> None:
         """Renew the verdict.
@@ -254,11 +262,14 @@ class ShardMemory:
         """
         if self.is_settled:
             return
-        returns = self._returns
+        returns, is_lacking = self._returns, self._state is Memory.LACKING
+        if is_lacking and not self._is_filled:
+            # It has none of the sessions of a gateway that is lost before it has synced.
+            self._began = max(self._began, returns.last_loss())
+        self._is_filled |= is_ready
         due = returns.due(self._began, returns.restart_ms, now)
-        is_lacking = self._state is Memory.LACKING
-        has_all = is_lacking and is_ready and returns.has_lost_no_gateway(self._began, now)
-        if has_all or news.heard_at >= due:
+        has_all = is_lacking and returns.has_lost_no_gateway(self._began, now)
+        if is_ready and (has_all or news.heard_at >= due):
             self._state = Memory.WHOLE
         if now.instant >= due or self.is_settled:
             self.verdict = Memory.WHOLE

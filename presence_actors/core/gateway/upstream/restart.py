@@ -1,9 +1,9 @@
 """Gives the replicas a gateway's signs of a restart, and decides how their verdict is shown.
 
 A replica says whether it lacks sessions whose clients may yet return (`core.shared.returns`). If
-all shards do, the zone has restarted: absent users are `unknown`, and rooms `starting`. If only
-some do, absent users get a mark instead. Stock clients cannot be sent a room that is `starting`,
-and must not go without the rooms of a zone that otherwise serves.
+all shards do and all processes are new, the zone has restarted: absent users are `unknown`, and
+rooms `starting`. Otherwise absent users get a mark instead. Stock clients cannot be sent a room
+that is `starting`, and must not go without the rooms of a zone that otherwise serves.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ class Restart:
         #: The starts of the oldest client, of the oldest dead gateway, and of the oldest replica.
         self._oldest_client = 0 if context.returns.had_clients else math.inf
         self._oldest_dead = self._zone_began = math.inf
+        #: Since when the oldest process that we know of has run, by its age.
+        self._running_since: int = context.started
         #: When no shard was last known to be whole, and whether some then awaited clients.
         self._unsure_at, self._is_waiting = LONG_AGO, False
         #: How many clients have returned, and how many were late since the last crowd.
@@ -45,6 +47,10 @@ class Restart:
         """Record the dead gateways."""
         dead = () if roster is None else roster.ended.values()
         self._oldest_dead = min(map(started_wall, dead), default=math.inf)
+
+    def note_worker(self, runs_ms: int) -> None:
+        """Record the age of a worker."""
+        self._running_since = min(self._running_since, self._context.now.instant - runs_ms)
 
     def note_began(self, began: WallMs) -> None:
         """Record how far back the state of a shard reaches."""
@@ -75,7 +81,8 @@ class Restart:
         if not self._is_waiting or started >= self._zone_began:
             return
         self._returned += 1
-        self._late += self._usual_end - context.now.instant <= context.knobs.grace_connection_ms
+        left_ms = self._running_since + context.returns.restart_ms - context.now.instant
+        self._late += left_ms <= context.knobs.grace_connection_ms
         if self._late >= max(_CROWD_MIN, _CROWD_SHARE_MIN * self._returned):
             self._late = 0
             context.returns.keep_out(context.now)
@@ -104,16 +111,14 @@ class Restart:
         context, now = self._context, self._context.now.instant
         self._unsure_at = self._unsure_at if has_whole else now
         self._is_waiting = has_awaiting and not has_whole
-        return now - self._unsure_at < context.knobs.unreachable_after_ms
+        earliest = now - context.knobs.unreachable_after_ms
+        return self._unsure_at > earliest and self._due() > earliest
 
-    @property
-    def _usual_end(self) -> int:
-        context, now = self._context, self._context.now
-        began = min(context.started, self._zone_began - now.wall + now.instant)
-        return int(began) + context.returns.restart_ms
+    def _due(self) -> int:
+        returns = self._context.returns
+        return returns.due(self._running_since, returns.restart_ms, self._context.now)
 
     def ends_at(self) -> WallMs:
         """Return for operators when the replicas will probably end their wait."""
         now = self._context.now
-        due = max(self._usual_end, self._context.returns.kept_out_until(now))
-        return WallMs(now.wall + max(0, due - now.instant))
+        return WallMs(now.wall + max(0, self._due() - now.instant))

@@ -107,7 +107,6 @@ def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
     stage = AccessStage()
     lacking = msgspec.structs.replace(ALL_REACHABLE, memory=Memory.LACKING)
     stage.hears(stage.replica.says(reach=lacking))
-    stage.machine._gateway.upstreams.health.restart._zone_began = WALL
     stage.passes(1_000)
     found = explained(stage)
     assert (found.rule, found.shown.status) == ("not_synced", "unknown")
@@ -116,5 +115,6 @@ def test_an_absent_user_after_a_restart_is_explained_with_the_end_of_the_wait():
         found.awaits_clients_until == stage.machine.inspect().awaits_clients_until == WALL + 78_000
     )
     stage.hears(stage.replica.says(reach=ALL_REACHABLE))
+    stage.passes(1_000)
     found = explained(stage)
     assert (found.shown.status, found.awaits_clients_until) == ("offline", None)
