@@ -94,7 +94,7 @@ desk: $(STAMP) desk-build  ## run the support desk in Next.js (ARGS="--port 3100
 
 # One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
 # process, so that its fixtures are built once.
-test: $(STAMP)  ## run the quick tests (a few minutes); use before a commit
+test: $(STAMP)  ## run the quick tests (2 minutes); use before a commit
 	$(PYTEST) -n 3 --dist loadfile --no-loadscope-reorder -m "$(QUICK)" $(ARGS)
 
 test-virtual: $(STAMP)  ## run the gate's other scenarios and properties, under a virtual clock
@@ -107,12 +107,15 @@ test-sockets: $(STAMP) node-packages  ## run the gate's other tests with real so
 test-ray: $(STAMP) node-packages  ## run the gate's other tests on real Ray
 	$(PYTEST) -n 2 $(GROUPED) -m "$(TIER) and ray" tests/integration $(ARGS)
 
-test-all:  ## the long run: all that the gate, .ci/run, leaves out (ARGS="mutants sim" picks stages)
+test-all:  ## the long run, with the same seeds at every commit; 45 minutes (ARGS="crowd deploy" picks stages)
 	.ci/long $(ARGS)
+
+test-fresh:  ## hunt for faults in the simulator, with seeds that no run has had (SEED=N repeats a hunt)
+	SEED=$${SEED:-$$(date +%s)} .ci/long virtual sim properties hunt
 
 soak:  ## the gate and the long run with 20 times the seeds, examples and kills; many hours
 	SOAK=20 .ci/run
-	SOAK=20 PYTEST_TIMEOUT=3600 .ci/long $(ARGS)
+	SOAK=20 PYTEST_TIMEOUT=3600 .ci/long $(or $(ARGS),everything)
 
 check: format lint types imports  ## check formatting, lint, types and import rules
 
@@ -197,8 +200,8 @@ test-community: community-build  ## run the example app's own tests, and drive i
 test-desk: $(STAMP) desk-build  ## drive the support desk in Chromium, through reloads and faults of a cluster
 	PYTEST_ADDOPTS= $(PYTEST) examples/desk/test_desk.py $(ARGS)
 
-coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
-	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
+coverage: $(STAMP)  ## run the quick tests with coverage; fails below the threshold in pyproject.toml
+	@$(MAKE) --no-print-directory test ARGS="--cov $(ARGS)"
 
 sim: $(STAMP)  ## simulate clusters with random faults, then the regression seeds (ARGS="--seeds 200")
 	$(BIN)/presence sim --jobs 2 $(ARGS)

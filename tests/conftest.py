@@ -58,7 +58,7 @@ settings.register_profile(
     phases=[Phase.explicit, Phase.generate],
     report_multiple_bugs=False,
 )
-# The long run passes the commit's seed.
+# The long run passes its seed.
 settings.register_profile(
     "long",
     derandomize=False,
@@ -87,11 +87,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if (files := config.getoption("cpu_times", None)) is not None:
         config.pluginmanager.register(CpuTimes(files))
-    # With a plain `--cov`, limit the measurement to the tests that count.
-    if config.getoption("cov_source", None) == [True]:
-        from tests.unit_coverage import UnitCoverage  # noqa: PLC0415  # only `--cov` needs it
-
-        config.pluginmanager.register(UnitCoverage())
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,4 +1,5 @@
-# The gate for each change, and the long run at night. Both scripts install what they need.
+# The gate for each change. At night the long run with all stages, and a hunt with fresh seeds.
+# The scripts install what they need.
 name: CI
 
 on:
@@ -7,7 +8,7 @@ on:
   pull_request:
   schedule:
     - cron: "17 2 * * *"
-  workflow_dispatch: # starts the long run by hand
+  workflow_dispatch: # starts the nightly runs by hand
 
 permissions:
   contents: read
@@ -20,12 +21,14 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
+    strategy:
+      fail-fast: false # a fault that the hunt finds says nothing of the commit's other tests
+      matrix:
+        run: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["long", "fresh"]' || '["gate"]') }}
     # The scripts install Debian's packages, and some tests make namespaces, which needs privileges.
     container:
       image: python:3.11-bookworm
       options: --privileged --init --shm-size=4g
-    env:
-      LONG: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -37,11 +40,14 @@ jobs:
         with:
           node-version: 20
       - uses: mamba-org/setup-micromamba@v2 # for the programs of the stages `phones` and `rivals`
-        if: env.LONG == 'true'
+        if: matrix.run == 'long'
       - name: Gate
-        if: env.LONG == 'false'
+        if: matrix.run == 'gate'
         timeout-minutes: 40
         run: .ci/run
       - name: Long run
-        if: env.LONG == 'true'
-        run: .ci/long
+        if: matrix.run == 'long'
+        run: .ci/long everything
+      - name: Fresh seeds
+        if: matrix.run == 'fresh'
+        run: make test-fresh

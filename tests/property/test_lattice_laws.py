@@ -121,6 +121,7 @@ LATTICES = [
 every_lattice = pytest.mark.parametrize("lattice", LATTICES, ids=str)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_merge_is_commutative(lattice: Lattice, data: DataObject) -> None:
@@ -130,6 +131,7 @@ def test_merge_is_commutative(lattice: Lattice, data: DataObject) -> None:
     assert lattice.encode(one) == lattice.encode(other)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_merge_is_associative(lattice: Lattice, data: DataObject) -> None:
@@ -140,6 +142,7 @@ def test_merge_is_associative(lattice: Lattice, data: DataObject) -> None:
     assert lattice.encode(one) == lattice.encode(other)
 
 
+@pytest.mark.slow
 @every_lattice
 @given(data=st.data())
 def test_merge_is_idempotent(lattice: Lattice, data: DataObject) -> None:

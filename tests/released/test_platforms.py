@@ -17,6 +17,7 @@ def python(*arguments) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.slow
 @pytest.mark.sockets
 def test_the_clients_and_the_kit_work_without_the_names_of_unix() -> None:
     program = Path(__file__).with_name("without_unix.py")

@@ -23,6 +23,7 @@ def swarm() -> Swarm:
     return swarm
 
 
+@pytest.mark.slow
 def test_answers_count_for_the_side_on_which_they_were_asked_for(swarm: Swarm) -> None:
     """One intent in a calm period, one with one of two workers reachable, and one with none.
 

@@ -171,6 +171,7 @@ def play(*, is_busy: bool) -> Scene:
     return scene
 
 
+@pytest.mark.slow
 def test_s_invis_nothing_that_a_blocked_watcher_receives_depends_on_the_blocker(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -136,6 +136,7 @@ def sees_ann(watcher: Watcher) -> bool:
     return is_in_room
 
 
+@pytest.mark.slow
 def test_only_the_named_watcher_loses_sight_and_lifting_restores_it() -> None:
     scene, watchers = begin(["a/g0"])
     world = scene.world
@@ -153,6 +154,7 @@ def test_only_the_named_watcher_loses_sight_and_lifting_restores_it() -> None:
     assert done(world, "a/g0", ReadPrivacy("ann")).privacy.hidden_from == []
 
 
+@pytest.mark.slow
 def test_a_repeated_block_keeps_its_goodbye() -> None:
     world = begin(["a/g0"])[0].world
     done(world, "a/g0", HIDE)
@@ -184,6 +186,7 @@ def test_of_two_sides_of_a_partition_the_more_private_wins(private_first: bool) 
     assert done(world, "b/g0", ReadPrivacy("ann")).privacy == Privacy(["eve"], False)
 
 
+@pytest.mark.slow
 def test_a_private_last_seen_time_is_shown_to_no_watcher_until_it_is_shared_again() -> None:
     scene, watchers = begin(["a/g0"])
     done(scene.world, "a/g0", ShareLastSeen("ann", shared=False))
@@ -197,6 +200,7 @@ def test_a_private_last_seen_time_is_shown_to_no_watcher_until_it_is_shared_agai
     assert watchers["b/g1"].client.machine.statuses["ann"].last_seen is not None
 
 
+@pytest.mark.slow
 def test_a_long_poll_wakes_for_a_block_but_not_for_the_hidden_user() -> None:
     scene, _ = begin(["a/g0"])
     world, options = scene.world, {"users": [], "wait_ms": 5_000}

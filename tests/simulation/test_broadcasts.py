@@ -86,6 +86,7 @@ def connect_listeners(world: BroadcastWorld) -> dict[str, ConnectionId]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_broadcast_arrives_once_at_every_gateway_of_every_zone(seed: int) -> None:
     """Each sender's order is kept, and no replica stores anything.
@@ -109,6 +110,7 @@ def test_a_broadcast_arrives_once_at_every_gateway_of_every_zone(seed: int) -> N
     assert world.digests() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_broadcast_during_a_partition_stays_on_its_side_and_is_never_resent(seed: int) -> None:
     """Presence catches up after a partition; broadcasts do not.
@@ -135,6 +137,7 @@ def test_a_broadcast_during_a_partition_stays_on_its_side_and_is_never_resent(se
     assert world.received["b/g0"] == world.received["b/g1"] == ["in", "out"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_broadcasts_resume_after_a_worker_dies(seed: int) -> None:
     """The gateway attaches to another replica and announces its listeners there."""

@@ -51,6 +51,7 @@ def watched(swarm: Swarm, device: Device) -> StatusFrame:
     return watcher.client.machine.statuses[device.persona.user]
 
 
+@pytest.mark.slow
 def test_i4_reports_a_status_field_that_differs_from_the_replicas(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,6 +69,7 @@ def test_i4_reports_a_status_field_that_differs_from_the_replicas(
     assert all(f"user='{device.persona.user}'" in what and " holds " in what for what in wrong)
 
 
+@pytest.mark.slow
 def test_i8_reports_a_wrong_last_seen(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replicas record a time 20 s before the user left."""
     original = user_records.records_of_last_seen
@@ -83,6 +85,7 @@ def test_i8_reports_a_wrong_last_seen(swarm: Swarm, monkeypatch: pytest.MonkeyPa
     assert all(f"user='{device.persona.user}'" in what for what in wrong)
 
 
+@pytest.mark.slow
 def test_i7_reports_a_departed_user_that_stays_unreachable(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +119,7 @@ def test_i7_reports_a_departed_user_that_stays_unreachable(
     )
 
 
+@pytest.mark.slow
 def test_i14_reports_a_topic_without_subscribers(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +134,7 @@ def test_i14_reports_a_topic_without_subscribers(
     assert any(what.startswith(f"{gateway}: keeps ") for what in wrong)
 
 
+@pytest.mark.slow
 def test_two_updates_with_one_dot(swarm: Swarm) -> None:
     """The updates have different keys, so neither supersedes the other."""
     state = ReplicaCheckState()

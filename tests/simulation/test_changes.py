@@ -169,6 +169,7 @@ def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing
     assert "online" not in statuses(office.watchers[0], HIDDEN)
 
 
+@pytest.mark.slow
 def test_changes_keep_flowing_while_shards_move() -> None:
     office = Office(workers=2, gateways=2)
     world, rollout, sent = office.world, office.world.rollout(), []
@@ -375,6 +376,7 @@ def test_random_changes_with_faults_keep_the_invariants(seed: int) -> None:
     assert verdict.looked["changes"]
 
 
+@pytest.mark.slow
 def test_a_change_that_is_ordered_while_only_a_node_s_worker_is_cut_off_ends_after_the_heal():
     office = Office(nodes=3)
     office.world.cut([W[1]], [W[0]])

@@ -169,6 +169,7 @@ def test_a_kick_by_the_ref_of_a_room_follows_a_session_that_has_left_it_and_move
     assert ([code for code, _ in ended(alice)], ended(other)) == ([4403], [])
 
 
+@pytest.mark.slow
 def test_a_kick_ends_a_session_that_a_fast_clock_dated_in_the_future() -> None:
     """The clock of alice's gateway is ahead of the kicking gateway's, within the drift bound."""
     world = small_world()
@@ -246,6 +247,7 @@ def test_a_kick_closes_the_channels_of_a_phoenix_client() -> None:
     assert alice.closed_channels == [ROOM]
 
 
+@pytest.mark.slow
 def test_a_kick_reaches_a_phoenix_client_at_its_next_gateway() -> None:
     """The first gateway dies before it can deliver the kick, and the client rejoins elsewhere."""
     world = GuestWorld()
@@ -281,6 +283,7 @@ def test_an_app_server_sets_the_intent_of_a_user() -> None:
     assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
 
 
+@pytest.mark.slow
 def test_posts_keep_a_user_online_until_the_lease_expires() -> None:
     """Posts that change nothing cause no events.
 
@@ -319,6 +322,7 @@ def test_a_post_replaces_the_whole_state_of_its_session() -> None:
     assert leaves(watcher) == [("alice", "left")]
 
 
+@pytest.mark.slow
 def test_posting_to_a_different_gateway_each_time_causes_no_event() -> None:
     """As behind a load balancer: the session moves with each post and keeps its start time."""
     world = small_world(gateways=3)

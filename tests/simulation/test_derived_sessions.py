@@ -42,6 +42,7 @@ def test_guests_and_native_clients_meet() -> None:
     assert leaves(watcher) == [("paul", "left")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_guest_reconnects_to_the_same_gateway_without_an_event(seed: int) -> None:
     """The guest adopts its old session, which is in its grace period.
@@ -64,6 +65,7 @@ def test_a_guest_reconnects_to_the_same_gateway_without_an_event(seed: int) -> N
     assert world.gateway(0).inspect().sessions == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_guest_survives_its_gateway_without_an_event(seed: int) -> None:
     """The next gateway derives the same session, with a greater resume number.
@@ -88,6 +90,7 @@ def test_a_guest_survives_its_gateway_without_an_event(seed: int) -> None:
         assert [kind for _, kind, _, _ in guest.heard[heard:]] == ["sync"]
 
 
+@pytest.mark.slow
 def test_tabs_of_one_user_find_their_own_sessions_again() -> None:
     """If the next gateway has a view of the room, each tab takes the slot that has its meta."""
     world = GuestWorld()
@@ -134,6 +137,7 @@ def _restart_under_tabs(client: type[Guest], kind: str, seed: int) -> None:
     assert sum(world.gateway(index).inspect().sessions for index in range(3)) == len(tabs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TABS)
 def test_supabase_tabs_without_a_key_pass_a_rolling_restart_without_an_event(kind: str) -> None:
     _restart_under_tabs(SupabaseTab, kind, seed=1)
@@ -160,6 +164,7 @@ def test_equal_tabs_are_distinguished_by_their_number() -> None:
     assert other.news()[-1] == ("leave", "paul", "paul")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_equal_tabs_at_two_gateways_are_two_devices(seed: int) -> None:
     """The second tab takes the slot of the first, and g0 moves the first to a free slot.
@@ -188,6 +193,7 @@ def test_equal_tabs_at_two_gateways_are_two_devices(seed: int) -> None:
     assert other.there() == {"olga": 1, "paul": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_equal_tabs_that_come_at_the_same_time_do_not_fight(seed: int) -> None:
     """Their resume numbers are equal. One tab of each pair moves, and the conflict ends."""
@@ -206,6 +212,7 @@ def test_equal_tabs_that_come_at_the_same_time_do_not_fight(seed: int) -> None:
     assert world.frames_carried - changes < 2_000
 
 
+@pytest.mark.slow
 def test_a_moved_tab_stays_in_all_its_rooms() -> None:
     """In rooms that the other tab has not joined, the old entry ends after the grace period."""
     world = GuestWorld()
@@ -246,6 +253,7 @@ def _visit(stay_ms: int) -> tuple[Guest, dict[str, Way]]:
     return other, ways
 
 
+@pytest.mark.slow
 def test_a_guest_may_visit_gateways_and_rooms_in_any_order() -> None:
     """Each visited room gets one join, and one leave unless the guest ends up in that room.
 
@@ -264,6 +272,7 @@ def test_a_guest_may_visit_gateways_and_rooms_in_any_order() -> None:
             assert heard == ["join"] * joined + ["leave"] * left, (way, room)
 
 
+@pytest.mark.slow
 def test_a_guest_that_changes_gateways_rapidly_ends_up_with_one_entry() -> None:
     """Gateways that took the session within a quarter of a second agree on one holder."""
     other, ways = _visit(stay_ms=55)
@@ -272,6 +281,7 @@ def test_a_guest_that_changes_gateways_rapidly_ends_up_with_one_entry() -> None:
         assert other.there(room) == {"olga": 1, **expected}
 
 
+@pytest.mark.slow
 def test_a_guest_crosses_a_partition_and_returns_without_an_event() -> None:
     """The later visit has the greater resume number, although the sides cannot communicate.
 
@@ -310,6 +320,7 @@ def test_a_guest_that_never_comes_back_leaves_after_the_grace() -> None:
     assert leaves(native) == [("paul", "timeout")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_tabs_on_both_sides_of_a_partition_become_two_devices(seed: int) -> None:
     """Both sides assign the same slot. After the heal one tab moves, and both stay connected.
@@ -370,6 +381,7 @@ def _turmoil(seed: int) -> None:
         assert tab.closed == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, fresh=10))
 def test_after_any_turmoil_each_tab_is_one_meta(seed: int) -> None:
     """No tab is missing or duplicated, and no gateway has closed a connection."""

@@ -87,6 +87,7 @@ def placed_shards(world: World) -> set[tuple[str, int, int]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(*range(4)))
 def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -> None:
     world = started(seed)
@@ -114,6 +115,7 @@ def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypa
         assert stored_shards(world) == placed_shards(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int) -> None:
     world = World(cluster(nodes=4, shards=8, replicas=replicas), seed=1, disks=True, deals=False)
@@ -137,6 +139,7 @@ def test_a_crash_during_a_handover_loses_nothing(after_ms: int, monkeypatch) -> 
     assert texts(world) == {"kept"}
 
 
+@pytest.mark.slow
 def test_a_file_is_kept_while_a_receiver_cannot_save_its_records() -> None:
     world = started(nodes=3, replicas=1, shards=6)
     choose(world, USERS, "kept")
@@ -149,6 +152,7 @@ def test_a_file_is_kept_while_a_receiver_cannot_save_its_records() -> None:
     assert texts(world) == {"kept"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shards", "lost"),
     [(2, GossipDelta), (3, Handover), (2, Handover)],
@@ -274,6 +278,7 @@ def test_a_user_that_does_not_return_was_last_seen_at_the_crash(shards: int) -> 
     assert [one.user for one in notices] == ["zoe"]
 
 
+@pytest.mark.slow
 def test_a_user_behind_a_partition_was_last_seen_when_it_began() -> None:
     world = started()
     zoe = arrive(world, "zoe", [1])
@@ -297,6 +302,7 @@ def durable_origins(world: World) -> int:
     )
 
 
+@pytest.mark.slow
 def test_the_vector_does_not_grow_with_restarts() -> None:
     world = started(shards=1, knobs=HORIZON_KNOBS)
     for number, user in enumerate(USERS[:20]):
@@ -307,6 +313,7 @@ def test_the_vector_does_not_grow_with_restarts() -> None:
     assert texts(world, USERS[:20]) == {"kept"}
 
 
+@pytest.mark.slow
 def test_an_empty_replica_syncs_records_of_an_old_origin_that_come_in_parts() -> None:
     """The last part has no record of that origin, whose component must arrive nevertheless."""
     world = started(workers=2, gateways=1, shards=1, knobs=HORIZON_KNOBS)
@@ -352,6 +359,7 @@ def test_an_older_intent_from_the_other_side_of_a_partition_does_not_reveal_a_us
     assert shown(world, ["alice"])[0].status == "offline"
 
 
+@pytest.mark.slow
 def test_dead_origins_that_pass_the_horizon_do_not_interrupt_gossip(monkeypatch) -> None:
     """Each refusal costs a round, and several in a row would make live peers `unreachable`."""
     world = started(nodes=3, replicas=3, knobs=HORIZON_KNOBS)

@@ -143,6 +143,7 @@ def test_a_client_resumes_is_drained_to_another_gateway_and_signs_off():
     assert scene.explain().transitions[4].text.endswith(f"coming from {entry.gateway}")
 
 
+@pytest.mark.slow
 def test_an_idle_device_is_told_from_one_that_chose_away():
     scene = Scene(auto_away_ms=5_000)
     alice = scene.arrive(ALICE, 0)
@@ -207,6 +208,7 @@ def test_an_http_session_ends_with_its_lease():
     assert scene.reasons() == ["connected", "http_lease_expired"]
 
 
+@pytest.mark.slow
 def test_the_history_outlives_the_node_of_the_user():
     scene = Scene()
     alice = scene.arrive(ALICE, 0)
@@ -233,6 +235,7 @@ def test_the_history_outlives_the_node_of_the_user():
     assert found.reaches_back_to < found.transitions[0].at < found.complete_since
 
 
+@pytest.mark.slow
 def test_a_user_in_another_zone_has_entries_and_a_history():
     scene = Scene(zones=("a", "b"))
     alice = scene.arrive(ALICE, 0, zone="b")
@@ -259,6 +262,7 @@ def test_a_gateway_without_replicas_says_so_and_lists_the_session_that_it_withho
     assert scene.verdict("a stranger") == ("unknown", "not_synced")
 
 
+@pytest.mark.slow
 def test_only_the_last_twenty_transitions_are_shown():
     scene = Scene()
     alice = scene.arrive(ALICE, 0)

@@ -157,6 +157,7 @@ def restore(world: World, records: list[Row]) -> None:
     world.run(SAVED_MS)
 
 
+@pytest.mark.slow
 def test_forgetting_ends_the_sessions_leaves_no_record_and_sends_one_last_offline() -> None:
     world = started()
     live_a_life(world)

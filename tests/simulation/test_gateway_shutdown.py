@@ -17,6 +17,7 @@ pytestmark = pytest.mark.simulation
 _QUICK_MS = 1_000
 
 
+@pytest.mark.slow
 def test_clients_of_a_stopping_gateway_reconnect_in_their_slots_without_an_event() -> None:
     """Each client is assigned a delay, and all are back within the grace period.
 

@@ -38,6 +38,7 @@ def users(world: World, worker: int, room: str = ROOM) -> list[str]:
     return sorted(row.key[1] for row in live_rows(world, worker, room))
 
 
+@pytest.mark.slow
 def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere() -> None:
     """Each replica drops tombstones independently. Live rows stay without being rewritten.
 

@@ -137,6 +137,7 @@ def test_rows_of_an_interrupted_transfer_are_replaced_too(away_ms: int, acked: b
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_returning_replica_does_not_resurrect_a_user_that_left() -> None:
     """Rule `move_ends`: a row that the isolated replica stamped with a fast clock does not win.
 

@@ -18,6 +18,7 @@ def _idle_world() -> World:
     return world
 
 
+@pytest.mark.slow
 def test_an_idle_device_shows_away_until_it_is_used() -> None:
     """Heartbeats are not activity: a program sends them while its user is at lunch."""
     world = _idle_world()
@@ -37,6 +38,7 @@ def test_an_idle_device_shows_away_until_it_is_used() -> None:
     assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
 
 
+@pytest.mark.slow
 def test_an_idle_device_stays_away_across_a_reconnect() -> None:
     """The client reports its idle time to the next gateway.
 
@@ -56,6 +58,7 @@ def test_an_idle_device_stays_away_across_a_reconnect() -> None:
     assert len(watcher.told) == told
 
 
+@pytest.mark.slow
 def test_a_second_device_that_is_used_keeps_its_user_online() -> None:
     """The most available device determines the status."""
     world = _idle_world()

@@ -40,6 +40,7 @@ def test_a_clock_that_is_set_back_leaves_no_user_invisible(back_ms: int) -> None
     assert statuses(watcher, "bob")[-1] == UserStatus.ONLINE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
 def test_intent_expiry_is_evaluated_again_when_a_wrong_clock_is_corrected(
     ahead_ms: int,

@@ -169,6 +169,7 @@ def test_a_gateway_with_a_wrong_clock_dates_intents_by_the_clocks_of_the_workers
     assert {stored_intent(replica) for replica in replicas(world)} == {steps[-1][1]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", ["dnd", "invisible"])
 @pytest.mark.parametrize("later_ms", [100, 20_000])
 def test_turns_that_piled_up_at_a_partitioned_gateway_supersede_no_newer_intent(last, later_ms):

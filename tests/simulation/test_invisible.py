@@ -306,6 +306,7 @@ def test_an_intent_that_loses_to_invisible_never_reveals_the_user() -> None:
     assert sightings_since({name: watchers[name] for name in ("a/g0", "a/g1")}, moment) == []
 
 
+@pytest.mark.slow
 def test_a_poll_with_a_cursor_gets_one_leave_for_a_device_behind_a_cut() -> None:
     """No row that the cursor covers has changed; only the intent is new."""
     scene, _ = begin(["a/g0", "b/g0"])

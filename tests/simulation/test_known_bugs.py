@@ -103,6 +103,7 @@ def test_two_replicas_exchange_all_rows_at_first_contact(
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
     """Each change at one end of the broken link appears at the other, step by step.
 
@@ -134,6 +135,7 @@ def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_user_of_dead_servers_leaves_once() -> None:
     """A gateway and its worker die together. Restarting the worker alone ends the entry.
 
@@ -165,6 +167,7 @@ def test_a_user_of_dead_servers_leaves_once() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
     """The tombstone has a later stamp than the resumed entry, but a lower resume number (I9).
 
@@ -314,6 +317,7 @@ def test_duplicated_messages_have_no_further_effect(kind: type[PeerMessage] | No
     world.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forgotten", [False, True], ids=["kept", "forgotten"])
 def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> None:
     """A copy of the tombstone arrives after a rejoin, with the original kept or dropped.
@@ -353,6 +357,7 @@ def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> N
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
     """An old incarnation keeps running beside the new one, and both write.
 

@@ -173,6 +173,7 @@ def test_a_resumed_session_does_not_leave_at_a_replica_that_missed_the_resume() 
     assert (joins(watcher), leaves(watcher)) == (["alice"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_lost", [False, True], ids=["gateway stays", "gateway restarts"])
 def test_a_session_that_resumed_and_left_does_not_reappear_at_new_replicas(
     is_lost: bool,
@@ -203,6 +204,7 @@ def test_a_session_that_resumed_and_left_does_not_reappear_at_new_replicas(
     assert [*dict.fromkeys(seen)] == [(UserStatus.UNKNOWN, None), (UserStatus.OFFLINE, None)]
 
 
+@pytest.mark.slow
 def test_an_unanswered_leave_takes_effect_at_a_gateway_without_the_room():
     world = _world()
     watcher, alice = watch(world, [0]), arrive(world, "alice", [0])

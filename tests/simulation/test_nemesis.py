@@ -82,6 +82,7 @@ def test_a_staged_partition_starts_complete_and_heals_fully() -> None:
     assert nemesis.injected[0].took_effect
 
 
+@pytest.mark.slow
 def test_a_staged_heal_converges_without_leaves() -> None:
     """While only some links are healed, replicas receive different changes."""
     world = small_world(workers=3, gateways=3)
@@ -100,6 +101,7 @@ def test_a_staged_heal_converges_without_leaves() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_client_that_sends_garbage_harms_no_other_client() -> None:
     """The client sends malformed frames, forbidden requests and cursors from the future.
 
@@ -148,6 +150,7 @@ def test_some_malicious_frames_are_well_formed_and_some_are_not() -> None:
     assert min(good, bad, cursors) > 0
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_of_workers_and_gateways_causes_no_leaves() -> None:
     """Each process is up again before the next goes down."""
     world = small_world(workers=3, gateways=2)

@@ -69,6 +69,7 @@ def crowd(world: World) -> tuple[list[Client], list[Client]]:
 # A node dies.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "down_ms"), [(2, 100), (2, 2_500), (3, 2_500)])
 def test_a_node_that_restarts_soon_causes_no_event(count: int, down_ms: int) -> None:
     """The clients return after their backoff, which may be later than `unreachable_after_ms`.
@@ -87,6 +88,7 @@ def test_a_node_that_restarts_soon_causes_no_event(count: int, down_ms: int) -> 
     assert [one.told[since:] for one, since in zip(watchers, before, strict=True)] == [[], []]
 
 
+@pytest.mark.slow
 def test_users_of_a_silent_node_are_unreachable_until_it_restarts() -> None:
     """No replica can tell a dead node from a partition. Its successor ends the entries."""
     world = nodes(shards=1)
@@ -161,6 +163,7 @@ def test_an_intent_at_an_empty_replica_follows_the_history_that_it_lacks(
     assert statuses(friend, "alice")[-1] == shown
 
 
+@pytest.mark.slow
 def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() -> None:
     """No replica ever reaches the watcher's cursor, so its gateway stops waiting for that.
 
@@ -204,6 +207,7 @@ def test_the_clients_of_a_zombie_node_move_when_it_ends() -> None:
 # Ticks.
 
 
+@pytest.mark.slow
 def test_a_quiet_cluster_delivers_a_change_at_once() -> None:
     """A change reaches a watcher at the other node in the 4 ms that it spends on links."""
     world = nodes()
@@ -218,6 +222,7 @@ def test_a_quiet_cluster_delivers_a_change_at_once() -> None:
     assert max(took_ms) <= 4
 
 
+@pytest.mark.slow
 def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
     """Each node takes a change every millisecond, in rooms of all shards.
 
@@ -251,6 +256,7 @@ def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
         ] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_an_idle_node_sends_each_peer_one_promise_per_interval(*, restarts: bool) -> None:
     """One promise covers all shards, also after writes and after a restart."""

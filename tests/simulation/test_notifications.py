@@ -101,6 +101,7 @@ class WebhookWorld(World):
             self.after(receiver.round_trips_ms.get(name, ROUND_TRIP_MS), lambda: reply(answer))
 
 
+@pytest.mark.slow
 def test_an_app_server_is_notified_once_of_each_status_change() -> None:
     """Only the replica with the smallest name sends. Reconnects and second devices are silent."""
     world = WebhookWorld()
@@ -124,6 +125,7 @@ def test_an_app_server_is_notified_once_of_each_status_change() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_numbers_grow_even_if_all_processes_have_ended() -> None:
     """Otherwise a receiver that keeps the greatest number would be left with a stale status.
 
@@ -192,6 +194,7 @@ def test_an_unconfirmed_notification_of_a_dead_sender_is_corrected() -> None:
     assert world.receiver.statuses() == {"alice": "offline"}
 
 
+@pytest.mark.slow
 def test_a_stalled_sender_and_its_successor_use_one_id_for_one_change() -> None:
     """The receiver can drop the duplicate.
 
@@ -216,6 +219,7 @@ def test_a_stalled_sender_and_its_successor_use_one_id_for_one_change() -> None:
     assert world.receiver.pushes() == [("alice", "online")]
 
 
+@pytest.mark.slow
 def test_concurrent_senders_share_ids_and_end_with_the_real_status() -> None:
     """Each side of a partition treats the other as dead. The receiver drops duplicates.
 
@@ -244,6 +248,7 @@ def test_concurrent_senders_share_ids_and_end_with_the_real_status() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_two_statuses_under_one_number_cause_another_notification() -> None:
     """Each side sets an intent for alice. The winner is delivered first, but recorded last.
 
@@ -272,6 +277,7 @@ def test_two_statuses_under_one_number_cause_another_notification() -> None:
     assert world.receiver.statuses() == {"alice": "away"}
 
 
+@pytest.mark.slow
 def test_an_unreachable_user_is_not_reported_offline() -> None:
     """A partition between zones makes users unreachable, which is not a reported transition."""
     world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
@@ -286,6 +292,7 @@ def test_an_unreachable_user_is_not_reported_offline() -> None:
     assert world.receiver.distinct() == told
 
 
+@pytest.mark.slow
 def test_the_receiver_of_each_zone_hears_of_every_user() -> None:
     world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
     world.run(2_000)
@@ -315,6 +322,7 @@ def cut_zones(*names: str) -> tuple[WebhookWorld, list[Client]]:
     return world, clients
 
 
+@pytest.mark.slow
 def test_only_an_offline_that_had_a_mark_is_confirmed() -> None:
     """Alice has left before the cut. A receiver that ignores marks passes Bob's leave on once.
 
@@ -358,6 +366,7 @@ def test_a_sender_that_wakes_behind_a_cut_finds_the_cut_before_it_sends() -> Non
     assert world.receiver.newest("alice") == [ONLINE, MARKED]
 
 
+@pytest.mark.slow
 def test_a_user_who_has_moved_behind_the_cut_is_corrected_and_not_confirmed() -> None:
     world, (alice,) = cut_zones("alice")
     alice.ask(Bye())
@@ -368,6 +377,7 @@ def test_a_user_who_has_moved_behind_the_cut_is_corrected_and_not_confirmed() ->
     assert world.receiver.newest("alice") == [ONLINE, MARKED, ONLINE]
 
 
+@pytest.mark.slow
 def test_a_mark_is_confirmed_even_if_the_answer_to_it_was_lost() -> None:
     """The retry has no mark, and the receiver must not drop it as a repeat."""
     world, (alice,) = cut_zones("alice")
@@ -380,6 +390,7 @@ def test_a_mark_is_confirmed_even_if_the_answer_to_it_was_lost() -> None:
     assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_hidden_user_is_confirmed_when_an_absent_one_is(restarts: bool) -> None:
     """Also by a cluster that has only its files, and although her device keeps changing."""
@@ -397,6 +408,7 @@ def test_a_hidden_user_is_confirmed_when_an_absent_one_is(restarts: bool) -> Non
     assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
 
 
+@pytest.mark.slow
 def test_the_last_offline_of_a_forgotten_user_is_confirmed_too() -> None:
     world, _ = cut_zones("alice")
     world.act(G[0], Forget("alice"))
@@ -408,6 +420,7 @@ def test_the_last_offline_of_a_forgotten_user_is_confirmed_too() -> None:
     assert world.receiver.newest("alice") == [ONLINE, MARKED, CERTAIN]
 
 
+@pytest.mark.slow
 def test_an_offline_is_not_retried_for_a_user_who_has_returned_to_a_gateway_that_died() -> None:
     """Her status is then in doubt, although no server is silent."""
     world = WebhookWorld()
@@ -426,6 +439,7 @@ def test_an_offline_is_not_retried_for_a_user_who_has_returned_to_a_gateway_that
     assert CERTAIN not in world.receiver.newest("alice")
 
 
+@pytest.mark.slow
 def test_a_retry_gets_a_greater_number_than_what_another_sender_delivered_meanwhile() -> None:
     """Otherwise the receiver drops it as old.
 
@@ -450,6 +464,7 @@ def test_a_retry_gets_a_greater_number_than_what_another_sender_delivered_meanwh
     assert world.receiver.statuses() == {"alice": "dnd"}
 
 
+@pytest.mark.slow
 def test_an_app_server_catches_up_after_an_outage() -> None:
     """The app server receives the current statuses, not every change that it missed."""
     world = WebhookWorld()
@@ -466,6 +481,7 @@ def test_an_app_server_catches_up_after_an_outage() -> None:
     assert len(world.receiver.accepted) == 2
 
 
+@pytest.mark.slow
 def test_a_restarted_replica_continues_the_notifications() -> None:
     """Both replicas restart in turn, and no notification is repeated or lost."""
     world = WebhookWorld()

@@ -62,6 +62,7 @@ def test_any_gateway_continues_a_list_over_several_shards() -> None:
     assert sorted(one.room for page in pages for one in page.rooms) == rooms
 
 
+@pytest.mark.slow
 def test_s_invis_the_entries_of_a_hidden_user_behind_a_cut_are_not_counted() -> None:
     world = started("ab", workers=1, replicas=1, disks=False)
     enters(world, "ann", "shared", "alone", at="b")

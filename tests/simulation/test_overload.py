@@ -54,6 +54,7 @@ def room(watcher: Client) -> tuple[Quality, int]:
     return view.quality, len(view.unreachable)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cause", "to"), [("drop", 0), ("drain", 2), ("kill", 2)])
 def test_a_client_that_is_turned_away_is_unreachable_until_it_is_back(cause: str, to: int) -> None:
     world, alice, watcher = shut_out(cause)
@@ -65,6 +66,7 @@ def test_a_client_that_is_turned_away_is_unreachable_until_it_is_back(cause: str
     assert (leaves(watcher), room(watcher)) == ([], (Quality.COMPLETE, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cause", "reason"), [("drop", "timeout"), ("kill", "gateway_lost")])
 def test_a_client_that_stays_away_leaves_once_nobody_is_awaited(cause: str, reason: str) -> None:
     world, _, watcher = shut_out(cause)
@@ -78,6 +80,7 @@ def test_a_client_that_stays_away_leaves_once_nobody_is_awaited(cause: str, reas
     assert offline.last_seen == pytest.approx(lost_at, abs=300)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["drop", "kill"])
 def test_an_endless_overload_keeps_a_session_only_for_unreachable_ms_max(cause: str) -> None:
     world, _, watcher = shut_out(cause)
@@ -87,6 +90,7 @@ def test_an_endless_overload_keeps_a_session_only_for_unreachable_ms_max(cause: 
     assert statuses(watcher, "alice") == ["online", "unreachable", "offline"]
 
 
+@pytest.mark.slow
 def test_a_stock_client_sees_nothing_of_another_that_was_turned_away() -> None:
     world = GuestWorld()
     alice, bob = Guest(world, "alice", [0]), Guest(world, "bob", [1])
@@ -112,6 +116,7 @@ def test_the_entries_of_a_dead_gateway_end_in_slices(monkeypatch: pytest.MonkeyP
     assert max(times) - min(times) <= 12 * KNOBS.gossip_interval_ms
 
 
+@pytest.mark.slow
 def test_scaling_moves_one_shard_at_a_time_and_leaves_the_others_attached() -> None:
     world = World(ClusterConfig(nodes=2, shards=8, knobs=KNOBS), seed=1, check_every=200)
     world.run(1_000)

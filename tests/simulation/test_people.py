@@ -325,6 +325,7 @@ def test_a_heartbeat_with_too_many_changes_still_renews_the_session(town):
     assert town.statuses() == [{"game": {"n": number}} for number in range(5)]
 
 
+@pytest.mark.slow
 def test_a_status_and_a_list_of_statuses_stay_small(town):
     users, data = ["ann", *map(str, range(130))], {"text": "x" * 500}
     for number in range(5):
@@ -490,6 +491,7 @@ def test_a_backend_over_a_limit_is_told_which(town):
     assert (town.sets("a", {}, -1), town.sets("i", {})) == (None, None)
 
 
+@pytest.mark.slow
 def test_a_record_outlasts_older_ones_in_backups_and_is_then_dropped(town, monkeypatch):
     monkeypatch.setattr(rules, "ACTIVITY_MS_MAX", 50_000)
     monkeypatch.setattr(retention, "_SLOW_PASS_MS", 1_000)

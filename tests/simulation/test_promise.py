@@ -66,6 +66,7 @@ def cut_off(world: World, *prefixes: str) -> None:
 # --- while anything is silent, every offline has a mark
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zones", ["a", "ab"])
 def test_a_user_who_signs_in_behind_a_cut_is_offline_with_a_mark(zones: str) -> None:
     """The application gets an event when the mark comes, and when it goes."""
@@ -81,6 +82,7 @@ def test_a_user_who_signs_in_behind_a_cut_is_offline_with_a_mark(zones: str) -> 
     assert (statuses(alice, USERS[0])[-1], looks(alice)) == ("online", {Look.PRESENT, Look.ABSENT})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 4, 7])
 def test_users_who_sign_off_behind_a_cut_have_a_mark_within_five_seconds(nodes: int) -> None:
     world = cluster(nodes)
@@ -106,6 +108,7 @@ def test_nobody_leaves_during_a_long_cut_of_one_of_four_nodes() -> None:
     assert leaves(alice) == []
 
 
+@pytest.mark.slow
 def test_a_doubt_without_evidence_ends_in_an_offline_that_keeps_its_mark() -> None:
     world = cluster(knobs=Knobs(unreachable_ms_max=30_000))
     clients, alice = sign_in(world, [0]), watcher(world)
@@ -159,6 +162,7 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
     assert (looks(alice), alice.machine.view(ROOM).quality) == ({Look.ABSENT}, Quality.COMPLETE)
 
 
+@pytest.mark.slow
 def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arrives() -> None:
     """The block is in force within 10 s after Ray has the machine again."""
     plan, log = (
@@ -188,6 +192,7 @@ def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arri
 # --- when in doubt about invisible, hide
 
 
+@pytest.mark.slow
 def test_a_silent_gateway_marks_no_user_of_another() -> None:
     world = cluster(3)
     sign_in(world, [0])
@@ -197,6 +202,7 @@ def test_a_silent_gateway_marks_no_user_of_another() -> None:
     assert (looks(alice), alice.machine.view(ROOM).quality) == ({Look.PRESENT}, "partial")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_ms", [500, 5_000])
 def test_an_invisible_phone_that_roams_across_a_cut_shows_nothing_new(later_ms: int) -> None:
     world = cluster(2, zones="ab")
@@ -216,6 +222,7 @@ def test_an_invisible_phone_that_roams_across_a_cut_shows_nothing_new(later_ms: 
     assert (joins(alice), in_room(alice)) == (before, [])
 
 
+@pytest.mark.slow
 def test_an_invisible_that_dies_with_a_node_is_repeated_and_counts() -> None:
     world = cluster(2)
     (phone,), alice = sign_in(world, [0, 1], USERS[:1]), watcher(world)
@@ -230,6 +237,7 @@ def test_an_invisible_that_dies_with_a_node_is_repeated_and_counts() -> None:
     assert statuses(alice, USERS[0]) == ["online", "away", "unreachable", "offline"]
 
 
+@pytest.mark.slow
 def test_a_repeated_invisible_does_not_undo_a_later_intent() -> None:
     world = cluster()
     (phone,), (laptop,) = sign_in(world, [0], USERS[:1]), sign_in(world, [2], USERS[:1])
@@ -278,6 +286,7 @@ def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str)
     assert shown(hidden) == ({"offline"} if opener == "file" else {"offline", "online"})
 
 
+@pytest.mark.slow
 def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisible_user() -> None:
     world = cluster(2)
     clients, alice = sign_in(world, [0]), watcher(world)
@@ -314,7 +323,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(51, 31, fresh=60))
+@pytest.mark.parametrize("seed", seeds(51, 31, fresh=20))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     """Guarantee G1."""
     assert run_seed(seed, Options(PROMISE)).violation is None
@@ -326,6 +335,7 @@ def test_the_ailments_that_once_broke_the_promise_no_longer_do(seed: int) -> Non
     assert Run(Promise(draw_ailments(seed))).execute().violation is None
 
 
+@pytest.mark.slow
 def test_a_restart_behind_a_cut_becomes_known_even_if_no_link_reopens():
     world = World(ClusterConfig(shards=1), seed=1, zones=("a", "b"))
     world.run(3_000)

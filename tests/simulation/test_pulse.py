@@ -146,6 +146,7 @@ def test_a_gateway_leaves_a_worker_that_its_beats_do_not_reach_before_anybody_is
     assert statuses(friend, "ann") == [UserStatus.ONLINE]
 
 
+@pytest.mark.slow
 def test_nodes_with_and_without_a_pulse_work_together() -> None:
     """An earlier release has no pulse, and retransmits before the slot of its acknowledgement."""
     world = pulsing(nodes=3, replicas=2)

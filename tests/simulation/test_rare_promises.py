@@ -12,6 +12,7 @@ from tests.simulation.steering import arrive, place, small_world, statuses, watc
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 def test_the_idle_gossip_interval_may_exceed_the_peer_silence_timeout() -> None:
     """Otherwise each replica would find the other silent in every round, and only greet it.
 

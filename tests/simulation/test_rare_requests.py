@@ -84,6 +84,7 @@ def test_a_count_that_returns_to_an_earlier_value_reaches_a_new_subscriber(world
     assert [event.users for _, event in other.told if isinstance(event, CountHappened)] == [2, 1]
 
 
+@pytest.mark.slow
 def test_a_rate_limited_client_can_still_leave_a_room(world: World) -> None:
     """Otherwise the room would keep showing a user that has closed it."""
     watcher = watch(world, [1])
@@ -172,6 +173,7 @@ def test_a_tab_that_moves_on_takes_no_rooms_of_another_tab_along() -> None:
     assert in_room(watcher, "room:b") == []
 
 
+@pytest.mark.slow
 def test_a_new_range_shows_no_user_of_the_previous_range(world: World) -> None:
     """Entries of the previous range may be in flight when the subscription changes."""
     for name in ("ann", "bob", "zoe"):
@@ -214,6 +216,7 @@ def test_resubscribing_between_the_parts_of_a_snapshot_keeps_the_connection(
     assert in_room(watcher) == ["ann", "bob", "zoe"]
 
 
+@pytest.mark.slow
 def test_swapping_a_room_while_disconnected_stays_within_the_room_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -81,6 +81,7 @@ def test_the_user_of_a_closed_tab_is_offline_only_after_the_grace_period(scene, 
     assert abs(status.last_seen - closed_at) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bye", [PLAIN, HURRIED, RELEASED])
 def test_slow_reloads_cause_no_offline_and_no_webhook(webhooks: WebhookWorld, bye):  # noqa: F811
     page, watcher = arrive(webhooks, "ann", [0]), watch(webhooks, [1], users=["ann"])

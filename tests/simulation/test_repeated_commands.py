@@ -165,6 +165,7 @@ def test_a_repeat_follows_a_command_of_the_same_millisecond(name):
     assert state(world) == state(plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
 def test_a_repeat_keeps_its_place_at_a_gateway_with_a_wrong_clock(ahead_ms):
     world = small_world(workers=3, gateways=3)

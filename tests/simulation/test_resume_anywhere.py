@@ -234,6 +234,7 @@ def shown(watcher: Client) -> list[object]:
     return [entry.meta.get("n") for entry in watcher.machine.entries(ROOM).values()]
 
 
+@pytest.mark.slow
 def test_a_reader_from_a_permanently_lost_side_sees_the_present_users() -> None:
     """The reader's cursor covers a tombstone that will never reach this side.
 
@@ -260,6 +261,7 @@ def test_a_reader_from_a_permanently_lost_side_sees_the_present_users() -> None:
     assert joins(reader) == ["alice", "alice"]
 
 
+@pytest.mark.slow
 def test_a_reader_that_changes_sides_keeps_remote_users_for_unreachable_ms_max() -> None:
     """The age of the partition is irrelevant: this side cannot have received the later joins.
 
@@ -283,6 +285,7 @@ def test_a_reader_that_changes_sides_keeps_remote_users_for_unreachable_ms_max()
     assert world.run_until(lambda: in_room(reader) == [], 3_000)
 
 
+@pytest.mark.slow
 def test_a_forgotten_incarnation_in_a_cursor_causes_no_leaves_on_a_lagging_side() -> None:
     """A cursor that names a forgotten incarnation stays valid for its other origins.
 
@@ -313,6 +316,7 @@ def test_a_forgotten_incarnation_in_a_cursor_causes_no_leaves_on_a_lagging_side(
     assert leaves(reader) == []
 
 
+@pytest.mark.slow
 def test_a_dead_incarnation_missing_from_a_cursor_does_not_roll_the_reader_back() -> None:
     """The cursor's source has forgotten the incarnation, so the reader lacks none of its rows.
 

@@ -85,6 +85,7 @@ def test_by_default_records_are_kept_and_a_later_limit_drops_them_in_steps(monke
     assert sizes >= {2, 1, 0}
 
 
+@pytest.mark.slow
 def test_s_invis_last_seen_expires_alike_for_absent_invisible_and_blocking_users() -> None:
     world, users = started(), ["absent", "invisible", "blocking"]
     bob = watch(world, [0], name="bob", users=users, topics=[])
@@ -179,6 +180,7 @@ def test_a_webhook_record_stays_until_its_offline_is_accepted() -> None:
     assert world.run_until(lambda: ("alice", "offline") in world.webhooks, 30_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["left", "gateway_lost", "crash"])
 def test_an_ephemeral_user_leaves_no_record(end: str) -> None:
     world = started(UNLIMITED)

@@ -32,6 +32,7 @@ def _scenario(world: World) -> list[object]:
     return [client.told for client in (watcher, alice, bob)]
 
 
+@pytest.mark.slow
 def test_sampling_does_not_change_client_events() -> None:
     """Clients receive the same events at the same times, whether or not frames are encoded."""
     exact = small_world()

@@ -38,6 +38,7 @@ pytestmark = pytest.mark.simulation
 # ---------------------------------------------------------------------------------------- gossip
 
 
+@pytest.mark.slow
 def test_a_delta_in_parts_claims_nothing_before_its_last_part(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -184,6 +185,7 @@ def test_the_silence_of_a_replica_without_known_users_is_reported() -> None:
     assert in_room(watcher) == ["bob"]
 
 
+@pytest.mark.slow
 def test_any_loss_repetition_and_reordering_still_ends_in_agreement() -> None:
     """Machines resend unacknowledged messages, and apply each message once and in order."""
     world = small_world(workers=3)
@@ -228,6 +230,7 @@ def test_a_tombstone_is_written_even_at_a_replica_that_lacks_the_entry() -> None
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_watcher_that_crosses_a_partition_gets_the_leaves_of_the_other_side() -> None:
     """A cursor may be ahead of its new gateway. Entries from the old gateway must still end.
 
@@ -311,6 +314,7 @@ def test_a_cut_off_holder_that_moved_often_loses_against_the_client_that_resumed
     assert joins(watcher) == ["alice"]
 
 
+@pytest.mark.slow
 def test_a_late_announcement_ends_nothing_that_was_written_elsewhere_since() -> None:
     """An announcement is delayed until its gateway has attached to another worker.
 
@@ -369,6 +373,7 @@ def test_a_gateway_that_wakes_up_reads_its_input_before_expiring_sessions() -> N
     assert leaves(watcher) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(*range(5)))
 def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
     """The worker's gateways attach elsewhere before its silence is reported.

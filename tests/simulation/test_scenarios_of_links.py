@@ -41,6 +41,7 @@ def start_fault(world: World, fault: PlannedFault) -> Injected:
     return injected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [200, 800, 2_000])
 def test_a_flapping_link_ends_no_session_and_duplicates_no_change(period: int) -> None:
     """The link fails and recovers repeatedly, faster and slower than leases and timeouts.
@@ -112,6 +113,7 @@ def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_reconnect_storm_causes_no_event() -> None:
     """All clients lose their connections at once, and reconnect within the grace period.
 
@@ -136,6 +138,7 @@ def test_a_reconnect_storm_causes_no_event() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_reconnect_storm_during_a_heal_causes_no_event() -> None:
     """All clients reconnect while the replicas are catching up with each other.
 
@@ -183,6 +186,7 @@ def test_all_leases_that_run_out_at_a_heal_end_once() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_user_with_many_watchers_costs_one_message_per_gateway() -> None:
     """A hot key: traffic between processes does not grow with the number of watchers.
 
@@ -211,6 +215,7 @@ def test_a_user_with_many_watchers_costs_one_message_per_gateway() -> None:
     assert many[0] < few[0] * 1.1
 
 
+@pytest.mark.slow
 def test_a_large_room_gets_only_the_net_change_after_a_heal() -> None:
     """Half of the room's users are on each side of a partition, and no leave occurs.
 

@@ -255,6 +255,7 @@ def test_a_room_that_was_left_elsewhere_does_not_come_back_with_its_session() ->
     assert alice.machine.inspect().rooms == ["room:kept"]
 
 
+@pytest.mark.slow
 def test_a_session_that_moves_during_a_partition_has_one_holder_after_the_heal() -> None:
     """The old gateway misses the move. After the heal the last hello wins, without a leave.
 
@@ -354,6 +355,7 @@ def test_clients_of_an_isolated_gateway_see_remote_users_unreachable_and_no_leav
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
 
 
+@pytest.mark.slow
 def test_closing_one_device_never_turns_a_user_off() -> None:
     """The user is online while any device is present. The room gets a leave for each device."""
     world = small_world()
@@ -405,6 +407,7 @@ def test_no_user_appears_offline_when_all_workers_die_together() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_an_entry_stored_only_at_a_watching_gateway_ends_after_its_holder_dies() -> None:
     """The watcher's gateway has the only copy, and forwards it to its next replica.
 
@@ -428,6 +431,7 @@ def test_an_entry_stored_only_at_a_watching_gateway_ends_after_its_holder_dies()
     assert in_room(watcher) == []
 
 
+@pytest.mark.slow
 def test_an_intent_set_while_all_replicas_are_down_is_not_superseded_by_an_older_one() -> None:
     """The first replica to restart has neither intent, and receives the newer one first.
 

@@ -28,6 +28,7 @@ def _pass(swarm: Swarm, span_ms: int) -> None:
         swarm.scene.observe()
 
 
+@pytest.mark.slow
 def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
     """A working link to a gateway does not mean that a worker receives messages from it.
 

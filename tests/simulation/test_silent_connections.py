@@ -34,6 +34,7 @@ def gateway_of(client: Client) -> str | None:
     return client.link and client.link[0]
 
 
+@pytest.mark.slow
 def test_clients_of_a_hung_gateway_move_to_another_one_without_a_leave(world):
     """Their views are partial, at first for want of a gateway and then because that one is silent.
 
@@ -62,6 +63,7 @@ def test_clients_of_a_hung_gateway_move_to_another_one_without_a_leave(world):
     assert in_room(watcher) == [person.name for person in people]
 
 
+@pytest.mark.slow
 def test_a_gateway_that_is_busy_for_a_while_keeps_its_clients(world):
     people = company(world)
     before = [person.link for person in people]
@@ -73,6 +75,7 @@ def test_a_gateway_that_is_busy_for_a_while_keeps_its_clients(world):
     assert [person.link for person in people] == before
 
 
+@pytest.mark.slow
 def test_a_client_without_a_network_marks_its_view_stale_and_catches_up_later(world):
     alice, bob = arrive(world, "alice", [0, 1]), arrive(world, "bob", [1, 0])
     watcher = watch(world, [0], users=["alice"])

@@ -154,6 +154,7 @@ def latest_of(client: Client, user: str) -> object:
     return entry.meta["n"]
 
 
+@pytest.mark.slow
 def test_a_reader_that_keeps_up_with_counts_gets_full_updates_again() -> None:
     """Full updates resume after `LAG_MEMORY_MS`, starting with one snapshot."""
     world = small_world(seed=4)
@@ -242,6 +243,7 @@ def test_a_stock_client_gets_states_in_place_of_what_it_cannot_read() -> None:
     assert [kind for kind, key, _ in slow.news() if key in ("slow", "quick")] == ["join", "join"]
 
 
+@pytest.mark.slow
 def test_a_slow_stock_client_gets_the_state_of_a_newly_joined_room_at_once() -> None:
     """If the client is not reading, it gets the state as soon as it has caught up."""
     world = GuestWorld(seed=7)
@@ -268,6 +270,7 @@ def test_a_slow_stock_client_gets_the_state_of_a_newly_joined_room_at_once() -> 
     assert slow.there("room:c") == {"ann": 1, "slow": 1}
 
 
+@pytest.mark.slow
 def test_a_stock_client_that_reads_nothing_for_too_long_is_closed_and_comes_back() -> None:
     """The close code makes the client reconnect automatically, and watchers get no event."""
     world = GuestWorld(seed=8)

@@ -20,6 +20,7 @@ _IN_ONE_ZONE = {**STORIES, **NODE_STORIES}
 _WITH_A_CROWD = ("a_gateway_is_killed", "a_node_is_killed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -34,6 +35,7 @@ def test_the_story_holds(name: str, form: str, seed: int) -> None:
         scenario.__await__().__next__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ZONE_STORIES)
 def test_the_story_of_two_zones_holds(name: str, form: str, seed: int) -> None:
     """Each two-zone scenario passes under the virtual clock, with any seed."""

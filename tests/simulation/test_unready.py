@@ -153,6 +153,7 @@ def test_a_gateway_prefers_a_synced_worker_to_its_restarted_one() -> None:
     assert home(world, 0) == W[1]
 
 
+@pytest.mark.slow
 def test_a_restarted_worker_reports_a_peer_that_it_has_never_reached_as_silent() -> None:
     """That peer may have accepted users that no other replica stores.
 

@@ -67,6 +67,7 @@ def post(*rooms: str, user: UserId = ALICE) -> Publish:
 # Intents.
 
 
+@pytest.mark.slow
 def test_invisible_applies_at_a_gateway_with_an_older_pending_intent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -89,6 +90,7 @@ def test_invisible_applies_at_a_gateway_with_an_older_pending_intent(
     assert (statuses(watcher, "alice")[-1], in_room(watcher)) == ("offline", [])
 
 
+@pytest.mark.slow
 def test_an_intent_set_without_a_network_yields_to_a_later_one(world: World) -> None:
     """The older intent arrives last, but carries its age."""
     watcher = watch(world, [1], users=["alice"])
@@ -106,6 +108,7 @@ def test_an_intent_set_without_a_network_yields_to_a_later_one(world: World) -> 
     assert (statuses(watcher, "alice")[-1], in_room(watcher)) == ("offline", [])
 
 
+@pytest.mark.slow
 def test_the_offline_reason_does_not_reveal_an_invisible_visit(world: World) -> None:
     """A kick that matches no session does not change the reason either."""
 
@@ -131,6 +134,7 @@ def test_the_offline_reason_does_not_reveal_an_invisible_visit(world: World) -> 
 # Kicks.
 
 
+@pytest.mark.slow
 def test_kicking_one_tab_does_not_end_another_that_moves_later() -> None:
     """The slot of the kicked tab stays free."""
     world = GuestWorld()
@@ -148,6 +152,7 @@ def test_kicking_one_tab_does_not_end_another_that_moves_later() -> None:
     assert (first.closed, first.closed_channels) == ([], [])
 
 
+@pytest.mark.slow
 def test_a_kicked_device_does_not_post_again_though_its_gateway_died(world: World) -> None:
     """The replica ends the session on the holder's behalf, and keeps the reason."""
     done(world, 0, post(ROOM))
@@ -164,6 +169,7 @@ def test_a_kicked_device_does_not_post_again_though_its_gateway_died(world: Worl
 # HTTP sessions.
 
 
+@pytest.mark.slow
 def test_a_room_that_is_posted_again_is_kept(world: World) -> None:
     """The device posts the room at g0, another room at g1, and the first room at g0 again."""
     watcher = watch(world, [1])
@@ -174,6 +180,7 @@ def test_a_room_that_is_posted_again_is_kept(world: World) -> None:
     assert in_room(watcher) == ["alice"]
 
 
+@pytest.mark.slow
 def test_of_two_posts_at_once_one_holds() -> None:
     """The same post wins in all shards, although a worker has restarted and attachments differ."""
     knobs = Knobs()
@@ -218,6 +225,7 @@ def test_a_post_after_a_goodbye_elsewhere_holds(world: World) -> None:
 # Webhooks.
 
 
+@pytest.mark.slow
 def test_a_page_reload_causes_no_notification(webhooks: WebhookWorld) -> None:
     """This holds even if the user's status changed just before."""
     alice = arrive(webhooks, "alice", [0])
@@ -233,6 +241,7 @@ def test_a_page_reload_causes_no_notification(webhooks: WebhookWorld) -> None:
     assert [notify.status for _, notify in webhooks.receiver.accepted] == ["online"]
 
 
+@pytest.mark.slow
 def test_a_status_that_keeps_changing_is_eventually_notified(webhooks: WebhookWorld) -> None:
     """Debouncing is bounded: after a while the current status is sent."""
     alice = arrive(webhooks, "alice", [0])
@@ -242,6 +251,7 @@ def test_a_status_that_keeps_changing_is_eventually_notified(webhooks: WebhookWo
     assert webhooks.receiver.accepted
 
 
+@pytest.mark.slow
 def test_a_notification_is_recorded_although_the_clock_was_set_back(webhooks: WebhookWorld) -> None:
     """Otherwise the app server would keep that status forever."""
     alice = arrive(webhooks, "alice", [1])
@@ -258,6 +268,7 @@ def test_a_notification_is_recorded_although_the_clock_was_set_back(webhooks: We
 # Zones, last seen, idleness and drained gateways.
 
 
+@pytest.mark.slow
 def test_a_zone_retired_in_only_one_other_zone_does_not_flap() -> None:
     """The zone is alive, and its rows arrive through the third zone."""
     world = World(ClusterConfig(shards=1, knobs=Knobs()), zones=("a", "b", "c"), seed=1)
@@ -362,6 +373,7 @@ def test_a_device_at_a_gateway_without_a_worker_appears_once_the_gateway_reattac
     assert statuses(watcher, "alice")[-2:] == ["offline", "online"]
 
 
+@pytest.mark.slow
 def test_a_client_of_two_draining_gateways_finds_the_third() -> None:
     """Each draining gateway suggests all the others, including the second draining one."""
     world = small_world(gateways=3, knobs=Knobs())

@@ -52,6 +52,7 @@ def come_back(world: World, *clients: Client) -> None:
         assert client.link is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(0, fresh=3))
 @pytest.mark.parametrize("nodes", [True, False], ids=["nodes", "apart"])
 def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int, *, nodes: bool) -> None:
@@ -115,6 +116,7 @@ def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int, *, n
     assert {status for _, status in notices} == {UserStatus.ONLINE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [True, False], ids=["nodes", "apart"])
 def test_clients_restore_their_intents_after_a_full_restart(*, nodes: bool) -> None:
     """A client sends its intent in its hello, so an invisible user never appears.
@@ -166,6 +168,7 @@ def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
     assert {mover.machine.view(room).quality for room in rooms} == {Quality.COMPLETE}
 
 
+@pytest.mark.slow
 def test_a_phone_that_misses_a_crash_of_all_nodes_is_not_reported_as_offline() -> None:
     """It resumes no session, so only the roster tells the gateways that they had predecessors."""
     knobs = msgspec.structs.replace(KNOBS, heartbeat_ms=4_000, client_lease_ms=8_000)
@@ -227,6 +230,7 @@ class Restart:
         assert (shown, left, self.reported) == ({*names},) * 3
 
 
+@pytest.mark.slow
 def test_the_wait_goes_on_while_a_crowd_is_still_returning() -> None:
     """A slow proxy lets two clients through in a second, so no gateway turns any away."""
     restart = Restart(users=70)
@@ -238,6 +242,7 @@ def test_the_wait_goes_on_while_a_crowd_is_still_returning() -> None:
     restart.assert_offline(["user0"])
 
 
+@pytest.mark.slow
 def test_neither_an_early_crowd_nor_a_few_late_clients_prolong_the_wait() -> None:
     restart = Restart(users=40)
     for second, clients in (55, restart.clients[10:]), (70, restart.clients[1:10]):
@@ -247,6 +252,7 @@ def test_neither_an_early_crowd_nor_a_few_late_clients_prolong_the_wait() -> Non
     restart.assert_offline(["user0"])
 
 
+@pytest.mark.slow
 def test_a_gateway_that_keeps_turning_clients_away_prolongs_the_wait() -> None:
     restart = Restart(users=1)
     for second in range(30, 151, 30):
@@ -258,6 +264,7 @@ def test_a_gateway_that_keeps_turning_clients_away_prolongs_the_wait() -> None:
     restart.assert_offline(["user0"])
 
 
+@pytest.mark.slow
 def test_an_overload_does_not_bring_back_a_wait_that_has_ended() -> None:
     restart = Restart(users=1)
     restart.run_to(82)

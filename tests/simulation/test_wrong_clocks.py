@@ -25,6 +25,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 def test_a_worker_with_a_slow_clock_does_not_end_sessions_that_moved_to_another_worker() -> None:
     """The worker refuses its peer's rows, but still accepts the report that the gateway is alive.
 
@@ -53,6 +54,7 @@ def test_a_worker_with_a_slow_clock_does_not_end_sessions_that_moved_to_another_
     assert (joins(bob), leaves(bob)) == (["alice"], [])
 
 
+@pytest.mark.slow
 def test_a_leave_stamped_by_a_very_slow_clock_reaches_the_peer_after_the_correction() -> None:
     """The tombstone has expired by then, so it must not supersede the peer's row only at w0.
 

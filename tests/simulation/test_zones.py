@@ -31,6 +31,7 @@ def inside(person: Person) -> set[str]:
     return set(person.who("lobby"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: int) -> None:
     """The zone is alive, so its gateways refute the tombstones. Its own users see no leave.
@@ -71,6 +72,7 @@ def homes(stage: WorldStage) -> set[NodeName | None]:
     return {one.worker for one in stage.world.gateway(0, "b").inspect().attachments}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 4))
 def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
     seed: int,
@@ -301,6 +303,7 @@ def test_a_gateway_stays_reachable_if_its_new_worker_is_reached_only_indirectly(
         story().__await__().__next__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 4))
 def test_a_lost_gateway_of_another_zone_is_unreachable_at_all_workers(seed: int) -> None:
     """The bridge to that zone informs the other workers.

@@ -41,6 +41,7 @@ def code_loaders(tree: ast.Module) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_s_pickle_only_a_strategy_that_the_command_line_names_runs_as_code():
     """`lint-imports` adds that only `actors` imports Ray, which pickles."""
     broken = [
@@ -89,6 +90,7 @@ def test_s_supply_the_javascript_client_has_no_dependency_and_its_tools_have_has
     ] == []
 
 
+@pytest.mark.slow
 def test_s_secrets_no_file_contains_a_private_key_or_a_signed_token():
     secret = re.compile(
         r"-----BEGIN [A-Z ]*PRIVATE KEY-----\s+[\w+/]{40}|(eyJ[\w-]+\.){2}[\w-]{40}"

@@ -33,11 +33,13 @@ def installed(tmp_path_factory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_type_checkers_read_the_installed_packages(installed: Path) -> None:
     """Type checkers ignore the annotations of a package without `py.typed`."""
     assert all((installed / name / "py.typed").exists() for name in ("crdt", "presence_actors"))
 
 
+@pytest.mark.slow
 def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> None:
     assert commit_of(installed) == commit_of(ROOT)
 
@@ -67,6 +69,7 @@ def test_the_client_wheel_has_the_licence_and_the_bounds_of_the_whole_product() 
     assert set(client["dependencies"]) < set(whole["dependencies"])
 
 
+@pytest.mark.slow
 def test_the_client_wheel_and_its_dependencies_are_enough_to_connect(tmp_path: Path) -> None:
     """An interpreter without site-packages gets the wheel, and only what the wheel requires."""
     _unpack_wheel(extract(build(_CLIENT, tmp_path / "archive", "sdist")), tmp_path)

@@ -178,6 +178,7 @@ def test_invalid_data_is_a_usage_error_and_the_connection_goes_on(server, data):
         hal.set_activity("a", {"a": "x" * 504})
 
 
+@pytest.mark.slow
 def test_the_commands_show_profiles_and_activities_as_text(server):
     text, kit = "[red]:x:\x1b[2J\x9b\u202e\n", server.backend
     ida = server.connect("ida", profile={"name": text}).open()

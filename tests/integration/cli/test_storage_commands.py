@@ -227,6 +227,7 @@ def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator: Opera
         operator.run("down")
 
 
+@pytest.mark.slow
 def test_a_file_of_a_later_release_is_refused_untouched(operator: Operator, tmp_path: Path) -> None:
     path = Path(shutil.copy(GOLDEN, tmp_path / "a.w3.sqlite"))
     with contextlib.closing(sqlite3.connect(path)) as database:

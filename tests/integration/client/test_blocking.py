@@ -214,6 +214,7 @@ for encoding in ("json", "msgpack"):
 """
 
 
+@pytest.mark.slow
 def test_a_client_needs_no_crdt_numpy_or_ray(served: Server) -> None:
     """The blocking client runs the asyncio one, so this covers both."""
     with blocking.connect(served.urls[0], "dev:alice") as alice:

@@ -346,6 +346,7 @@ async def test_a_user_in_two_watches_keeps_the_permit_of_each_until_it_closes(pl
         assert of_members.fetches == 2
 
 
+@pytest.mark.slow
 async def test_watches_that_begin_together_share_their_permit_and_their_frames(play) -> None:
     async with Case() as case:
         calls = (case.client.watch([f"u{n}"], permit=case.backend) for n in range(1_200))

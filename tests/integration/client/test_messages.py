@@ -66,6 +66,7 @@ async def test_our_client_and_the_supabase_client_hear_each_other_across_gateway
         await bob.close()
 
 
+@pytest.mark.slow
 async def test_a_throttle_ends_with_the_latest_message_and_listening_survives_a_reconnect() -> None:
     async with (
         QuickZone() as cluster,

@@ -139,6 +139,7 @@ async def test_a_bad_permit_is_refused_with_the_cause() -> None:
         assert gateway.machine.events == []
 
 
+@pytest.mark.slow
 async def test_a_cache_does_not_reuse_an_answer_without_its_permit() -> None:
     async with cluster_api() as api, api.send("GET /v1/topics/team") as response:
         assert "Presence-Permit" in ",".join(response.headers.getall("Vary"))
@@ -198,6 +199,7 @@ async def test_last_seen_is_for_everybody_or_nobody() -> None:
         assert (await api.ask(f"PUT {path}", {"last_seen": "friends"}))[0] == 400
 
 
+@pytest.mark.slow
 async def test_every_route_that_takes_a_token_refuses_a_revoked_one() -> None:
     stolen = mint("shop", key=KEY, scopes=list(Scope), token_id="stolen")
     revocation = {"jti": "stolen", "exp": int(time.time()) + 3_600}

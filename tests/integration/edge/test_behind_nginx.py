@@ -114,6 +114,7 @@ async def _join_and_ask(url: str, room: str, capsys: pytest.CaptureFixture[str])
             assert "online" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
     async def story():
         async with QuickZone(workers=1) as cluster, below_prefix(tmp_path, cluster) as url:
@@ -124,6 +125,7 @@ def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
     assert set(re.findall(r'" (\d+) ', (tmp_path / "access.log").read_text())) == {"101", "200"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "edits",
     [

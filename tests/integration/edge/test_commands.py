@@ -326,6 +326,7 @@ async def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
         assert (await shop.ask("DELETE", "/v1/users/alice/sessions"))[0] == 200
 
 
+@pytest.mark.slow
 def test_the_app_server_example_prints_its_documented_output() -> None:
     """The example runs as a script, against a cluster without Ray."""
 

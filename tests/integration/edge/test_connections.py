@@ -217,6 +217,7 @@ async def test_the_total_number_of_connections_is_limited(play: Play) -> None:
         await gateway.greet()
 
 
+@pytest.mark.slow
 async def test_a_connection_that_is_over_leaves_nothing_in_memory(play: Play) -> None:
     """Reference counting must suffice, since the garbage collector skips long-lived objects."""
     async with Gateway() as gateway:

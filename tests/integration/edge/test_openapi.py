@@ -176,6 +176,7 @@ def check(method: str, path: str, status: int, kind: str, body: bytes) -> None:
         assert set(parsed) <= set(known), f"{name} does not say {set(parsed) - set(known)}"
 
 
+@pytest.mark.slow
 def test_the_document_is_sound() -> None:
     """Schemas are valid, references resolve, ids are unique, and parameters are declared."""
     schemas = DOCUMENT["components"]["schemas"]

@@ -48,6 +48,7 @@ async def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones
                 assert answer.status == status
 
 
+@pytest.mark.slow
 def test_the_client_is_in_the_wheel(tmp_path: Path) -> None:
     build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory"]
     subprocess.run([*build, str(tmp_path)], cwd=ROOT, check=True, capture_output=True)

@@ -277,6 +277,7 @@ async def test_no_connection_is_ever_closed_with_1000(play: Play) -> None:
         assert [await end for end in ends] == [1012, 1012]
 
 
+@pytest.mark.slow
 async def test_python_clients_get_a_large_room_in_smaller_frames(play: Play) -> None:
     """They are recognised by User-Agent. Other clients get the room in one frame."""
     async with Gateway() as gateway:

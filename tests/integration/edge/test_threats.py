@@ -102,6 +102,7 @@ def test_s_admin_a_gateway_has_no_route_for_faults_or_debugging() -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_s_topic_no_name_reaches_into_another_namespace() -> None:
     tricks = ["{}", "one/{}", "/one/{}", "../one/{}", "one/room:{}", "one/user:{}", "one%2F{}"]
 

@@ -42,6 +42,7 @@ def leaves_nothing():
     assert psutil.Process().num_fds() <= descriptors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_new_server_is_certain_at_once_and_leaves_nothing(nodes, leaves_nothing):
     with Server(nodes=nodes) as server:
@@ -67,6 +68,7 @@ def test_two_servers_share_neither_users_nor_keys():
                 blocking.connect(one.url, token).open()
 
 
+@pytest.mark.slow
 async def test_webhooks_are_signed_with_the_servers_key(leaves_nothing):
     key, knobs = b"twenty-four bytes or more", Knobs(webhook_debounce_ms=50)
     async with (
@@ -96,6 +98,7 @@ def test_both_sides_of_a_cut_see_unreachable_and_never_offline():
             server.heal()
 
 
+@pytest.mark.slow
 def test_the_next_server_has_the_records_and_awaits_only_clients_that_were_connected(tmp_path):
     with Server(data=tmp_path) as server:
         server.backend.set_intent("bob", "dnd", text="busy")
@@ -116,6 +119,7 @@ def test_short_settings_do_not_shorten_the_wait_after_a_crash(tmp_path):
         assert server._zone.gateways[0].inspect().view.awaits_clients_until > (began + 60) * 1_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "layout"),
     [(0, {}), (5_000, {"nodes": 2})],
@@ -134,6 +138,7 @@ def test_no_server_starts_without_its_records_until_the_loss_is_accepted(tmp_pat
             server.wait_for("bob", "online")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_a_damaged_file_stops_no_server_if_another_has_its_records(tmp_path, nodes):
     with Server(data=tmp_path, nodes=2) as server:
@@ -145,6 +150,7 @@ def test_a_damaged_file_stops_no_server_if_another_has_its_records(tmp_path, nod
         server.wait_for("bob", "dnd")
 
 
+@pytest.mark.slow
 def test_a_taken_port_or_folder_is_refused_and_harms_nobody(tmp_path, leaves_nothing):
     with socket.create_server(("127.0.0.1", 0)) as taken, Server(data=tmp_path) as first:
         port = taken.getsockname()[1]
@@ -180,6 +186,7 @@ def test_a_mistake_names_its_cause():
         server.start()
 
 
+@pytest.mark.slow
 def test_a_cancelled_start_leaves_nothing(leaves_nothing):
     async def story():
         async with asyncio.timeout(0), Server():

@@ -20,6 +20,7 @@ from presence_actors.storage.record_file import RecordFile
 pytestmark = pytest.mark.sockets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "opening"),
     [("here", contextlib.nullcontext()), ("other", pytest.raises(FileLocked))],

@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+import pytest
 import yaml
 
 from presence_actors.actors.health.diagnosis import TroubleKind
@@ -21,11 +22,13 @@ from tests.project_files import ROOT
 PAGE = (ROOT / "docs" / "monitoring.md").read_text()
 
 
+@pytest.mark.slow
 def test_promtool_accepts_the_configuration_and_the_rules() -> None:
     assert "1 rule files found" in promtool("check", "config", CONFIG)
     assert f"{len(alert_rules())} rules found" in promtool("check", "rules", "--lint-fatal", ALERTS)
 
 
+@pytest.mark.slow
 def test_the_rules_fire_after_their_real_durations() -> None:
     promtool("test", "rules", Path(__file__).with_name("rule_cases.yml"))
 

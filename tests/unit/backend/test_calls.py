@@ -288,6 +288,7 @@ LIGHT = {"backend", "client", "config", "core", "errors", "runtime", "signing", 
 HEAVY = {"picows", "prometheus_client", "psutil", "rich", "tomli_w", "typer"}
 
 
+@pytest.mark.slow
 def test_the_kit_needs_nothing_of_the_service():
     done = subprocess.run(
         [sys.executable, "-c", ALONE], cwd=ROOT, capture_output=True, text=True, check=True

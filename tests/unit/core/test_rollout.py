@@ -131,6 +131,7 @@ FORMS = [*map(nodes, (1, 2, 3, 4)), *(apart(*n) for n in product((1, 2, 3), repe
 CLUSTERS = [(form, n) for form in FORMS for n in (1, 2, 3) if n <= len(workers_of(form))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outdated", [False, True])
 def test_any_change_ends_unnoticed_if_two_gateways_and_two_workers_run_before_or_after(outdated):
     for (before, had), (after, replicas) in product(CLUSTERS, repeat=2):

@@ -53,6 +53,7 @@ def test_unfit_files_fail_a_start_and_leave_a_running_process_its_certificate(
     assert caplog.text.count("CertificateRefused") == 1
 
 
+@pytest.mark.slow
 def test_cert_makes_a_ca_once_and_renews_certificates(tmp_path: Path) -> None:
     made = run_here("cert", "a", "b", "--dir", str(tmp_path), "--days", "1")
     assert "made a CA" in made.stdout

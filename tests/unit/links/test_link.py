@@ -582,6 +582,7 @@ def test_the_secret_is_not_in_the_repr() -> None:
 # ------------------------------------------------------------------------------------ properties
 
 
+@pytest.mark.slow
 @given(data=st.data(), payloads=st.lists(st.binary(max_size=300), max_size=8))
 def test_frames_do_not_depend_on_how_the_bytes_are_cut(
     data: st.DataObject, payloads: list[bytes]

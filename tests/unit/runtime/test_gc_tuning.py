@@ -3,10 +3,13 @@
 import gc
 import weakref
 
+import pytest
+
 from presence_actors.runtime import gc_tuning
 from presence_actors.runtime.gc_tuning import tune_collector
 
 
+@pytest.mark.slow
 def test_existing_objects_are_frozen_and_the_threshold_is_raised() -> None:
     """A collection still finds cycles that are created later."""
     # An earlier test may have run a command in this process, which tunes the collector too.
@@ -31,6 +34,7 @@ class Cycle:
         self.itself = self
 
 
+@pytest.mark.slow
 def test_a_server_scans_old_objects_only_after_its_memory_has_doubled(monkeypatch) -> None:
     blocks = 100
     monkeypatch.setattr(gc_tuning, "_YOUNG_SECONDS", 0)

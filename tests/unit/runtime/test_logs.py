@@ -213,6 +213,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_a_process_that_crashes_waits_for_its_last_lines(tmp_path):
     crashed = subprocess.run([sys.executable, "-c", CRASH, str(tmp_path), "alice"], check=False)
     text = (tmp_path / "a.log").read_text()

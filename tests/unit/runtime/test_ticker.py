@@ -150,6 +150,7 @@ def test_work_that_is_left_after_a_tick_gets_the_next_tick(process: Process) -> 
     assert process.ticks[3:] == [(START + KNOBS.flush_ms, "worker")]
 
 
+@pytest.mark.slow
 def test_a_process_with_time_to_spare_ticks_for_each_change(process: Process) -> None:
     process.changes(1_000, every_ms=1, cost_ms=0)
     assert set(process.gaps()) == {1}

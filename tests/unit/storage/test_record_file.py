@@ -118,6 +118,7 @@ def test_a_file_with_the_times_for_repeats_opens_for_ever(tmp_path: Path) -> Non
     assert changed_at(RULES[1]) == AT
 
 
+@pytest.mark.slow
 def test_s_pii_a_purge_leaves_no_byte_of_dropped_records(tmp_path: Path) -> None:
     """Rows that grow move between pages, and `secure_delete` misses the copies that they leave."""
     users = [f"{n * 7_919 % 10_007}-{'other' if n % 3 else 'canary'}" for n in range(3_000)]
@@ -257,6 +258,7 @@ def test_session_notes_are_changed_or_replaced_and_none_leaves_them(tmp_path: Pa
 _EPOCHS = st.integers(0, 2**64 - 1)
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1), st.lists(st.tuples(_EPOCHS, st.binary()), min_size=1, max_size=4))
 def test_a_file_keeps_the_last_version_with_the_greatest_epoch(user, versions) -> None:
     key = (f"default/user:{user}", user, "last_seen")
@@ -271,6 +273,7 @@ def test_a_file_keeps_the_last_version_with_the_greatest_epoch(user, versions) -
     assert list(stored.records) == [max(rows, key=lambda row: row.order)]
 
 
+@pytest.mark.slow
 def test_looking_at_the_file_of_a_running_worker_leaves_its_log_alone(folder: Path) -> None:
     """SQLite deletes an empty log when it closes a file that it believes to be unused."""
     script = (

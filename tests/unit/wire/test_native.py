@@ -407,6 +407,7 @@ def decode_or_refuse(frame: str | bytes) -> None:
         msgspec.msgpack.encode(message)
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_any_text_is_a_message_or_a_refusal(text: str) -> None:
     """No client input can crash the gateway."""
@@ -418,12 +419,14 @@ def test_s_decode_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
     decode_or_refuse(data)
 
 
+@pytest.mark.slow
 @given(NEARLY_FRAMES)
 def test_s_decode_any_object_is_a_message_or_a_refusal(frame: dict[str, object]) -> None:
     """These objects have valid types and field names, but arbitrary values."""
     decode_or_refuse(json.dumps(frame))
 
 
+@pytest.mark.slow
 @given(st.text() | st.binary() | JSON_VALUES.map(json.dumps))
 def test_whatever_a_gateway_sends_is_a_message_or_a_protocol_error(frame: str | bytes) -> None:
     """No gateway output can crash the client."""
@@ -433,6 +436,7 @@ def test_whatever_a_gateway_sends_is_a_message_or_a_protocol_error(frame: str | 
         return
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(), JSON_VALUES, max_size=3))
 def test_a_snapshot_comes_back_as_it_was_sent(meta: dict[str, object]) -> None:
     """Any meta that the gateway accepts survives the round trip."""

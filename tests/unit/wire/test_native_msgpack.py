@@ -145,6 +145,7 @@ JSON_VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=4), JSON_VALUES, max_size=3))
 def test_both_encodings_are_validated_alike(meta: dict[str, object]) -> None:
     """A meta is accepted in one encoding if and only if it is accepted in the other."""
@@ -165,6 +166,7 @@ def test_both_encodings_are_validated_alike(meta: dict[str, object]) -> None:
         assert decode_client(encode_client(said[0])) == said[0]
 
 
+@pytest.mark.slow
 @given(st.binary() | JSON_VALUES.map(lambda value: json.dumps(value).encode()))
 def test_s_decode_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
     """Neither side can crash the other."""

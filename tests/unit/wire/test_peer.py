@@ -184,6 +184,7 @@ def test_any_bytes_are_messages_or_a_protocol_error(frame: bytes) -> None:
     decode_or_refuse(frame)
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(FRAMES),
     st.lists(st.tuples(st.integers(0, 2_000), st.integers(0, 255)), max_size=4),
@@ -213,6 +214,7 @@ def with_each_number(plain: object, number: int) -> Iterator[object]:
                 yield {**plain, key: changed}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [-1, 2, 2**62 - 1, 2**64 - 1, *long_cases(-(2**63), 256)])
 def test_s_fed_dos_any_number_in_a_message_is_refused_or_handled(number: int) -> None:
     """The worker has the attachment and the peers that the golden messages need."""

@@ -131,6 +131,7 @@ def settled(start, machines, homes):
     pytest.fail(f"the moves from {start} to the homes {homes} do not end")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", ["xy", "xyz"])
 def test_moves_end_with_an_even_spread_whatever_the_homes_are(machines):
     for start, homes in product(product(machines, repeat=4), product("xyz", repeat=4)):

@@ -47,6 +47,7 @@ def test_permissions_need_a_key(command):
         run(f"{command} alice --join lobby")
 
 
+@pytest.mark.slow
 def test_a_token_is_ephemeral_only_on_request_and_with_a_key():
     verify = TokenVerifier(KEY).verify
     assert verify(run("token alice --key-file key --ephemeral")).ephemeral
@@ -92,6 +93,7 @@ def test_the_options_of_up_reach_the_cluster(folder, monkeypatch):
     )
 
 
+@pytest.mark.slow
 def test_a_profile_is_signed_only_with_a_key_and_where_it_can_show():
     options, verifier = (
         "alice --key-file key --profile name=Al --profile rank=1",

@@ -71,6 +71,7 @@ def test_follow_prints_each_new_line_once(logs, monkeypatch):
     assert [row.split()[3] for row in result.stdout.splitlines()] == ["Four", "Five", "Six"]
 
 
+@pytest.mark.slow
 def test_the_folder_of_the_last_start_is_found_after_the_cluster_is_gone(logs, tmp_path):
     folder, elsewhere = StateFolder(logs.parent), logs.rename(tmp_path / "elsewhere")
     assert "there is no log at" in run_here("logs").stderr
@@ -117,6 +118,7 @@ def logged_formats() -> Iterator[tuple[str, object]]:
             yield f"{name_of(path)}:{node.lineno}", getattr(text, "value", None)
 
 
+@pytest.mark.slow
 def test_each_event_has_a_name_and_fields_and_is_documented():
     section = text_of(ROOT / "docs/monitoring.md").partition("\n### Events\n")[2]
     rows = re.findall(r"\n\| ((?:`[A-Z]\w+`(?:, )?)+) \|", section)

@@ -175,6 +175,7 @@ def test_an_error_names_the_file_the_line_and_the_key(content, message):
     assert f"presence: {FILE}, {message}" in refusal(content)
 
 
+@pytest.mark.slow
 def test_check_reads_key_files_and_starts_nothing(folder):
     (FILE.parent / "key").write_text("too short")
     assert "line 3: jwt_key = '9 bytes': must have at least 32" in refusal(USUAL)
@@ -197,6 +198,7 @@ def test_peer_links_never_listen_on_a_host_that_was_not_asked_for():
     assert given("port = 4000").applied_to(running).config.link_host == "node"
 
 
+@pytest.mark.slow
 def test_a_key_given_as_the_configuration_is_not_printed():
     assert "s3cr3t" not in refusal("s3cr3t" * 8)
     assert "s3cr3t" not in refusal("s3cr3t" * 7 + "=\n")
@@ -331,6 +333,7 @@ def test_a_duration_without_a_unit_gets_a_warning():
     assert '"3600s"' in run_here("token", "al", "--key-file=etc/key", "--ttl=3600").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variable", ["$HOME", "${HOME}"])
 def test_a_variable_in_a_path_is_refused_unless_that_path_exists(variable):
     for option in ("data", "logs", "jwt_key_file"):

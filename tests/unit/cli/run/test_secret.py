@@ -19,6 +19,7 @@ def secret_in(file: Path) -> ClusterSecret:
     return ClusterSecret.decode(parse_secret(file.read_bytes(), file.name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [FIRST + b"\n", FIRST.hex().encode()])
 def test_changes_replace_the_link_secret_and_keep_the_hashes(
     tmp_path: Path, content: bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -71,6 +72,7 @@ def added_up(told: dict[str, Entry], events: list[Presence]) -> dict[str, Entry]
 STATE = st.dictionaries(st.sampled_from("012345"), st.integers(0, 2), max_size=6)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(STATE, st.sampled_from(["diff", "snap", "lapse", "resume"]))))
 def test_events_add_up_to_the_state_for_any_sequence_of_frames(
     history: list[tuple[dict[str, int], str]],

@@ -1,5 +1,6 @@
 """A block without the user's records shows the activities of its time, whatever follows."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def shown(blocked_at, row):
     return [*rules.completed(Goodbye(incomplete_at=blocked_at), [row]).activities]
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["offline", "online", "cleared", "block"]), max_size=16))
 def test_each_block_shows_what_a_gateway_with_the_records_would_have_stored(steps):
     row, stored = version(1), {}

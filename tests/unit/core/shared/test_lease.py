@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -60,6 +61,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS)
 @example([("a", 100, 99), ("b", None, 1)]).via("at its instant and not before")
 @example([("a", 100, 0), ("a", 200, 199), ("b", None, 1)]).via("renewed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_a_row_can_be_discarded() -> None:
     assert (list(rows), rows.get(BOB.key)) == ([CAROL], None)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(0, 5), st.booleans()), max_size=20),
     st.integers(1, 4),

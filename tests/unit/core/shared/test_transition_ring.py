@@ -43,6 +43,7 @@ def test_a_lookup_returns_the_last_twenty_of_one_user_in_one_namespace():
     assert (ring.since, ring.is_full) == (7, False)
 
 
+@pytest.mark.slow
 def test_a_full_ring_has_exactly_the_transitions_since_the_time_that_it_states():
     ring = TransitionRing(Markers(), 0, bytes_max=BYTES_MAX)
     for at in range(10_000):
@@ -53,6 +54,7 @@ def test_a_full_ring_has_exactly_the_transitions_since_the_time_that_it_states()
     assert kept == list(range(ring.since, 10_000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "\N{PENGUIN}" * 120], ids=["short", "longest"])
 def test_the_memory_grows_with_use_up_to_the_limit(name):
     tracemalloc.start()

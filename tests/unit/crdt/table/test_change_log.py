@@ -128,6 +128,7 @@ def test_growing_the_log_keeps_its_content() -> None:
     assert (rows_beyond(log, 0), rows_beyond(log, 3)) == ([2, 1, 999], [999])
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 20), max_size=200), st.integers(0, 210))
 def test_few_beyond_agrees_with_beyond(changes: list[int], position: int) -> None:
     """The fast path applies to a few rows after the compacted part."""

@@ -28,6 +28,7 @@ def keys_with(kind: str) -> NDArray[np.uint64]:
     return keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", ["random", "one word", "crowded buckets", "equal tags", "equal last words"]
 )

@@ -299,12 +299,14 @@ def test_a_token_that_could_never_be_valid_is_not_minted() -> None:
         mint("alice", key=None, namespace="shop")
 
 
+@pytest.mark.slow
 @given(st.text() | st.tuples(st.text(), st.text(), st.text()).map(".".join))
 def test_any_text_is_refused_in_the_same_way(token: str) -> None:
     """No token causes an unexpected exception."""
     assert refusal(token).code is ErrorCode.UNAUTHORIZED
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(["alg", "typ", "kid", "crit", "b64", "x"]), st.text()))
 def test_any_header_is_refused_or_harmless(header: dict[str, str]) -> None:
     """Nothing in a header makes a token of another key valid."""

@@ -76,6 +76,7 @@ def test_the_costs_file_of_an_earlier_release_prices_stored_users_as_rows():
     assert many["memory_bytes"] - none["memory_bytes"] == pytest.approx(2 * 1_822 * 1e6, rel=0.001)
 
 
+@pytest.mark.slow
 def test_fifty_million_users_get_a_plan_that_says_how_far_it_extrapolates():
     done = run_here("plan", "--users", "50M", "--rooms", "5", "--changes", "0.2/min")
     assert done.returncode == 0
@@ -88,6 +89,7 @@ def test_presence_up_has_the_printed_options():
     typer.main.get_command(app).commands[name].make_context(name, words)
 
 
+@pytest.mark.slow
 def test_a_machine_that_is_too_small_for_one_node_fails():
     done = run_here("plan", "--users", "1k", "--memory", "50MB", "--zones", "1")
     assert done.returncode == 1
@@ -132,6 +134,7 @@ def test_the_loss_of_a_rack_closes_shards_unless_they_have_a_replica_in_another(
         assert (loss["shards"], loss["connections"]) == (shards, 1_000 if shards else 500)
 
 
+@pytest.mark.slow
 def test_a_small_app_is_advised_one_process_and_else_four_shards():
     small, text = plan("--users", "5k"), run_here("plan", "--users", "5k").stdout
     assert small["serve"]["cores"] < small["result"]["cores"]

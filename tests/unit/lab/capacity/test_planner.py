@@ -81,6 +81,7 @@ def test_a_mesh_that_outgrows_one_zone_leads_to_several():
     assert "Bottleneck: the mesh." in text_of(found)
 
 
+@pytest.mark.slow
 def test_the_most_users_that_are_said_to_fit_do_and_a_few_more_do_not():
     most = report(BEATING, heartbeat=20_000, beat=500, frame=2_500).shortfall.users_max
     assert (
@@ -92,6 +93,7 @@ def test_the_most_users_that_are_said_to_fit_do_and_a_few_more_do_not():
     ).shortfall
 
 
+@pytest.mark.slow
 def test_users_that_fit_no_zones_are_split_among_clusters():
     found = report(replace(BEATING, users=1_000_000), heartbeat=20_000, beat=500, frame=2_500)
     result = found.result
@@ -101,6 +103,7 @@ def test_users_that_fit_no_zones_are_split_among_clusters():
     assert "cannot see each other" in text_of(found)
 
 
+@pytest.mark.slow
 def test_separate_clusters_share_out_the_stored_users():
     many = replace(BEATING, users=1_000_000, stored_users=10**8)
     result = report(many, heartbeat=20_000, beat=500, frame=2_500, memory={"record": 100}).result
@@ -113,6 +116,7 @@ def test_the_given_number_of_zones_is_kept():
     assert (found.shortfall, found.result.zones, found.result.machines) == (None, 3, 6)
 
 
+@pytest.mark.slow
 def test_one_room_that_is_too_busy_for_its_shard_has_no_plan():
     hall = Workload(users=100_000, rooms=1, room_size=100_000, changes_per_s=1)
     found = report(hall, merge=10, write=10)

@@ -37,6 +37,7 @@ def rows_in(message) -> int:
     return 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size",
     [Size(nodes=6, shards=32, replicas=3), Size(nodes=3, shards=4, replicas=2, zones=3)],
@@ -72,6 +73,7 @@ def test_links_carry_as_many_rows_as_in_the_simulator(size, monkeypatch):
     assert rows[False] == pytest.approx(size.zones * work["link_row"], rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
     size, rng = Size(nodes=nodes, shards=4, replicas=min(nodes, 2)), Random(1)
@@ -110,6 +112,7 @@ def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
     assert counted == pytest.approx({term: work[term] for term in counted}, rel=0.1)
 
 
+@pytest.mark.slow
 def test_sessions_cause_as_many_gossip_promises_as_in_the_simulator(monkeypatch):
     world = World(ClusterConfig(nodes=3, shards=32), check_every=10**9, encode_every=1_000)
     world.run(1_500)

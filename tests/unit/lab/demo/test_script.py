@@ -38,6 +38,7 @@ def _begin(seed: int, people: int, count: int = 600) -> list[Cue]:
     return list(islice(cues(seed, people), count))
 
 
+@pytest.mark.slow
 @given(seeds, crowds)
 def test_the_same_seed_gives_the_same_script(seed: int, people: int) -> None:
     """A failed run can be reproduced."""
@@ -48,6 +49,7 @@ def test_another_seed_gives_another_script() -> None:
     assert _begin(1, 36) != _begin(2, 36)
 
 
+@pytest.mark.slow
 @given(seeds, crowds)
 def test_cues_come_in_the_order_of_time(seed: int, people: int) -> None:
     """The crowd never has to reorder cues, only to wait for the next one."""
@@ -56,6 +58,7 @@ def test_cues_come_in_the_order_of_time(seed: int, people: int) -> None:
     assert all(before <= after for before, after in pairwise(times))
 
 
+@pytest.mark.slow
 @given(seeds, crowds)
 def test_a_device_acts_only_while_it_is_here(seed: int, people: int) -> None:
     """A device's first action is `Arrive`, and so is its next action after it has gone."""
@@ -71,6 +74,7 @@ def test_a_device_acts_only_while_it_is_here(seed: int, people: int) -> None:
                 pass
 
 
+@pytest.mark.slow
 @given(seeds, crowds)
 def test_a_device_leaves_and_speaks_in_rooms_that_it_is_in(seed: int, people: int) -> None:
     """The script tracks the rooms of every device."""
@@ -91,6 +95,7 @@ def test_a_device_leaves_and_speaks_in_rooms_that_it_is_in(seed: int, people: in
         assert rooms[cue.device] <= set(ROOMS)
 
 
+@pytest.mark.slow
 @given(seeds, crowds)
 def test_a_device_that_vanished_stays_away_longer_than_the_grace(seed: int, people: int) -> None:
     """Otherwise its return would hide its absence, and the demo would show no timeouts."""

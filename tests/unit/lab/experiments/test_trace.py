@@ -259,6 +259,7 @@ def test_a_device_without_a_network_acts_once_it_is_back(read):
     )
 
 
+@pytest.mark.slow
 def test_users_beyond_the_live_ones_are_loaded_in_bulk_or_counted_as_left_out(read):
     acting = "".join(f"a{user},0,{1 + user / 20}\n" for user in range(LIVE_USERS_MAX + 5))
     content = HEADER + acting + "ann,0,\nbob,0,\n"

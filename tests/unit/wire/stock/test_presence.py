@@ -173,6 +173,7 @@ def test_one_view_serves_all_subscribers_of_a_room() -> None:
     assert first.state == second.state
 
 
+@pytest.mark.slow
 def test_subscribers_with_different_frames_never_get_each_others_entries() -> None:
     """Blocks split a room's subscribers at random, and each must see exactly its own frames."""
     rng, rooms = random.Random(30), Rooms()
@@ -276,6 +277,7 @@ def test_an_entry_that_rejoins_unchanged_keeps_its_ref() -> None:
     assert isinstance(ALICE, Entry)
 
 
+@pytest.mark.slow
 def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
     """A partial state followed by joins gives the same view as a single frame."""
     rooms = Rooms()

@@ -171,6 +171,7 @@ def test_devices_of_one_user_have_a_limit() -> None:
     assert answer.refusal is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [Kick(ALICE), Choose(ALICE, Intent(status="dnd"))])
 def test_pending_commands_are_limited(command: Command) -> None:
     """A partitioned gateway does not queue commands without bound."""

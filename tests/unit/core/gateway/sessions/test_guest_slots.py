@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+import pytest
+
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, GatewayEffect
@@ -443,6 +445,7 @@ def test_a_guest_may_be_silent_for_longer_than_a_native_client() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_guest_is_never_taken_for_idle() -> None:
     """A guest cannot report activity. A native client would be away by then."""
     stage = GuestStage()

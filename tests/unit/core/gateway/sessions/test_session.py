@@ -78,6 +78,7 @@ def test_a_minted_session_id_encodes_its_start(text: str, start: int | None) -> 
     assert session_start(text) == start
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_session_start_accepts_any_id(text: str) -> None:
     """Clients choose the ids."""

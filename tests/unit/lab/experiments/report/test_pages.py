@@ -18,6 +18,8 @@ from presence_actors.lab.experiments.report.wording import LIMITS
 from presence_actors.lab.experiments.results import MEASURES
 from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, PLOTS, quick_report
 
+pytestmark = pytest.mark.slow
+
 #: Markup for a browser, and a formula that matplotlib cannot parse.
 AWKWARD = '<b title="x">R&D</b> $\\frac$'
 REPORT = replace(read_report(GOLDEN), description=AWKWARD)
@@ -42,7 +44,6 @@ def undrawn(monkeypatch):
         monkeypatch.setattr(module, "publish", lambda *_: "")
 
 
-@pytest.mark.slow
 def test_the_json_and_a_picture_of_each_plot_are_beside_the_page(page):
     pictures = {f"{name}.png" for name in PLOTS}
 

@@ -106,6 +106,7 @@ def test_repair_has_a_mark_for_each_run():
     ]
 
 
+@pytest.mark.slow
 def test_a_panel_with_nothing_to_show_says_why():
     plots = plots_of(quick_report("never-heal", users=1, actions=0))
 
