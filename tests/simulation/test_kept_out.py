@@ -259,6 +259,9 @@ def test_a_lost_machine_is_over_after_24_seconds() -> None:
 
 def test_a_new_cluster_waits_for_nobody_even_if_a_node_restarts_at_once() -> None:
     world = machines()
+    for client in sign_in(world, [2], ["ann", "bob"]):
+        client.route = "a/g2"
+    world.run(5_000)
     alice = watcher(world)
     assert looks(alice) == {Look.ABSENT}
     world.crash("a/w2", 100)

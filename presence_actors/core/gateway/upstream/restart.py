@@ -53,7 +53,7 @@ class Restart:
         self._running_since = min(self._running_since, self._context.now.instant - runs_ms)
 
     def note_began(self, began: WallMs) -> None:
-        """Record how far back the state of a shard reaches."""
+        """Record how far back the state of a synced replica reaches."""
         self._zone_began = min(self._zone_began, began)
 
     def note_client(self, started: WallMs) -> bool:
@@ -63,12 +63,17 @@ class Restart:
 
     @property
     def has_earlier_clients(self) -> bool:
-        """Whether a client is older than all replicas, and these have started only recently."""
-        return self._predates(self._oldest_client, self._zone_began)
+        """Whether a client is older than all replicas and workers, and these are still new."""
+        now = self._context.now
+        running_since = now.wall - now.instant + self._running_since
+        has_replica = self._zone_began < math.inf
+        return has_replica and self._predates(
+            self._oldest_client, min(self._zone_began, running_since)
+        )
 
     def _predates(self, started: float, began: float) -> bool:
         context = self._context
-        is_recent = context.now.wall - context.returns.restart_ms < began < math.inf
+        is_recent = context.now.wall - context.returns.restart_ms < began
         return is_recent and started + context.knobs.drift_ms_max < began
 
     def count_return(self, started: WallMs) -> None:

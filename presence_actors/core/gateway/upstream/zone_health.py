@@ -55,7 +55,8 @@ class ZoneHealth:
         """Record what a shard's replica says of the other servers, and of itself."""
         before = upstream.health.reach
         upstream.note_reach(reach)
-        self.restart.note_began(upstream.health.began)
+        if reach.ready:
+            self.restart.note_began(upstream.health.began)
         self.is_unsettled |= (reach.ready, reach.memory) != (before.ready, before.memory)
 
     def note_client(self, started: WallMs) -> None:

@@ -45,6 +45,17 @@ def test_a_client_from_before_the_replicas_shows_a_restart(memory, signs, expect
     assert awaits(memory, **signs) is expected
 
 
+def test_a_client_that_is_younger_than_a_worker_shows_no_restart() -> None:
+    """A restarted gateway may hear first from a replica that has restarted with it."""
+    restart = Restart(Context(G0, Knobs(), at(0)))
+    restart.note_client(WALL - 10_000)
+    found = [restart.has_earlier_clients]
+    restart.note_began(WALL)
+    found.append(restart.has_earlier_clients)
+    restart.note_worker(20_000)
+    assert [*found, restart.has_earlier_clients] == [False, True, False]
+
+
 def test_only_for_a_replica_without_a_verdict_does_a_gateway_judge_the_dead_itself() -> None:
     assert [awaits(one, dead=DEAD) for one in (None, *Memory)] == [True, False, False, True]
 
