@@ -9,6 +9,7 @@ that is `starting`, and must not go without the rooms of a zone that otherwise s
 from __future__ import annotations
 
 import math
+from collections import deque
 from typing import Final
 
 from presence_actors.core.gateway.context import Context
@@ -20,8 +21,8 @@ from presence_actors.core.shared.returns import LONG_AGO
 
 __all__ = ["Restart"]
 
-#: Late clients are a crowd from this number on, and from this share of all that have returned.
-#: Some are always late, such as laptops that wake up.
+#: The late clients of one grace period are a crowd from this number on, and from this share of all
+#: that have returned. Some are always late, such as laptops that wake up.
 _CROWD_MIN: Final = 20
 _CROWD_SHARE_MIN: Final = 0.01
 
@@ -38,8 +39,9 @@ class Restart:
         self._running_since: int = context.started
         #: When no shard was last known to be whole, and whether some then awaited clients.
         self._unsure_at, self._is_waiting = LONG_AGO, False
-        #: How many clients have returned, and how many were late since the last crowd.
-        self._returned = self._late = 0
+        #: How many clients have returned, and when the late ones since the last crowd did.
+        self._returned = 0
+        self._late: deque[int] = deque()
 
     # Signs.
 
@@ -80,16 +82,21 @@ class Restart:
         """Record a resumed session by its start.
 
         A crowd that arrives as the wait runs out shows a queue before the gateway, such as in a
-        proxy. The clients that are still in it are being kept out.
+        proxy. The clients that are still in it are being kept out. That is only a guess, since
+        clients that roam look the same, so it ends after a second wait.
         """
-        context = self._context
+        context, now = self._context, self._context.now.instant
+        grace_ms, wait_ms = context.knobs.grace_connection_ms, context.returns.restart_ms
         if not self._is_waiting or started >= self._zone_began:
             return
         self._returned += 1
-        left_ms = self._running_since + context.returns.restart_ms - context.now.instant
-        self._late += left_ms <= context.knobs.grace_connection_ms
-        if self._late >= max(_CROWD_MIN, _CROWD_SHARE_MIN * self._returned):
-            self._late = 0
+        if not wait_ms - grace_ms <= now - self._running_since < 2 * wait_ms:
+            return
+        self._late.append(now)
+        while self._late[0] < now - grace_ms:
+            self._late.popleft()
+        if len(self._late) >= max(_CROWD_MIN, _CROWD_SHARE_MIN * self._returned):
+            self._late.clear()
             context.returns.keep_out(context.now)
 
     # The verdict.
