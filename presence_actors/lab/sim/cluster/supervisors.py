@@ -177,6 +177,8 @@ class Supervisor:
         self._generations: dict[str, str] = {}
         #: The incarnations that were stopped on purpose.
         self.stopped: set[NodeId] = set()
+        #: The real supervisor awaits a stop, and so never meets an actor that starts during one.
+        self._stopping: set[str] = set()
         #: The step of the last round; None if the zone was as wanted.
         self.step: rollout.Step | None = None
         world.after(_ROUND_MS, self._round)
@@ -234,7 +236,7 @@ class Supervisor:
         hears = self._world.hears_supervisor
         for actor, seats in self.supervision.actors.items():
             process = self._process_at(seats[0])
-            if process is not None and hears(process.name):
+            if process is not None and hears(process.name) and actor not in self._stopping:
                 self._learn(actor, seats)
         now = self._world.now
         self.supervision.renew_directory(instant=now.instant, wall=now.wall)
@@ -255,7 +257,8 @@ class Supervisor:
             self._clear_machines(machines)
             reconciler.note_machines(machines)
         for actor, seats in supervision.actors.items():
-            self._poll(actor, seats, machines)
+            if actor not in self._stopping:
+                self._poll(actor, seats, machines)
         supervision.end_lapsed()
         self.step = (
             reconciler.plan(self._inspections(), now.instant) if reconciler.is_changing else None
@@ -399,6 +402,7 @@ class Supervisor:
     def _stop(self, actor: str) -> None:
         world, seats = self._world, self.supervision.actors[actor]
         closed = {seat.role: one for seat in seats if (one := self._answering(seat))}
+        self._stopping.add(actor)
         self.stopped.update(one.node for one in map(self._process_at, seats) if one)
         if worker := closed.get("worker"):
             world.tell(worker.name, FlushRequested())
@@ -408,6 +412,7 @@ class Supervisor:
         name, target = seats[0].node_name, self._reconciler.machine_for(seats[0])
 
         def end() -> None:
+            self._stopping.discard(actor)
             if world.hosts is not self._hosts:
                 return
             self._hosts.end(name)
