@@ -393,8 +393,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     closed_ms: _Number = 0
     #: How long the gateway has run. None from release 0.3.0 or earlier.
     runs_ms: _Number | None = None
-    #: Whether it has met a client from before the start of all replicas.
-    has_earlier_clients: bool = False
+    #: How long ago the zone started, if that was recently and it has had clients before.
+    restarted_ms: _Number | None = None
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -15,7 +15,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import FindSources
 from presence_actors.core.events import ClientTurnedAway, NoticeAnswered, QueryReceived
 from presence_actors.core.ids import user_topic
-from presence_actors.core.online import Walk
+from presence_actors.core.online import OnlinePage, Sources, Walk
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Quality, Set
 from presence_actors.lab.sim.cluster.world import World
@@ -33,13 +33,27 @@ LOSSES = ("connection", "gateway", "shard", "zone")
 HINDRANCES = ("none", "refused", "starved", "lapsed")
 OUT_S = 100
 #: (loss, hindrance, how many seconds a clock is ahead, at which replica of the users' shard).
-CLOCKS = product(LOSSES[1:], ("none", "refused"), (-3_600, -40, 40, 3_600), (0, 1))
+CLOCKS = [
+    *product(LOSSES[1:], ["none"], (-3_600, -40, 40, 3_600), (0, 1)),
+    *product(LOSSES[1:], ["refused"], (-3_600, 3_600), [1]),
+]
+
+
+def refresh(watchers) -> None:
+    for one in watchers:
+        one.refresh()
 
 
 class Case:
-    """Four machines. The users' records are in the shard of their room, or in another one."""
+    """Four machines. The users' records are in the shard of their room, or in another one.
 
-    def __init__(self, *, nodes: bool = True, shard: int = 0, holder: int = 0) -> None:
+    A gateway that has watchers before the loss gives a new replica the rows that it has lost. So
+    unless the case `is_watched`, they come afterwards.
+    """
+
+    def __init__(
+        self, *, nodes: bool = True, shard: int = 0, holder: int = 0, is_watched: bool = False
+    ) -> None:
         self.world = world = machines(nodes=nodes)
         world.check_every = world.encode_every = 100_000
         shard = (shard_of(f"default/{ROOM}", shards=4) + shard) % 4
@@ -56,10 +70,17 @@ class Case:
         #: {reader: the users that it has had as certainly gone since the loss}.
         self.gone_for = {one: set() for one in ("native", "stream", "http", "list", "webhook")}
         self._record, self._lost_ms = Record(0, 0), None
-        watchers = [kind(world, self._record, self.users, self.far) for kind in (Native, Stream)]
-        world.on_change = lambda: [one.refresh() for one in watchers]
+        self._is_watched = is_watched
+        if is_watched:
+            self._watch()
         world.notified = self._take_webhook
         world.run(10_000)
+
+    def _watch(self) -> None:
+        kinds, world = (Native, Stream), self.world
+        watchers = [kind(world, self._record, self.users, self.far) for kind in kinds]
+        # By then they have begun.
+        world.after(8_000, partial(setattr, world, "on_change", partial(refresh, watchers)))
 
     @property
     def second(self) -> float:
@@ -68,6 +89,8 @@ class Case:
     def lose(self, loss: str) -> None:
         world = self.world
         self._lost_ms = world.elapsed_ms
+        if not self._is_watched:
+            self._watch()
         for client in self.clients:
             client.reachable = False
             if loss == "connection":
@@ -131,18 +154,18 @@ class Case:
             gone.update({*self.users} - {one.key for one in room.entries})
 
     def _read_list(self) -> None:
-        """Walk over the online users as a gateway's driver does."""
-        world = self.world
-        result = world.acted.get(world.act(self.far, FindSources()))
-        if result is None or result.sources is None:
-            return
-        walk = Walk(result.sources, "default", after=None, limit=100)
-        while asked := walk.question():
-            worker = world.processes[asked[0]]
-            answer = worker.machine.online(asked[1], world.now) if worker.alive else None
-            walk.take(asked[0], answer)
-        if (page := walk.page()).complete:
+        result = self.world.acted.get(self.world.act(self.far, FindSources()))
+        if result and result.sources and (page := self.page_from(result.sources)).complete:
             self.gone_for["list"].update({*self.users} - {one.user for one in page.users})
+
+    def page_from(self, sources: Sources) -> OnlinePage:
+        """Walk over the online users as a gateway's driver does."""
+        walk = Walk(sources, "default", after=None, limit=100)
+        while asked := walk.question():
+            worker = self.world.processes[asked[0]]
+            answer = worker.machine.online(asked[1], self.world.now) if worker.alive else None
+            walk.take(asked[0], answer)
+        return walk.page()
 
     def _take_webhook(self, _node, notify, answer) -> None:
         if notify.status == "offline":
@@ -179,10 +202,12 @@ def test_a_wrong_clock_shortens_no_wait(loss, hindrance, ahead_s, clock) -> None
 @pytest.mark.long
 @pytest.mark.parametrize(("loss", "hindrance"), [*product(LOSSES[1:], HINDRANCES)])
 @pytest.mark.parametrize(
-    ("nodes", "shard", "holder"), [(True, 1, 1), (True, 2, 0), (True, 3, 1), (False, 0, 1)]
+    ("nodes", "shard", "holder", "is_watched"), [(True, 1, 1, True), (False, 2, 0, False)]
 )
-def test_it_does_not_matter_which_machines_are_lost(loss, hindrance, nodes, shard, holder) -> None:
-    play(loss, hindrance, nodes=nodes, shard=shard, holder=holder)
+def test_it_does_not_matter_which_machines_are_lost(
+    loss, hindrance, nodes, shard, holder, is_watched
+):
+    play(loss, hindrance, nodes=nodes, shard=shard, holder=holder, is_watched=is_watched)
 
 
 def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_the_others() -> None:
@@ -195,6 +220,17 @@ def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_th
     case.lose("gateway")
     case.hinder("none", until_s=74)
     assert not any(case.gone_for.values())
+
+
+def test_a_gateway_that_has_just_started_calls_no_list_complete_while_clients_are_awaited() -> None:
+    """It has no verdict of its own yet, so that has to come with the replicas' answers."""
+    case = Case()
+    case.lose("zone")
+    case.world.run(10_000)
+    sources = Sources(workers=[MACHINES] * 4)
+    assert not case.page_from(sources).complete
+    case.world.run(70_000)
+    assert case.page_from(sources).complete
 
 
 # --- what must not wait

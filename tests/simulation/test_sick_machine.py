@@ -238,20 +238,18 @@ def test_a_node_that_moves_to_a_healthy_machine_leaves_its_failures_behind() -> 
     assert unready(world) == [None] * 4
 
 
-def test_a_cut_of_the_workers_that_judge_it_prolongs_no_node_s_time_out_of_the_balancer() -> None:
-    world = machines(3)
+def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balancer() -> None:
+    world = machines()
     for _ in range(3):
         world.crash("a/w2", 4_000)
         world.run(8_000)
-    assert unready(world)[2] == "unsteady"
-    for machine in MACHINES[:2]:
-        cut = Cut([machine], {*MACHINES[:3]} - {machine}, world.elapsed_ms)
-        world.begin_cut(cut)
-        world.run(5_000)
-        world.end_cut(cut)
-        world.run(6_000)
-    world.run(7_000)
-    assert unready(world)[2] is None
+    attendance, gateway = world.worker(0)._attendance, world.processes["a/g2"].node
+    assert attendance.is_unsteady(gateway, world.instant)
+    world.begin_cut(cut := Cut(MACHINES[:1], MACHINES[1:], world.elapsed_ms))
+    world.run(5_000)
+    world.end_cut(cut)
+    world.run(24_000)
+    assert not attendance.is_unsteady(gateway, world.instant)
 
 
 def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:

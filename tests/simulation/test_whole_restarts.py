@@ -169,6 +169,24 @@ def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+def test_workers_that_start_seconds_apart_end_their_waits_together_and_without_a_mark() -> None:
+    config = ClusterConfig(workers=2, gateways=1, shards=2, replicas=1)
+    world = World(config, seed=1)
+    world.run(1_000)
+    arrive(world, "ann", [0])
+    world.run(5_000)
+    world.replace_cluster(config, late=[W[1]])
+    world.run(6_000)
+    world.start(W[1])
+    world.run(10_000)
+    watcher = watch(world, [0], users=USERS)
+    world.run(65_000)
+    shown = {(one.status, one.certain) for name in USERS for one in status_frames(watcher, name)}
+    assert shown == {("unknown", False), ("offline", True)}
+    assert {statuses(watcher, name)[-1] for name in USERS} == {"offline"}
+
+
 def test_a_phone_that_misses_a_crash_of_all_nodes_is_not_reported_as_offline() -> None:
     """It resumes no session, so only the roster tells the gateways that they had predecessors."""
     knobs = msgspec.structs.replace(KNOBS, heartbeat_ms=4_000, client_lease_ms=8_000)

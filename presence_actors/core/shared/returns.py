@@ -29,7 +29,7 @@ import sys
 from typing import Final, NamedTuple
 
 from crdt import VersionVector
-from presence_actors.config import Knobs
+from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.ids import NodeId, name_of, started_wall
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Beat, Memory, Roster
@@ -65,8 +65,9 @@ class Returns:
         self._knobs = knobs
         #: Whether the cluster is known to have had clients before its present run.
         self.had_clients = ended is not None
-        outage_ms = knobs.reconnect_ms_max if ended is None else max(0, now.wall - ended)
-        self.restart_ms = knobs.returns_ms(outage_ms)
+        #: For how long the cluster was down. Clients pause the longer, the longer that was.
+        self._outage_ms = FOREVER_MS if ended is None else now.wall - ended
+        self.restart_ms = knobs.returns_ms(max(0, self._outage_ms))
         #: What a client needs once nothing keeps her out: her longest backoff, and a grace period.
         self._backoff_ms = knobs.reconnect_ms_max + knobs.grace_connection_ms
         self._refused_until = LONG_AGO
@@ -156,6 +157,8 @@ class WorkerReturns(Returns):
 
     def __init__(self, knobs: Knobs, now: Now, ended: WallMs | None = None) -> None:
         super().__init__(knobs, now, ended)
+        #: When this worker started, or the zone's first process if it has had clients before.
+        self.zone_began: int = now.instant
         self._roster = Roster()
         self._gateways: dict[NodeId, _Gateway] = {}
 
@@ -170,57 +173,60 @@ class WorkerReturns(Returns):
         closed_until = now.instant + beat.closed_ms if beat.closed_ms else LONG_AGO
         self._gateways[gateway] = _Gateway(now.instant, now.instant - runs_ms, closed_until)
         self.note_refusals(beat.awaits_ms, now)
-        self.had_clients |= beat.has_earlier_clients
+        if beat.restarted_ms is not None:
+            # All workers count from the same start, so that the waits of all shards end together.
+            earlier_ms = max(0, self.zone_began - now.instant + beat.restarted_ms)
+            self.zone_began -= earlier_ms
+            self._outage_ms -= earlier_ms
+            self.restart_ms = self._knobs.returns_ms(max(0, self._outage_ms))
+            self.had_clients = True
 
     def refusals_ms(self, now: Now) -> int:
         """Return `awaits_ms` for a `BeatAck`."""
         return max(0, self._refused_until - now.instant)
+
+    def _heard(self, now: Now) -> dict[NodeId, _Gateway]:
+        recently = now.instant - 2 * self._knobs.unreachable_after_ms
+        return {g: one for g, one in self._gateways.items() if one.heard_at > recently}
 
     def kept_out_until(self, now: Now) -> int:
         """Return until when clients may still return to any gateway.
 
         Beside a closed gateway, one that has only just started does not show that they could.
         """
-        recently = now.instant - 2 * self._knobs.unreachable_after_ms
-        heard = [one for one in self._gateways.values() if one.heard_at > recently]
+        heard = self._heard(now).values()
         if all(one.closed_until == LONG_AGO for one in heard):
             return self._refused_until
         open_from = (max(one.closed_until, one.started + self._backoff_ms) for one in heard)
         return max(self._refused_until, min(open_from))
 
-    def last_loss(self) -> int:
-        """Return the latest time by which a gateway was lost: the start of its successor."""
-        ended = self._roster.ended
-        starts = (one.started for g, one in self._gateways.items() if name_of(g) in ended)
-        return max(starts, default=LONG_AGO)
+    def last_loss(self, started: int, now: Now) -> int:
+        """Return by when sessions were last lost, for a replica that `started` then.
 
-    def has_lost_no_gateway(self, at: int, now: Now) -> bool:
-        """Return whether each session of that time is still at a gateway, which announces it."""
-        roster = self._roster
-        if not all(one in self._gateways for one in roster.running):
-            return False
-        starts = {name_of(one): self._gateways[one].started for one in roster.running}
-        lost = [
-            starts.get(name, at) for name in (*roster.ended, *(starts if self.had_clients else ()))
-        ]
-        return all(self.has_had_chance(one, self.restart_ms, News(at), now) for one in lost)
+        A gateway was lost before its successor started. One that is not heard, or has no successor,
+        may have been lost together with the replica's predecessor.
+        """
+        roster, heard = self._roster, self._heard(now)
+        starts = {name_of(one): heard[one].started for one in roster.running if one in heard}
+        losses = [starts.get(name, started) for name in roster.ended]
+        losses += [started for one in roster.running if one not in heard]
+        return max(*losses, LONG_AGO, self.zone_began if self.had_clients else LONG_AGO)
 
 
 class ShardMemory:
     """A replica's verdict on whether it lacks sessions whose clients may yet return.
 
     The first replica of a cluster is `NEW`, and lacks nothing unless that cluster turns out to have
-    had clients. Any other one is `LACKING`. It is `WHOLE` once a replica that reaches further back
-    has filled it, or all gateways have survived to announce their sessions, or the clients have had
-    their chance.
+    had clients. Any other one is `LACKING` the sessions of the gateways that were lost before it
+    synced; the surviving gateways announce theirs. It is `WHOLE` once those clients have had their
+    chance, or a replica that reaches further back has filled it.
     """
 
-    def __init__(self, returns: WorkerReturns, began: int, now: Now, *, is_first: bool) -> None:
+    def __init__(self, returns: WorkerReturns, started: int, now: Now, *, is_first: bool) -> None:
         self._returns = returns
+        self._started = started
         #: Since when this replica, or one that has filled it, has had all sessions.
-        self._began = began
-        #: Whether it has synced, or knows how far back the peer reaches that fills it.
-        self._is_filled = False
+        self._began = started if is_first else sys.maxsize
         self.verdict = self._state = Memory.NEW if is_first else Memory.LACKING
         self.update(now, News(LONG_AGO), is_ready=False)
 
@@ -231,7 +237,7 @@ class ShardMemory:
 
     def report(self, now: Now) -> tuple[Memory, int]:
         """Return the verdict and the age for peers. That stops growing, so that promises repeat."""
-        age_ms = now.instant - self._began
+        age_ms = max(0, now.instant - self._began)
         is_whole = self.verdict is Memory.WHOLE
         return self.verdict, min(age_ms, self._returns.restart_ms) if is_whole else age_ms
 
@@ -247,12 +253,12 @@ class ShardMemory:
         The wait of another zone is no wait for our clients.
         """
         began = now.instant - age_ms
-        if self.is_settled or began >= self._began:
+        if self.is_settled or began >= min(self._started, self._began):
             return
         if theirs is Memory.WHOLE or (theirs is Memory.NEW and self._state is Memory.LACKING):
             self.verdict = self._state = Memory.WHOLE
         if is_local or self.is_settled:
-            self._began, self._is_filled = began, True
+            self._began = began
 
     def update(self, now: Now, news: News, *, is_ready: bool) -> None:
         """Renew the verdict.
@@ -263,13 +269,13 @@ class ShardMemory:
         if self.is_settled:
             return
         returns, is_lacking = self._returns, self._state is Memory.LACKING
-        if is_lacking and not self._is_filled:
-            # It has none of the sessions of a gateway that is lost before it has synced.
-            self._began = max(self._began, returns.last_loss())
-        self._is_filled |= is_ready
-        due = returns.due(self._began, returns.restart_ms, now)
-        has_all = is_lacking and returns.has_lost_no_gateway(self._began, now)
-        if is_ready and (has_all or news.heard_at >= due):
+        if is_ready:
+            self._began = min(self._began, now.instant)
+        lost_at = returns.zone_began
+        if is_lacking:
+            lost_at = min(returns.last_loss(self._started, now), self._began)
+        due = returns.due(lost_at, returns.restart_ms, now)
+        if is_ready and news.heard_at >= due:
             self._state = Memory.WHOLE
         if now.instant >= due or self.is_settled:
             self.verdict = Memory.WHOLE

@@ -112,7 +112,7 @@ class Beats:
             lapsed=(*lapsed, context.node) if self.lease.is_ending else lapsed,
             closed_ms=closed_ms,
             runs_ms=context.now.instant - context.started,
-            has_earlier_clients=self._restart.has_earlier_clients,
+            restarted_ms=self._restart.restarted_ms(),
         )
 
     def _relay_requests(self, state: WorkerState) -> _Relays:

@@ -73,6 +73,10 @@ class Restart:
             self._oldest_client, min(self._zone_began, running_since)
         )
 
+    def restarted_ms(self) -> int | None:
+        """Return that field of a `Beat`."""
+        return self._context.now.instant - self._running_since if self.has_earlier_clients else None
+
     def _predates(self, started: float, began: float) -> bool:
         context = self._context
         is_recent = context.now.wall - context.returns.restart_ms < began

@@ -16,6 +16,16 @@ from presence_actors.core.shared.returns import (
 from tests.unit.core.builders import G0, G1, WALL, at, incarnation
 
 KNOBS = Knobs()
+HASTY = for_any_client(
+    Knobs(
+        heartbeat_ms=100,
+        client_lease_ms=200,
+        grace_connection_ms=1,
+        grace_gateway_ms=1,
+        reconnect_jitter_ms=1,
+        reconnect_ms_max=1,
+    )
+)
 S = 1_000
 GRACE, BACKOFF, RESTART, OLD = 15 * S, 75 * S, 78 * S, 3_600 * S
 G0_LATER = incarnation("a/g0", 2)
@@ -72,16 +82,8 @@ def test_grace_silence_ms_does_not_cut_short_the_wait_for_a_client_that_is_kept_
 
 @pytest.mark.parametrize(("outage_ms", "backoff_ms"), [(0, 10 * S), (8 * S, 26 * S), (OLD, 60 * S)])
 def test_no_setting_of_a_server_shortens_the_wait_for_clients_that_back_off(outage_ms, backoff_ms):
-    hasty = Knobs(
-        heartbeat_ms=100,
-        client_lease_ms=200,
-        grace_connection_ms=1,
-        grace_gateway_ms=1,
-        reconnect_jitter_ms=1,
-        reconnect_ms_max=1,
-    )
-    returns = WorkerReturns(for_any_client(hasty), at(0), WALL - outage_ms)
-    assert returns.restart_ms == backoff_ms + hasty.startup_grace_ms
+    returns = WorkerReturns(HASTY, at(0), WALL - outage_ms)
+    assert returns.restart_ms == backoff_ms + HASTY.startup_grace_ms
 
 
 # --- how far a hindrance reaches
@@ -154,8 +156,16 @@ def test_a_first_replica_lacks_sessions_only_after_an_earlier_run(ended, early) 
 
 def test_a_gateway_that_meets_an_older_client_shows_that_the_cluster_is_not_new() -> None:
     memory = memory_of(returns := worker(), is_first=True)
-    beats(returns, G0, S, has_earlier_clients=True)
+    beats(returns, G0, S, restarted_ms=S)
     assert verdict(memory, S) is LACKING
+
+
+@pytest.mark.parametrize(("knobs", "wait_ms"), [(KNOBS, RESTART), (HASTY, 10 * S + 2 * S + 3 * S)])
+def test_a_worker_that_comes_late_counts_from_the_same_start_as_the_others(knobs, wait_ms) -> None:
+    """The zone started 5 s before it, after an outage of 1 s."""
+    memory = memory_of(returns := WorkerReturns(knobs, at(0), WALL - 6 * S), is_first=True)
+    beats(returns, G0, S, restarted_ms=6 * S)
+    assert [verdict(memory, wait_ms - 5 * S + one) for one in (-1, 0)] == [LACKING, WHOLE]
 
 
 @pytest.mark.parametrize(
@@ -201,5 +211,6 @@ def test_a_replica_takes_over_the_verdict_of_an_older_peer(theirs, age_ms, is_lo
 
 def test_a_settled_replica_repeats_its_report() -> None:
     memory = memory_of(worker())
+    verdict(memory, 0)
     verdict(memory, RESTART)
     assert memory.report(at(RESTART)) == memory.report(at(OLD)) == (WHOLE, RESTART)
