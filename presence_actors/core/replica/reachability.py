@@ -166,8 +166,12 @@ class Reachability:
             report = promise.memory or self.memory.guess(promise.seen[PRESENCE], context.now)
             self.memory.note_peer(*report, context.now, is_local=is_local)
         if not self._has_reports and promise.ready and is_level:
-            # The peer may itself be too new to know whether the holders of its entries are silent.
-            unheard = (one.gateway for one in reports if one.beat == 0 and not one.silent_since)
+            # The peer may be too new, or just awake, and so not know whether a holder is silent.
+            old = {
+                g for g, ms in promise.late_ms.items() if ms >= context.knobs.unreachable_after_ms
+            }
+            heard = (one for one in reports if not one.silent_since)
+            unheard = (one.gateway for one in heard if one.beat == 0 or one.gateway in old)
             self._has_reports = not any(map(context.store.has_entries, unheard))
 
     def note_origin(self, origin: Origin) -> None:

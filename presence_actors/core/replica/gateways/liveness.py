@@ -283,9 +283,15 @@ class GatewayLiveness:
                 overdue.append(gateway)
         return overdue
 
-    def delays(self) -> dict[NodeId, int]:
-        """Return how long the reported beats took to arrive, except the quick ones."""
-        return {gateway: one.late_ms for gateway, one in self._contacts.items() if one.late_ms}
+    def delays(self, now: Now) -> dict[NodeId, int]:
+        """Return how long the reported beats took to arrive, except the quick ones.
+
+        No sweep runs right after a stall. The beats from before it go with their age, or a peer
+        that has never had them would take them for news.
+        """
+        ages = ((g, now.instant - c.at) for g, c in self._contacts.items() if not c.silent_since)
+        late = {gateway: one.late_ms for gateway, one in self._contacts.items() if one.late_ms}
+        return late | {gateway: age_ms for gateway, age_ms in ages if age_ms >= self._after_ms}
 
     def awaited_s(self, now: Now) -> dict[NodeId, int]:
         """Return for how long the clients of each dead gateway have been awaited."""

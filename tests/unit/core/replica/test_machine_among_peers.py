@@ -524,6 +524,20 @@ def test_gateways_are_notified_when_a_peer_falls_silent_and_returns() -> None:
     assert [reach.origins for reach in found] == [{}, silent, {}]
 
 
+@pytest.mark.parametrize(("beat", "age_ms", "is_ready"), [(7, 0, 1), (0, 0, 0), (7, 60_000, 0)])
+def test_a_new_replica_vouches_for_entries_only_with_recent_news_of_their_gateway(
+    beat: int, age_ms: int, is_ready: bool
+) -> None:
+    """Its peer may be new itself, or have stood still."""
+    stage = Stage(peers=[W1], first=False)
+    stage.hears(G0, attach())
+    stage.hears(W1, gossip(entry(origin=W1, holder=G1)))
+    stage.hears(W1, gossip(which=DURABLE))
+    news = promise(holders=[GatewayReport(G1, None, beat)])
+    stage.hears(W1, msgspec.structs.replace(news, late_ms={G1: age_ms}))
+    assert any(reach.ready for reach in reaches(stage, 1_000)) == is_ready
+
+
 def test_gateways_are_notified_of_a_silent_gateway_after_its_lease() -> None:
     """A short silence has no effect."""
     stage = Stage(node=W0_LATER, peers=[W1])

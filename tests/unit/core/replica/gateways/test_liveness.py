@@ -168,3 +168,11 @@ def test_a_silence_behind_a_lag_is_believed_only_of_a_gateway_that_was_never_hea
     reports = [GatewayReport(gateway, WallMs(WALL - 60_000), 10) for gateway in (G0, G1)]
     found.note_reports(reports, at(20), is_level=True, delays={G0: 250, G1: 250})
     assert silent(found, 20) == {G1: -60_000}
+
+
+def test_a_beat_from_before_a_stall_is_no_news_to_a_new_replica() -> None:
+    woken, new, now = liveness(), liveness(Roster({G0_LATER: "x", G1: "y"})), 600_000
+    hears(woken, 1_000, G0)
+    hears(woken, now, G1)
+    new.note_reports(woken.reports(), at(now), is_level=True, delays=woken.delays(at(now)))
+    assert silent(new, now, G0_LATER) == {G0: 1_000}
