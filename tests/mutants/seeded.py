@@ -430,8 +430,8 @@ MUTANTS: Final = (
     Mutant(
         "resume from before the horizon",
         "presence_actors/core/gateway/topics/room_frames.py",
-        "is_stale(theirs, ours",
-        "False and is_stale(theirs, ours",
+        "is_old = is_stale(",
+        "is_old = False and is_stale(",
         "tests/unit/core/gateway/topics/test_subscriptions.py",
         "horizon",
     ),

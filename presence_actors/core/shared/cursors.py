@@ -270,6 +270,7 @@ def is_stale(
     wall: WallMs,
     horizon_ms: int,
     checked: bool = False,
+    members: Collection[NodeName] = (),
 ) -> bool:
     """Return whether the diff from `cursor` to `ours` cannot be computed.
 
@@ -281,12 +282,13 @@ def is_stale(
     If the cursor has a dead incarnation that we have forgotten, a diff would omit the rows dropped
     with it. Such a cursor is stale, unless `checked` is set and we are behind the rest of it: a
     snapshot would undo newer changes that the subscriber has seen. Set `checked` only if the
-    subscriber will get a checksum once we have caught up, which reveals the leftover rows.
+    subscriber will get a checksum once we have caught up, which reveals the leftover rows. A worker
+    that is no longer among the shard's `members` counts as dead, since we never catch up with it.
     """
     limit = wall - horizon_ms
     if not cursor:
         return False
-    remaining = without_dead(cursor, ours)
+    remaining = without_dead(cursor, ours, members)
     if len(remaining) < len(cursor) and (not checked or ours.dominates(remaining)):
         return True
     zones = {zone_of(origin) for origin in ours.origins()}

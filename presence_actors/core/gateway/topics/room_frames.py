@@ -27,7 +27,7 @@ from presence_actors.core.gateway.topics.subscribers import Mask, PendingSubscri
 from presence_actors.core.gateway.topics.views import Hidden
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, ShardId, Topic
+from presence_actors.core.ids import ConnectionId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import (
@@ -90,7 +90,12 @@ class ResumedTopics:
         self._rests: dict[ShardId, Instant] = {}
 
     def usable(
-        self, theirs: VersionVector | None, ours: VersionVector, *, checked: bool
+        self,
+        theirs: VersionVector | None,
+        ours: VersionVector,
+        members: Collection[NodeName],
+        *,
+        checked: bool,
     ) -> VersionVector | None:
         """Return a client's cursor, unless it is too old or has rows that died with a replica."""
         if theirs is None:
@@ -100,7 +105,9 @@ class ResumedTopics:
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
         before = WallMs(now.wall - self._context.knobs.unreachable_after_ms)
         lost = () if self._upstreams.health.silence.lasts else replaced_origins(ours, before)
-        is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
+        is_old = is_stale(
+            theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked, members=members
+        )
         return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 
     def note(self, view: RoomView) -> None:

@@ -228,6 +228,16 @@ def test_a_checked_cursor_that_is_ahead_may_have_a_dead_incarnation() -> None:
         assert is_stale(cursor, ours, wall=now, horizon_ms=1_000)
 
 
+@pytest.mark.parametrize("seen", [("a/w0", "a/w1"), ("a/w1",)])
+def test_a_checked_cursor_is_not_ahead_by_a_worker_that_has_left_the_shard(seen) -> None:
+    """After a move and a restart, a diff would confirm entries that were lost."""
+    ours = VersionVector({incarnation("a/w0", 9_000): pack_stamp(9_900, 0)})
+    cursor = VersionVector({incarnation(name, 100): pack_stamp(9_500, 0) for name in seen})
+    for members, verdict in ((["a/w0", "a/w2"], True), (["a/w0", "a/w1"], False)):
+        options = {"wall": WallMs(10_000), "horizon_ms": 5_000, "checked": True}
+        assert is_stale(cursor, ours, members=members, **options) is verdict
+
+
 def test_a_cursor_with_an_unknown_origin_from_before_the_horizon_is_stale() -> None:
     """No replica will send us that origin."""
     ours = VersionVector({incarnation("a/w0", 100): pack_stamp(9_990, 0)})
