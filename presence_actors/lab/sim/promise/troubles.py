@@ -10,10 +10,11 @@ in which gateways change their replicas.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import product
 from typing import Final
 
-from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId, user_topic, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, user_topic, zone_of
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
@@ -144,6 +145,19 @@ class Troubles:
                 synced[one.node, shard] = rounds
         self._synced = synced
 
+    def _voters(self, machines: Sequence[NodeName]) -> list[set[NodeName]]:
+        """Return a zone's machines: all, those with its workers, and those that had them before.
+
+        The smaller side of a cut stays so when it starts successors. The others run on, and have
+        given its clients up.
+        """
+        world = self._world
+        newest = {name: world.processes[name] for name in machines}
+        running = sorted(world.running, key=lambda one: world.started_ms[one.node], reverse=True)
+        oldest = newest | {one.name: one for one in running if one.name in machines}
+        places = [{*map(world.place_of, workers.values())} for workers in (newest, oldest)]
+        return [{*machines} - {*world.fates}, *places]
+
     def _sick(self) -> set[str]:
         world = self._world
         sick: set[str] = {*filter(self._is_down, self._all)}
@@ -152,14 +166,10 @@ class Troubles:
                 sick.update(cut.side, cut.other)
         for zone in self._plan.zones:
             machines = machines_of(self._plan, zone)
-            workers = [world.processes[name] for name in machines]
-            running = [world.place_of(one) for one in world.running if one.name in machines]
-            for machine, voters in product(
-                machines, ({*machines} - {*world.fates}, {*map(world.place_of, workers)})
-            ):
-                if 2 * sum(at in running and self._reaches(machine, at) for at in voters) < len(
-                    voters
-                ):
+            running = {world.place_of(one) for one in world.running if one.name in machines}
+            for machine, voters in product(machines, self._voters(machines)):
+                reached = sum(at in running and self._reaches(machine, at) for at in voters)
+                if 2 * reached < len(voters):
                     sick.add(machine)
         for one in world.running:
             # As their cut heals, a successor takes the links of a process that still runs.
