@@ -26,6 +26,7 @@ def test_the_clients_and_the_kit_work_without_the_names_of_unix() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "cause"),
     [

@@ -68,6 +68,7 @@ def test_answers_count_for_the_side_on_which_they_were_asked_for(swarm: Swarm) -
     assert late >= 500
 
 
+@pytest.mark.slow
 def test_a_request_interrupted_by_a_disconnect_is_excluded(swarm: Swarm) -> None:
     """So is a request made while disconnected. Neither was refused."""
     device = room_member(swarm)
@@ -82,6 +83,7 @@ def test_a_request_interrupted_by_a_disconnect_is_excluded(swarm: Swarm) -> None
     assert swarm.availability.tallies() == {}
 
 
+@pytest.mark.slow
 def test_an_operation_that_was_not_answered_is_counted_as_asked(swarm: Swarm) -> None:
     """The gateway reaches no worker, so the outcome is still unknown."""
     device = room_member(swarm)

@@ -151,6 +151,7 @@ def test_a_kick_of_one_session_by_its_ref_leaves_the_others() -> None:
     assert in_room(watcher) == ["alice"]
 
 
+@pytest.mark.slow
 def test_a_kick_by_the_ref_of_a_room_follows_a_session_that_has_left_it_and_moved() -> None:
     world = small_world()
     place(world, {0: 0, 1: 1})
@@ -202,6 +203,7 @@ def test_a_kick_survives_the_death_of_the_replica_that_took_it() -> None:
     assert [code for code, _ in ended(alice)] == [4403]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_ref", [False, True])
 def test_a_session_that_was_kicked_does_not_come_back_at_another_gateway(*, by_ref: bool) -> None:
     """The gateway dies before it can deliver the kick, and the client resumes elsewhere.
@@ -359,6 +361,7 @@ def test_two_posts_at_the_same_moment_at_two_gateways_do_not_fight() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
     """The holder ends the session, and a repeated withdrawal has no effect."""
     world = small_world()
@@ -380,6 +383,7 @@ def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_an_http_session_survives_its_gateway_without_a_leave() -> None:
     """The device posts to another gateway within `grace_gateway_ms`."""
     world = small_world()
@@ -394,6 +398,7 @@ def test_an_http_session_survives_its_gateway_without_a_leave() -> None:
     assert statuses(watcher, "alice")[1:] == ["online", "unreachable", "online"]
 
 
+@pytest.mark.slow
 def test_a_draining_gateway_names_the_longest_lease_until_its_session_moves() -> None:
     world = small_world()
 
@@ -445,6 +450,7 @@ def test_a_device_without_a_socket_and_one_with_are_two_devices_of_one_user() ->
     assert in_room(watcher) == ["alice"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("abandoned", "later"),
     [

@@ -128,6 +128,7 @@ def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int) -> Non
     assert stored_shards(world) == placed_shards(world) != hashed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_ms", range(100, 900, 100))
 def test_a_crash_during_a_handover_loses_nothing(after_ms: int, monkeypatch) -> None:
     monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 2)
@@ -188,6 +189,7 @@ def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards, lost, mo
     assert set(statuses(watcher, "alice")) <= {"unknown", "offline"}
 
 
+@pytest.mark.slow
 def test_a_restarted_replica_is_sent_only_what_its_file_lacks(monkeypatch) -> None:
     world = started(workers=2, gateways=1)
     choose(world, USERS, "old")
@@ -223,6 +225,7 @@ def test_a_file_is_filled_again_after_trouble(trouble: str) -> None:
     assert texts(world) == {"kept"}
 
 
+@pytest.mark.slow
 def test_a_clock_that_was_set_back_during_the_pause_loses_nothing() -> None:
     world = started()
     choose(world, USERS, "kept")

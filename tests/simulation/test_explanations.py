@@ -93,6 +93,7 @@ def issued(monkeypatch) -> dict[str, int]:
     return times
 
 
+@pytest.mark.slow
 def test_the_strongest_device_decides_and_each_has_its_gateway_and_rooms():
     scene = Scene()
     assert scene.verdict() == ("offline", "no_entry")
@@ -113,6 +114,7 @@ def test_the_strongest_device_decides_and_each_has_its_gateway_and_rooms():
     ]
 
 
+@pytest.mark.slow
 def test_a_silent_client_passes_its_lease_and_its_grace_period():
     scene = Scene()
     scene.arrive(ALICE, 0).freeze()
@@ -128,6 +130,7 @@ def test_a_silent_client_passes_its_lease_and_its_grace_period():
     assert scene.reasons() == ["connected", "lease_expired", "grace_over"]
 
 
+@pytest.mark.slow
 def test_a_client_resumes_is_drained_to_another_gateway_and_signs_off():
     scene = Scene()
     alice = scene.arrive(ALICE, 0)
@@ -154,6 +157,7 @@ def test_an_idle_device_is_told_from_one_that_chose_away():
     assert scene.reasons() == ["connected", "idle", "active", "status_set"]
 
 
+@pytest.mark.slow
 def test_an_intent_decides_until_it_expires_or_is_replaced():
     scene = Scene()
     alice = scene.arrive(ALICE, 0)
@@ -186,6 +190,7 @@ def test_a_block_decides_only_for_its_watcher():
     assert scene.explain(None).restrictions.hidden_from == 1
 
 
+@pytest.mark.slow
 def test_a_kick_and_a_revocation_are_named(issued):
     scene = Scene()
     scene.arrive(ALICE, 0)
@@ -199,6 +204,7 @@ def test_a_kick_and_a_revocation_are_named(issued):
     assert scene.explain().restrictions.revoked_up_to is not None
 
 
+@pytest.mark.slow
 def test_an_http_session_ends_with_its_lease():
     scene = Scene()
     scene.change(Publish(ALICE, "beat-door", "online", "door", {}, 5_000))
@@ -250,6 +256,7 @@ def test_a_user_in_another_zone_has_entries_and_a_history():
     ]
 
 
+@pytest.mark.slow
 def test_a_gateway_without_replicas_says_so_and_lists_the_session_that_it_withholds():
     scene = Scene()
     scene.world.cut(["a/g1"], ["a/w0", "a/w1"])
@@ -272,6 +279,7 @@ def test_only_the_last_twenty_transitions_are_shown():
     assert scene.reasons() == [*19 * ["status_set"], "bye"]
 
 
+@pytest.mark.slow
 def test_forgetting_erases_a_user_from_every_ring_and_spares_later_sessions(issued):
     scene = Scene()
     scene.ask(scene.arrive(ALICE, 0), Intent(status="dnd"))

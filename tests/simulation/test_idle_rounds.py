@@ -11,6 +11,7 @@ from tests.simulation.test_nodes import Frames, nodes
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down_ms", [100, 1_300])
 def test_a_dead_gateway_without_entries_leaves_the_reports(down_ms: int) -> None:
     world = nodes()

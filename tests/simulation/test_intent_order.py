@@ -30,6 +30,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 def test_an_intent_that_reaches_a_replica_late_does_not_supersede_newer_ones() -> None:
     """The gateway has given up on that replica and written the intent through another one.
 
@@ -55,6 +56,7 @@ def test_an_intent_that_reaches_a_replica_late_does_not_supersede_newer_ones() -
     assert {stored_intent(replica) for replica in replicas(world)} == {""}
 
 
+@pytest.mark.slow
 def test_an_intent_that_a_gateway_reads_late_does_not_supersede_newer_ones() -> None:
     """The gateway stalls, and its client moves to another gateway meanwhile.
 
@@ -98,6 +100,7 @@ def test_an_intent_queued_at_an_isolated_gateway_does_not_supersede_newer_ones()
     assert {stored_intent(replica) for replica in replicas(world)} == {"invisible"}
 
 
+@pytest.mark.slow
 def test_an_intent_sent_to_empty_replicas_is_not_superseded_by_an_older_one() -> None:
     """While all replicas restart, an app server sets it at a gateway with no state for alice.
 

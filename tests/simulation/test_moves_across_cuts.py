@@ -68,6 +68,7 @@ def test_a_user_who_moves_across_a_cut_is_unreachable_until_the_heal(cut: str) -
     assert UserStatus.OFFLINE not in dict(shown)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", CUTS)
 def test_every_offline_has_as_of_during_a_silence_and_the_heal_removes_it(cut: str) -> None:
     """Whatever ended the last session, the user may have begun another one behind the cut."""
@@ -124,6 +125,7 @@ def test_an_isolated_gateway_reports_its_own_users_as_unreachable_once_they_chan
     ]
 
 
+@pytest.mark.slow
 def test_a_user_who_left_at_an_isolated_gateway_stays_in_doubt_during_a_long_announcement(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -141,6 +143,7 @@ def test_a_user_who_left_at_an_isolated_gateway_stays_in_doubt_during_a_long_ann
     assert statuses(watcher, "alice") == ["offline", "online", "unreachable", "offline", "offline"]
 
 
+@pytest.mark.slow
 def test_a_resumed_session_does_not_leave_at_a_replica_that_missed_the_resume() -> None:
     """The old gateway forwards the superseding row before its announcement ends missing entries.
 

@@ -186,6 +186,7 @@ def test_a_poisoned_delta_is_not_queued_for_a_paused_worker() -> None:
     assert not live_rows(world, 1, "room:a")
 
 
+@pytest.mark.slow
 def test_a_poisoned_delta_is_accurate_apart_from_its_stamp() -> None:
     """An empty `seen` vector would make the receiver resend all rows."""
     world = small_world()

@@ -107,6 +107,7 @@ def test_users_of_a_silent_node_are_unreachable_until_it_restarts() -> None:
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
 
 
+@pytest.mark.slow
 def test_a_gateway_returns_to_its_own_store_unnoticed() -> None:
     """After a restart, the gateway uses the other worker until its own has synced.
 
@@ -192,6 +193,7 @@ def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() 
     assert (in_room(watcher), watcher.machine.view(ROOM).quality) == (["alice"], Quality.COMPLETE)
 
 
+@pytest.mark.slow
 def test_the_clients_of_a_zombie_node_move_when_it_ends() -> None:
     world = nodes()
     alice, watcher = arrive(world, "alice", [0]), watch(world, [1])
@@ -271,6 +273,7 @@ def test_an_idle_node_sends_each_peer_one_promise_per_interval(*, restarts: bool
         assert frames.count(*link) == {GossipPromise: 20}
 
 
+@pytest.mark.slow
 def test_a_very_long_pause_between_ticks_does_not_stop_expiry() -> None:
     """A tick that is later than `stall_ms` would count as a stall, and each tick would be."""
     knobs = Knobs(flush_ms=600)

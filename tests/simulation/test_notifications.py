@@ -349,6 +349,7 @@ def test_only_an_offline_that_had_a_mark_is_confirmed() -> None:
     assert world.receiver.pushes().count(("bob", "offline")) == 1
 
 
+@pytest.mark.slow
 def test_a_sender_that_wakes_behind_a_cut_finds_the_cut_before_it_sends() -> None:
     """Alice's `offline` falls due during the stall, and she signs in at the other zone."""
     world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))

@@ -36,6 +36,7 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "TOPICS_PER_SEGMENT_MAX", 2)
 
 
+@pytest.mark.slow
 def test_a_crowd_outlives_its_worker_without_false_leaves() -> None:
     """A gateway with many users loses the worker that it is attached to.
 
@@ -62,6 +63,7 @@ def test_a_crowd_outlives_its_worker_without_false_leaves() -> None:
     assert sorted(joins(watcher)) == ["late", *names]
 
 
+@pytest.mark.slow
 def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None:
     """The gateway has so many topics that it loads new ones before its failover is complete."""
     world = small_world()

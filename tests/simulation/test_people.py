@@ -303,6 +303,7 @@ def test_a_resume_keeps_exactly_the_restated_activities(town, gateway):
     assert town.statuses() == [None]
 
 
+@pytest.mark.slow
 def test_a_device_over_a_limit_is_told_which_and_goes_on(town):
     ann = Socket(town)
     assert [ann.does(name, {})["type"] for name in "abcd"] == ["ok"] * 4
@@ -426,6 +427,7 @@ def block_without_her_records(town):
     return status.get("activities")
 
 
+@pytest.mark.slow
 def test_a_block_without_her_records_freezes_the_offline_activities_too(town):
     Socket(town, gateway=G[1], activities={"game": CHESS})
     town.sets("calendar", MEETING, gateway=G[1])
@@ -455,6 +457,7 @@ def test_the_versions_that_an_activity_keeps_for_blocks_go_with_a_forgotten_user
     assert b"canary" not in records.get(key).value
 
 
+@pytest.mark.slow
 def test_in_a_partition_both_sides_write_and_expire_and_then_the_later_wins(town):
     Socket(town, activities={"game": CHESS})
     town.sets("brief", {}, 12_000)

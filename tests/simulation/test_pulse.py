@@ -56,6 +56,7 @@ def keep_changing(world: World, people: list[Client], span_ms: int) -> str:
     return status
 
 
+@pytest.mark.slow
 def test_a_node_that_only_watches_exchanges_one_frame_per_pulse() -> None:
     world = pulsing()
     people = [arrive(world, user, [0]) for user in USERS]

@@ -97,6 +97,7 @@ def test_a_rate_limited_client_can_still_leave_a_room(world: World) -> None:
     assert in_room(watcher) == []
 
 
+@pytest.mark.slow
 def test_a_rate_limited_client_gets_the_last_range_that_it_requested(world: World) -> None:
     """The refusal is temporary, and the client retries."""
     for name in ("ann", "bob", "zoe"):

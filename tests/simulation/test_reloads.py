@@ -68,6 +68,7 @@ def test_a_closed_tab_leaves_its_rooms_when_it_has_lingered(scene, bye, stays_ms
     assert in_room(watcher) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bye", [PLAIN, RELEASED, Bye(linger_ms=GRACE_MS, rooms_ms=0)])
 def test_the_user_of_a_closed_tab_is_offline_only_after_the_grace_period(scene, bye):
     world, page, watcher = scene
@@ -95,6 +96,7 @@ def test_slow_reloads_cause_no_offline_and_no_webhook(webhooks: WebhookWorld, by
     assert bool(leaves(watcher)) == (bye is not PLAIN)
 
 
+@pytest.mark.slow
 def test_reloads_at_any_gateway_stay_one_device_with_its_whole_grace_period(scene):
     world, page, watcher = scene
     for gateway in (0, 0, 1, 1, 0, 1, 0, 0):
@@ -116,6 +118,7 @@ def test_the_next_page_leaves_the_rooms_that_it_does_not_join(scene, gateway):
     assert (in_room(watcher), statuses(watcher)) == ([], {"online"})
 
 
+@pytest.mark.slow
 def test_a_page_that_may_have_been_turned_away_is_unreachable_and_not_offline(scene):
     world, page, watcher = scene
     leave(world, page, PLAIN)

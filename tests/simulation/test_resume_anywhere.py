@@ -75,6 +75,7 @@ def test_a_cursor_from_an_unknown_zone_is_answered_by_a_snapshot() -> None:
     assert world.run_until(lambda: in_room(reader) == [], _QUIET_MS)
 
 
+@pytest.mark.slow
 def test_a_resume_reveals_nothing_about_an_invisible_user() -> None:
     """No frame names the user, neither in a join nor in a leave.
 
@@ -143,6 +144,7 @@ def test_a_join_repeated_after_a_reconnect_appears_once_with_one_join_time() -> 
     assert [event.entry.key for event in told] == ["eve"]
 
 
+@pytest.mark.slow
 def test_resuming_at_a_gateway_with_a_slow_clock_keeps_the_join_time() -> None:
     """Within the drift bound the resume causes no event, for the room or for the user.
 
@@ -164,6 +166,7 @@ def test_resuming_at_a_gateway_with_a_slow_clock_keeps_the_join_time() -> None:
     assert len(reader.told) == told
 
 
+@pytest.mark.slow
 def test_a_reader_that_saw_a_session_on_both_sides_of_a_partition_converges() -> None:
     """During the partition the reader shows the state of the side that it is connected to.
 
@@ -347,6 +350,7 @@ def test_a_dead_incarnation_missing_from_a_cursor_does_not_roll_the_reader_back(
     assert [numbers(client) for client in (reader, other)] == [[1, 2], [1, 2]]
 
 
+@pytest.mark.slow
 def test_a_late_change_on_a_lagging_side_does_not_roll_the_reader_back() -> None:
     """The reader's cursor shows that it has received a newer version elsewhere.
 
@@ -389,6 +393,7 @@ def numbers(watcher: Client) -> list[object]:
     ]
 
 
+@pytest.mark.slow
 def test_a_restarted_gateway_that_still_lacks_a_shard_causes_no_leave_by_its_checksum() -> None:
     """It withholds the entry of Bob, who is on his way back, until it has his intent."""
     world = World(ClusterConfig(workers=2, gateways=1, shards=2, replicas=1), seed=1)

@@ -89,6 +89,7 @@ def test_a_restarted_replica_gets_back_even_what_it_wrote_itself() -> None:
     assert {row.key[1] for row in live_rows(world, 0, ROOM)} == {"alice", "bob"}
 
 
+@pytest.mark.slow
 def test_a_clock_far_ahead_is_refused_and_moves_nothing() -> None:
     """Peers refuse stamps beyond the drift bound, and converge once the clock is corrected.
 
@@ -115,6 +116,7 @@ def test_a_clock_far_ahead_is_refused_and_moves_nothing() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_clock_far_behind_does_not_keep_its_gateways_waiting() -> None:
     """A worker must not stamp after its clock jumps back, so another one serves its gateways.
 
@@ -133,6 +135,7 @@ def test_a_clock_far_behind_does_not_keep_its_gateways_waiting() -> None:
     assert in_room(watcher) == ["alice"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deaf", [0, 1])
 def test_a_one_way_link_turns_no_user_offline(deaf: int) -> None:
     """A side that receives nothing reports `unreachable`, and both sides agree after the heal.
@@ -281,6 +284,7 @@ def test_a_starting_view_is_reported_when_it_becomes_complete() -> None:
 # ---------------------------------------------------------------------------------------- epochs
 
 
+@pytest.mark.slow
 def test_a_cut_off_holder_that_moved_often_loses_against_the_client_that_resumed() -> None:
     """`resume` outranks `move` in an epoch, however often the old holder has attached.
 
@@ -437,6 +441,7 @@ def test_a_brief_stall_of_the_whole_host_causes_no_event(beats: int) -> None:
     assert [event for _, event in watcher.told[count:]] == []
 
 
+@pytest.mark.slow
 def test_a_new_life_with_a_slower_clock_still_replaces_the_old_one() -> None:
     """A worker restarts at once on a host with a slightly slower clock, and peers accept it.
 

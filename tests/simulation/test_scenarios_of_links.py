@@ -163,6 +163,7 @@ def test_a_reconnect_storm_during_a_heal_causes_no_event() -> None:
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_all_leases_that_run_out_at_a_heal_end_once() -> None:
     """Clients vanish during a partition, and their sessions expire as it heals.
 

@@ -79,6 +79,7 @@ def test_of_two_intents_across_a_partition_the_private_one_wins() -> None:
     assert in_room(watcher) == ["alice", "alice"]
 
 
+@pytest.mark.slow
 def test_an_invisible_user_stays_invisible_through_faults() -> None:
     """Neither a change of gateway, a second device nor a worker's death reveals the user.
 
@@ -224,6 +225,7 @@ def test_a_leave_reason_survives_an_unanswered_announcement() -> None:
 # --------------------------------------------------------------------------------- moving sessions
 
 
+@pytest.mark.slow
 def test_a_room_that_was_left_elsewhere_does_not_come_back_with_its_session() -> None:
     """The old gateway still holds the room's entry when the client returns without that room.
 
@@ -283,6 +285,7 @@ def test_a_session_that_moves_during_a_partition_has_one_holder_after_the_heal()
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_an_old_holder_does_not_refute_the_end_of_a_session_that_was_resumed_elsewhere() -> None:
     """A row with a greater resume number, live or tombstone, supersedes the holder.
 
@@ -310,6 +313,7 @@ def test_an_old_holder_does_not_refute_the_end_of_a_session_that_was_resumed_els
     assert leaves(watcher) == [("alice", "left")]
 
 
+@pytest.mark.slow
 def test_a_gateway_cut_off_for_long_is_unreachable_then_lost_and_comes_back_as_it_was() -> None:
     """A live holder refutes the tombstones that were written on its behalf.
 
@@ -336,6 +340,7 @@ def test_a_gateway_cut_off_for_long_is_unreachable_then_lost_and_comes_back_as_i
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_clients_of_an_isolated_gateway_see_remote_users_unreachable_and_no_leave() -> None:
     """Users at the same gateway stay online."""
     world = small_world()
@@ -375,6 +380,7 @@ def test_closing_one_device_never_turns_a_user_off() -> None:
     assert leaves(watcher)[-1] == ("alice", "timeout")
 
 
+@pytest.mark.slow
 def test_no_user_appears_offline_when_all_workers_die_together() -> None:
     """Statuses are unknown until the gateways have announced; then all entries are back.
 
@@ -458,6 +464,7 @@ def test_an_intent_set_while_all_replicas_are_down_is_not_superseded_by_an_older
     assert statuses(bob, "alice")[-1] == "offline"
 
 
+@pytest.mark.slow
 def test_an_intent_outlives_its_only_replica_if_a_gateway_received_it() -> None:
     """A gateway forwards intents to its next replica, as it does entries.
 

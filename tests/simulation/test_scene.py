@@ -60,6 +60,7 @@ def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
     assert (gateway, old) not in separated
 
 
+@pytest.mark.slow
 def test_a_replica_that_synced_and_died_within_one_step_counts_as_synced() -> None:
     """The replica was synced when it published between the two observations."""
     swarm = _started()
@@ -82,6 +83,7 @@ def test_a_replica_that_synced_and_died_within_one_step_counts_as_synced() -> No
     assert swarm.scene.unready_source(gateway, topic, swarm.scene.now_ms) is None
 
 
+@pytest.mark.slow
 def test_a_gateway_reaches_all_workers_only_if_its_home_does() -> None:
     """Both workers reach the gateways, but not each other.
 
@@ -100,6 +102,7 @@ def test_a_gateway_reaches_all_workers_only_if_its_home_does() -> None:
     assert reaches_all_workers(swarm.scene, gateway)
 
 
+@pytest.mark.slow
 def test_a_gateway_does_not_reach_workers_that_refuse_its_homes_stamps() -> None:
     """A device that reconnects through that home still looks absent to other workers.
 
@@ -132,6 +135,7 @@ def test_a_separation_counts_from_the_previous_observation() -> None:
     assert swarm.scene.periods.separated_since_ms[(gateway, home)] == looked_ms
 
 
+@pytest.mark.slow
 def test_a_separation_counts_as_recent_until_it_can_be_detected() -> None:
     """Until the silence is detected, a reader may see an older version without a mark."""
     swarm = _started()
@@ -174,6 +178,7 @@ def test_a_dead_node_excuses_no_leave_of_a_client_that_has_moved() -> None:
     assert reaches_all_workers(swarm.scene, NodeName("a/g1"))
 
 
+@pytest.mark.slow
 def test_a_node_detects_a_separation_only_while_it_runs() -> None:
     swarm = _started(nodes=True, hosts=4)
     gateway, near, far = NodeName("a/g0"), NodeName("a/w0"), NodeName("a/w1")

@@ -85,6 +85,7 @@ def _steps(client: Client) -> list[str]:
     return [event.step for _, event in client.told if isinstance(event, LagHappened)]
 
 
+@pytest.mark.slow
 def test_a_slow_reader_gets_a_snapshot_then_counts_and_is_then_closed_and_resumes() -> None:
     """The backlog never exceeds what had been sent when the client stopped reading.
 
@@ -175,6 +176,7 @@ def test_a_reader_that_keeps_up_with_counts_gets_full_updates_again() -> None:
     assert in_room(slow) == ["alice", "bob"]
 
 
+@pytest.mark.slow
 def test_counts_are_sent_at_most_once_a_second() -> None:
     """The first count is sent immediately, and further ones on change."""
     world = small_world(seed=5)

@@ -30,6 +30,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.slow
 def test_an_empty_replica_shows_no_user_that_may_be_invisible() -> None:
     """An unsynced replica cannot conclude from a missing intent that the user has none.
 
@@ -58,6 +59,7 @@ def test_an_empty_replica_shows_no_user_that_may_be_invisible() -> None:
     assert set(statuses(watcher, "bob")) <= {UserStatus.UNKNOWN, UserStatus.OFFLINE}
 
 
+@pytest.mark.slow
 def test_a_status_is_unknown_until_the_gateway_has_the_records_of_a_resumed_user() -> None:
     world = small_world()
     alice = arrive(world, "alice", [1])

@@ -187,6 +187,7 @@ def test_workers_that_start_seconds_apart_end_their_waits_together_and_without_a
     assert {statuses(watcher, name)[-1] for name in USERS} == {"offline"}
 
 
+@pytest.mark.slow
 def test_a_phone_that_misses_a_crash_of_all_nodes_is_not_reported_as_offline() -> None:
     """It resumes no session, so only the roster tells the gateways that they had predecessors."""
     knobs = msgspec.structs.replace(KNOBS, heartbeat_ms=4_000, client_lease_ms=8_000)

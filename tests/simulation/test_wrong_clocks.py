@@ -81,6 +81,7 @@ def test_a_leave_stamped_by_a_very_slow_clock_reaches_the_peer_after_the_correct
     assert agree(world)
 
 
+@pytest.mark.slow
 def test_a_user_at_a_worker_with_a_fast_clock_stays_until_the_clock_is_corrected() -> None:
     """Peers refuse all rows from that worker, with the same effect as a partition.
 

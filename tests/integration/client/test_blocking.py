@@ -28,6 +28,7 @@ def served() -> Iterator[Server]:
         yield server
 
 
+@pytest.mark.slow
 def test_two_programs_see_each_other_come_change_and_leave(served: Server) -> None:
     """Every call blocks until it has taken effect, and the stream yields the changes."""
     with blocking.connect(served.urls[0], "dev:alice") as alice:
@@ -50,6 +51,7 @@ def test_two_programs_see_each_other_come_change_and_leave(served: Server) -> No
             room.stream.get(timeout_s=0.05)
 
 
+@pytest.mark.slow
 def test_a_watch_reports_status_changes(served: Server) -> None:
     """The watched user is connected to another gateway."""
     with (
@@ -66,6 +68,7 @@ def test_a_watch_reports_status_changes(served: Server) -> None:
         assert watch.stream.get(timeout_s=20).text == "in a meeting"
 
 
+@pytest.mark.slow
 def test_the_client_reconnects_in_the_background(served: Server) -> None:
     """The gateway is killed; the next one continues the session."""
     with blocking.connect(served.urls, "dev:alice") as alice:
@@ -125,6 +128,7 @@ def test_a_busy_reader_gets_the_buffered_events_after_close(
     assert [type(event) for event in received] == [Join, Update]
 
 
+@pytest.mark.slow
 def test_a_call_raises_when_another_thread_closes_the_client(served: Server) -> None:
     """Whatever the timing, no thread blocks on a response that cannot arrive."""
     ends: list[str] = []

@@ -41,6 +41,7 @@ async def test_a_watch_that_begins_while_another_one_ends_keeps_its_users(cluste
         assert list(second.statuses) == ["bob"]
 
 
+@pytest.mark.slow
 async def test_a_failed_watch_releases_its_subscriptions(cluster: Cluster) -> None:
     """The gateway had already accepted some of its users."""
     async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -50,6 +51,7 @@ async def test_a_failed_watch_releases_its_subscriptions(cluster: Cluster) -> No
         assert len(watch.statuses) == 100
 
 
+@pytest.mark.slow
 async def test_a_failed_join_leaves_no_entry_in_the_room(cluster: Cluster) -> None:
     """The join fails at the subscription limit, so the entry is removed again."""
     async with cluster(1) as gateways, client_of(gateways) as alice:

@@ -12,6 +12,7 @@ from tests.integration.quick_zone import QuickZone
 pytestmark = pytest.mark.sockets
 
 
+@pytest.mark.slow
 async def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
     """The room lists only the users in the range, and the range survives a reconnect."""
 

@@ -30,6 +30,7 @@ pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("play")]
 LOBBY = "room:lobby"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["json", "msgpack"])
 async def test_our_client_and_the_supabase_client_hear_each_other_across_gateways(
     encoding: str,
@@ -135,6 +136,7 @@ async def test_a_room_can_be_counted_and_joined_without_its_members() -> None:
             await alice.observe("lobby", counts=True)
 
 
+@pytest.mark.slow
 async def test_the_blocking_client_has_messages_typing_and_counts() -> None:
     def program(urls: list[str]) -> None:
         with (

@@ -88,6 +88,7 @@ async def test_a_function_is_called_again_and_the_watch_waits_while_it_fails() -
         await asyncio.to_thread(program, cluster.urls[0])
 
 
+@pytest.mark.slow
 async def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
     names = ["bob"]
 

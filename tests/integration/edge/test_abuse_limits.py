@@ -105,6 +105,7 @@ def test_s_scrape_a_scraper_is_stopped_on_every_path_and_logged_without_its_name
     assert "scraper" not in line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["address_connections", "address_connects"])
 def test_s_rate_an_address_is_refused_on_every_path(limit: str) -> None:
     token = mint("eve", key=KEY)
@@ -191,6 +192,7 @@ def test_s_preauth_a_refused_address_is_counted_once() -> None:
     play(story)
 
 
+@pytest.mark.slow
 def test_s_rate_the_visitors_of_an_app_share_its_supabase_key() -> None:
     path = f"/realtime/v1/websocket?vsn=2.0.0&apikey={mint('app', key=KEY)}"
 

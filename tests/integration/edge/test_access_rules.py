@@ -96,6 +96,7 @@ def issued_ago(seconds: int, user: str, **claims: object) -> str:
     return jwt.encode({"sub": user, "aud": "presence", **times, **claims}, KEY, algorithm="HS256")
 
 
+@pytest.mark.slow
 async def test_a_missing_permission_is_named_and_a_permit_supplies_it() -> None:
     beat = {"session": "door", "rooms": {"lobby": {}, "team": {}}}
     cases = [
@@ -154,6 +155,7 @@ async def test_counters_need_the_read_scope() -> None:
             assert ("machine" in await api.done("GET /readyz", token=token)) == (token is reader)
 
 
+@pytest.mark.slow
 async def test_a_block_hides_a_user_from_one_watcher_until_it_is_lifted() -> None:
     async with cluster_api() as api:
         await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
@@ -169,6 +171,7 @@ async def test_a_block_hides_a_user_from_one_watcher_until_it_is_lifted() -> Non
         assert (await api.ask("PUT /v1/users/alice/hidden-from/alice"))[0] == 400
 
 
+@pytest.mark.slow
 async def test_blocks_change_in_bulk_and_are_listed_at_another_gateway() -> None:
     path = "/v1/users/alice/hidden-from"
 
@@ -182,6 +185,7 @@ async def test_blocks_change_in_bulk_and_are_listed_at_another_gateway() -> None
         await api.until(f"GET {path}", lambda body: body["hidden_from"] == ["eve"])
 
 
+@pytest.mark.slow
 async def test_last_seen_is_for_everybody_or_nobody() -> None:
     path, alice = "/v1/users/alice/privacy", "GET /v1/users?ids=alice"
 
@@ -218,6 +222,7 @@ async def test_every_route_that_takes_a_token_refuses_a_revoked_one() -> None:
         await api.done("GET /v1/topics/lobby")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", [{"user": "bob"}, {}])
 async def test_a_revocation_spares_later_tokens(user: dict[str, str]) -> None:
     async with cluster_api() as api:
@@ -248,6 +253,7 @@ async def test_a_stream_loses_a_revoked_room_and_ends_with_its_token() -> None:
         assert (await next_event(stream, "close"))["code"] == 4401
 
 
+@pytest.mark.slow
 async def test_a_kick_revokes_only_if_asked_and_with_both_scopes() -> None:
     kick = "DELETE /v1/users/alice/sessions"
 

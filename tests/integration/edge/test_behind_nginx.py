@@ -61,6 +61,7 @@ async def proxied(folder: Path, *gateways: Gateway) -> AsyncIterator[Outside]:
         yield Outside(url, tls[0], http)
 
 
+@pytest.mark.slow
 async def test_clients_find_a_gateway_behind_nginx(tmp_path: Path) -> None:
     """Same-origin clients connect over TLS, and nginx skips a draining gateway.
 
@@ -87,6 +88,7 @@ async def test_clients_find_a_gateway_behind_nginx(tmp_path: Path) -> None:
                 assert await events.content.readline() == b"event: status\n"
 
 
+@pytest.mark.slow
 async def test_clients_behind_a_proxy_are_limited_per_address(tmp_path: Path) -> None:
     """Too many silent connections from one address do not lock out other addresses."""
     limits = EdgeLimits(unauthenticated_per_address_max=2)
@@ -142,6 +144,7 @@ async def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
         await _join_and_ask(f"{url}/live", "lobby", capsys)
 
 
+@pytest.mark.slow
 async def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tmp_path):
     headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
     door = {"session": "door", "rooms": {"lobby": {}}}
@@ -169,6 +172,7 @@ async def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tm
                 assert b"leaves" not in events
 
 
+@pytest.mark.slow
 async def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
     async with (
         QuickZone(workers=1) as cluster,

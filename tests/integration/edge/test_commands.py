@@ -96,6 +96,7 @@ class Shop:
         return socket
 
 
+@pytest.mark.slow
 async def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
     """Native clients get the reason and a final close code; Phoenix channels are closed."""
     async with QuickZone() as cluster, Shop(cluster) as shop:
@@ -116,6 +117,7 @@ async def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None
         assert await bob.is_served()
 
 
+@pytest.mark.slow
 async def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
     """The application gets `SessionLost`."""
     async with QuickZone() as cluster, Shop(cluster) as shop:
@@ -130,6 +132,7 @@ async def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> 
         await client.close()
 
 
+@pytest.mark.slow
 async def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
     """The user's other sessions stay."""
     async with QuickZone() as cluster, Shop(cluster) as shop:
@@ -147,6 +150,7 @@ async def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None
         assert (await shop.ask("DELETE", path))[0] == 200
 
 
+@pytest.mark.slow
 async def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
     """The intent applies to all devices until it expires or is cleared."""
     async with QuickZone() as cluster, Shop(cluster) as shop:
@@ -170,6 +174,7 @@ async def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
         await shows("offline")
 
 
+@pytest.mark.slow
 async def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     """The session lasts as long as it is renewed, at any gateway."""
     async with QuickZone(knobs=Knobs()) as cluster, Shop(cluster) as shop:
@@ -315,6 +320,7 @@ async def test_http_heartbeats_are_rate_limited(play: Play) -> None:
         assert (await shop.ask("POST", "/v1/heartbeat", body, token="dev:bob"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
     """It still accepts kicks."""
     async with QuickZone() as cluster, Shop(cluster) as shop:

@@ -327,6 +327,7 @@ async def test_a_client_that_reads_nothing_has_a_bounded_backlog_and_is_closed(p
         assert gateway.driver.counts["too_slow"] == 1
 
 
+@pytest.mark.slow
 async def test_pongs_do_not_pile_up_for_a_client_that_reads_nothing(play: Play) -> None:
     """Otherwise a client could fill the gateway's memory at no cost."""
     async with Gateway() as gateway, witness(gateway):

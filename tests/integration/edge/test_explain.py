@@ -37,6 +37,7 @@ async def explained(url: str, rule: str, token: str = OPERATOR) -> dict:
         await asyncio.sleep(0.05)
 
 
+@pytest.mark.slow
 def test_s_invis_only_the_scope_explain_reveals_a_user_and_only_in_its_namespace():
     async def scenario() -> None:
         async with (

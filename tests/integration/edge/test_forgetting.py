@@ -7,6 +7,7 @@ from tests.integration.edge.test_access_rules import ALICE, BOB, cluster_api
 pytestmark = pytest.mark.sockets
 
 
+@pytest.mark.slow
 async def test_delete_answers_when_the_user_is_erased_and_the_tokens_are_refused() -> None:
     async with cluster_api() as api:
         report = "GET /v1/users/alice/forgotten"

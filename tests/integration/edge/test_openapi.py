@@ -287,6 +287,7 @@ async def test_each_documented_response_occurs_and_fits_its_schema(
         check(method, path, found, kind, body)
 
 
+@pytest.mark.slow
 async def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
     """Covers real entries, diffs, pages, and the statistics of a real machine."""
     async with QuickZone() as cluster, aiohttp.ClientSession() as session:

@@ -95,6 +95,7 @@ def proxy(monkeypatch, tmp_path):
     return running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["https", "http"])
 async def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
     async with (

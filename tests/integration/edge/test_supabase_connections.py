@@ -86,6 +86,7 @@ async def test_a_newer_token_reaches_the_machine(play: Play) -> None:
         assert (await socket.receive_json(timeout=STEP_SECONDS))[1] == "7"
 
 
+@pytest.mark.slow
 async def test_a_later_sign_in_changes_the_user(play: Play) -> None:
     """The key in the URL is the app's. The channel stays open, and the old identity leaves."""
     async with QuickZone() as cluster, aiohttp.ClientSession() as http:
@@ -146,6 +147,7 @@ async def test_an_apikey_may_open_no_more_than_the_socket(
         assert gateway.driver.unauthenticated == 0
 
 
+@pytest.mark.slow
 async def test_a_broadcast_without_a_payload_reaches_another_gateway_whole(play: Play) -> None:
     sent = {"x": 3, "y": 4, "type": "broadcast", "event": "cursor"}
 

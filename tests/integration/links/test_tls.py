@@ -180,6 +180,7 @@ async def test_an_expired_certificate_is_refused_with_the_cause(
     assert why.endswith("refuses this zone's certificate: it has expired")
 
 
+@pytest.mark.slow
 async def test_a_change_of_the_ca_keeps_the_link_until_the_old_ca_is_removed(
     play: Play, a: Path, b: Path
 ) -> None:

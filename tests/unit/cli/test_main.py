@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from presence_actors import __version__
 from tests.command_line import run_here
 
@@ -18,6 +20,7 @@ def test_shell_completion_lists_matching_commands(monkeypatch):
     assert sorted(ran.stdout.split()) == ["watch", "webhooks", "who"]
 
 
+@pytest.mark.slow
 def test_the_help_puts_every_command_into_a_group_and_the_demo_first():
     shown = run_here("--help").stdout
     headings = re.findall(r"╭─ (.+?) ─", shown)

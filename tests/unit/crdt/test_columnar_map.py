@@ -125,6 +125,7 @@ def test_rows_that_a_peer_has_are_omitted_except_for_some_origins(limit: int | N
     assert found == [3, 4, 5, 9]
 
 
+@pytest.mark.slow
 def test_full_keys_are_sent_only_if_the_peer_may_lack_them() -> None:
     """Entries added up to the peer's position are sent as hashes, later ones with full keys."""
     sender, receiver = full_map(10), full_map(10)

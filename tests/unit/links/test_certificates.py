@@ -66,6 +66,7 @@ def test_cert_makes_a_ca_once_and_renews_certificates(tmp_path: Path) -> None:
     assert {path.name for path in (tmp_path / "a").iterdir()} == {"ca.crt", "tls.crt", "tls.key"}
 
 
+@pytest.mark.slow
 def test_cert_never_replaces_a_part_of_a_ca(tmp_path: Path) -> None:
     write_bundle(tmp_path, CA)
     assert "ca.key cannot be used" in run_here("cert", "a", "--dir", str(tmp_path)).stderr

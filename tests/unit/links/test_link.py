@@ -606,6 +606,7 @@ def test_frames_do_not_depend_on_how_the_bytes_are_cut(
     ]
 
 
+@pytest.mark.slow
 @given(chunks=st.lists(st.binary(max_size=200), max_size=6), opened=st.booleans())
 def test_arbitrary_bytes_never_raise(chunks: list[bytes], opened: bool) -> None:
     """On garbage the machine waits for more or closes the link, at most once."""
@@ -620,6 +621,7 @@ def test_arbitrary_bytes_never_raise(chunks: list[bytes], opened: bool) -> None:
     assert sum(isinstance(effect, LinkClosed) for effect in effects) <= 1
 
 
+@pytest.mark.slow
 @given(kind=st.integers(1, 7), payload=st.binary(max_size=100), state=st.integers(0, 2))
 def test_well_framed_garbage_never_raises(kind: int, payload: bytes, state: int) -> None:
     """Any kind with any payload in any state is accepted or refused."""

@@ -123,6 +123,7 @@ def test_a_malformed_frame_raises_a_remote_protocol_error(frame: bytes) -> None:
     assert refused.value.code == "bad_frame"
 
 
+@pytest.mark.slow
 @given(st.sampled_from(FRAMES), st.integers(0, 100_000), st.integers(1, 255))
 @example(b'\x92\x04\x92\xce"\r|\xc9\x90', 3, 0xCE ^ 0xD2)
 def test_one_wrong_byte_is_refused_or_changes_nothing(

@@ -30,6 +30,7 @@ def run(line: str) -> str:
     return CliRunner().invoke(app, line.split(), catch_exceptions=False).stdout.strip()
 
 
+@pytest.mark.slow
 def test_the_options_become_patterns_in_a_token_and_names_in_a_permit():
     options = "alice --key-file key --join a* --watch b --say c --watch-user d --id t-1"
     token = TokenVerifier(KEY).verify(run(f"token {options}"))
@@ -62,6 +63,7 @@ def test_the_client_commands_work_at_a_closed_gateway():
     assert grants.allows(Action.WATCH, "user:bob")
 
 
+@pytest.mark.slow
 @pytest.mark.ray
 def test_the_options_of_up_reach_the_cluster(folder, monkeypatch):
     def start(settings, **_options):

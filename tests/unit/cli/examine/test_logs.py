@@ -36,6 +36,7 @@ def logs(tmp_path, monkeypatch):
     return folder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "events"),
     [

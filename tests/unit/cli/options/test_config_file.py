@@ -187,6 +187,7 @@ def test_check_reads_key_files_and_starts_nothing(folder):
     assert not (folder / "states").exists()
 
 
+@pytest.mark.slow
 def test_an_empty_or_missing_file_is_refused():
     assert "presence.toml is empty" in refusal("")
     assert "none.toml cannot be read" in run_here("up", PRESENCE_CONFIG="none.toml").stderr
@@ -223,6 +224,7 @@ def test_a_path_starts_at_the_file_and_that_of_a_flag_at_the_working_folder(fold
     assert (config.data, config.logs) == (str(folder / "etc/data"), str(folder / "here"))
 
 
+@pytest.mark.slow
 def test_other_commands_take_the_zone_from_the_file_even_if_it_has_a_mistake():
     FILE.write_text("Zone = 'eu'\nprot = 1")
     for words, zone in (("pseudonym alice", "eu"), ("pseudonym alice --zone a", "a")):
@@ -230,6 +232,7 @@ def test_other_commands_take_the_zone_from_the_file_even_if_it_has_a_mistake():
     assert "eu.log" in run_here("logs", "--config", str(FILE), "--logs", "none").stderr
 
 
+@pytest.mark.slow
 def test_what_show_prints_can_be_fed_back_and_has_no_secret():
     flags = "--workers 3 --metrics-port off --idp-jwks etc/jwks --idp-issuer i --idp-scope kick "
     flags += "--knob resend=1500 --no-io-uring --address auto --data none --proxy 10.0.0.0/8"
@@ -323,6 +326,7 @@ def test_a_public_cluster_gets_a_warning_until_it_is_closed_or_open_on_purpose(c
     assert (result.returncode, "--closed" in result.stderr) == (0, not choice)
 
 
+@pytest.mark.slow
 def test_a_duration_without_a_unit_gets_a_warning():
     FILE.write_text("[settings]\ngrace_connection = 20\nresend_ms = 400\nflush = '4ms'")
     words = f"config check --address auto --config {FILE} --knob auto-away=300".split()

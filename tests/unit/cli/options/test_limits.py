@@ -41,6 +41,7 @@ def test_a_bad_limit_is_refused_with_its_cause(text: str, cause: str) -> None:
         load_limits([text])
 
 
+@pytest.mark.slow
 def test_an_operator_finds_the_pseudonym_of_a_user(tmp_path: Path) -> None:
     words = ("pseudonym", "eve", "--namespace", "shop")
     assert "no cluster a is running" in run_here(*words, PRESENCE_STATE_DIR=str(tmp_path)).stderr

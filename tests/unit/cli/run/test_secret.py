@@ -44,6 +44,7 @@ def test_changes_replace_the_link_secret_and_keep_the_hashes(
     assert file.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.slow
 def test_a_second_addition_is_refused_and_changes_nothing(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     write_secret(file, FIRST)

@@ -214,6 +214,7 @@ def test_s_fed_id_a_gateway_writes_only_the_entries_that_it_holds(bodies: list[B
     assert stage.replica.inspect().entries == 1
 
 
+@pytest.mark.slow
 def test_s_fed_dos_deltas_and_reports_of_another_zone_are_capped() -> None:
     stage = Stage()
     rows = [BERT._replace(key=(BERT.key[0], str(n), "s")) for n in range(GOSSIP_ROWS_MAX + 1)]

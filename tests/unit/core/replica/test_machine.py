@@ -297,6 +297,7 @@ def test_a_holder_is_sent_a_tombstone_that_a_peer_wrote_on_its_behalf() -> None:
     assert list(told.superseding) == [lost]
 
 
+@pytest.mark.slow
 def test_all_entries_of_a_lost_gateway_end_in_one_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -433,6 +434,7 @@ def test_a_gateway_receives_the_vectors_on_request() -> None:
 # --- silent gateways
 
 
+@pytest.mark.slow
 def test_entries_of_a_silent_gateway_end_after_the_unreachable_timeout() -> None:
     """Until then the gateway may be partitioned rather than dead."""
     stage = Stage()
@@ -446,6 +448,7 @@ def test_entries_of_a_silent_gateway_end_after_the_unreachable_timeout() -> None
     assert stage.machine.maps()[DURABLE].get((ALICE, "alice", LAST_SEEN_KEY)) is not None
 
 
+@pytest.mark.slow
 def test_entries_of_a_restarted_gateway_end_after_its_grace_period() -> None:
     """Sessions that have resumed by then have another holder."""
     stage = Stage()
@@ -461,6 +464,7 @@ def test_entries_of_a_restarted_gateway_end_after_its_grace_period() -> None:
     assert not stage.ended(entry(session="s2"))
 
 
+@pytest.mark.slow
 def test_entries_that_another_replica_stamped_are_not_ours_to_end() -> None:
     """Their gateway has attached to that replica, which is responsible for them."""
     stage = Stage(peers=[W1])
@@ -472,6 +476,7 @@ def test_entries_that_another_replica_stamped_are_not_ours_to_end() -> None:
     assert not stage.ended(theirs)
 
 
+@pytest.mark.slow
 def test_a_gateway_that_beats_keeps_its_entries_for_ever() -> None:
     """Beats alone are enough."""
     stage = Stage()

@@ -430,6 +430,7 @@ def hear_of(
         stage.passes(min(stage.at + 500, instant))
 
 
+@pytest.mark.slow
 def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> None:
     """Its client has had time to resume."""
     stage = left_behind()
@@ -443,12 +444,14 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
     assert decode_end(held.value).reason == "gateway_lost"
 
 
+@pytest.mark.slow
 def test_a_newer_gateway_incarnation_counts_if_only_a_peer_reports_it() -> None:
     stage = left_behind()
     hear_of(stage, GRACE_ENDS + 2 * KNOBS.gossip_idle_ms, gateway=G0_LATER)
     assert stage.ended(HOME)
 
 
+@pytest.mark.slow
 def test_an_orphan_ends_after_the_unreachable_timeout_if_its_gateway_is_silent() -> None:
     """The grace period is not enough, because the gateway may be partitioned."""
     stage = left_behind()
@@ -458,6 +461,7 @@ def test_an_orphan_ends_after_the_unreachable_timeout_if_its_gateway_is_silent()
     assert stage.ended(HOME)
 
 
+@pytest.mark.slow
 def test_an_orphan_stays_while_its_gateway_beats_at_any_replica() -> None:
     """Its holder will announce it again or end it."""
     stage = left_behind()
@@ -465,6 +469,7 @@ def test_an_orphan_stays_while_its_gateway_beats_at_any_replica() -> None:
     assert not stage.ended(HOME)
 
 
+@pytest.mark.slow
 def test_an_old_incarnation_with_a_fast_clock_is_recognised_by_its_silence() -> None:
     """Its incarnation compares greater than ours."""
     stage = left_behind(origin=incarnation("a/w0", 9))
@@ -472,6 +477,7 @@ def test_an_old_incarnation_with_a_fast_clock_is_recognised_by_its_silence() -> 
     assert stage.ended(HOME)
 
 
+@pytest.mark.slow
 def test_orphans_of_other_workers_are_not_ended() -> None:
     """Those workers end them after their restart."""
     stage = left_behind(origin=W1)
@@ -479,6 +485,7 @@ def test_orphans_of_other_workers_are_not_ended() -> None:
     assert not stage.ended(HOME)
 
 
+@pytest.mark.slow
 def test_an_unsynced_replica_ends_no_orphans() -> None:
     """It does not know yet what was announced elsewhere."""
     stage = left_behind(first=False)
@@ -491,6 +498,7 @@ def test_an_unsynced_replica_ends_no_orphans() -> None:
 # --- a restarted node
 
 
+@pytest.mark.slow
 def test_a_restarted_node_hides_no_session_and_its_user_was_last_seen_at_its_death() -> None:
     """The worker and its gateway died together at 1,000, and the client never returned."""
     stage = Stage(node=W0_LATER, peers=[W1])
@@ -584,6 +592,7 @@ def test_a_replica_with_its_clock_far_behind_accepts_no_attachment() -> None:
     assert stage.accepts(G0, attach(HOME))
 
 
+@pytest.mark.slow
 def test_a_replica_with_its_clock_far_behind_defers_tombstones() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(HOME))

@@ -688,6 +688,7 @@ def test_a_frame_that_is_too_big_is_not_resent() -> None:
     assert sent(client.connects()) == []
 
 
+@pytest.mark.slow
 def test_too_many_requests_are_refused_at_once() -> None:
     """Only the request beyond the limit fails. Earlier ones stay pending."""
     client = Harness()

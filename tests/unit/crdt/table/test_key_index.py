@@ -66,6 +66,7 @@ def test_an_index_agrees_with_a_dict(kind: str) -> None:
         assert len(index) == len(held)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["random", "crowded buckets", "equal tags"])
 @pytest.mark.parametrize("count", [3, ROWS, 12 * ROWS])
 def test_a_record_comes_with_its_row(kind: str, count: int) -> None:

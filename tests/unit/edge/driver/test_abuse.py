@@ -44,6 +44,7 @@ def test_s_rate_an_address_gets_a_minutes_worth_at_once_and_then_its_rate(use: s
     assert [lifted(OFFICE, 0), lifted(OFFICE, 0)] == [None, None]
 
 
+@pytest.mark.slow
 def test_s_rate_a_large_office_that_reconnects_at_once_meets_no_limit() -> None:
     quotas = AddressQuotas(AbuseLimits())
     for _ in range(10_000):

@@ -329,6 +329,7 @@ async def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
     driver.stop("end of the story")
 
 
+@pytest.mark.slow
 async def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other work runs between slices: 1,500 writes of 10 us exceed one iteration's budget."""
     machine, log = Machine(), list[str]()

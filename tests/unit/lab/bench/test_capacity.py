@@ -27,6 +27,7 @@ def test_a_system_that_cannot_carry_the_day_has_no_capacity():
         search(lambda at: Rush(at, 900), 8)
 
 
+@pytest.mark.slow
 def test_a_rush_may_have_more_sessions_than_there_are_accounts():
     events = Population(DayPlan(users=120), 0).rush(6, 3_200).events
     assert Counter(one.action for one in events) == {"change": 3_840, "bye": 1_920, "start": 1_920}

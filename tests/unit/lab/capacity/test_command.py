@@ -70,6 +70,7 @@ def test_by_default_as_many_of_all_users_are_offline_as_of_the_watched_and_all_a
     assert (workload["offline_users"], workload["stored_users"]) == (45_000, 50_000)
 
 
+@pytest.mark.slow
 def test_the_costs_file_of_an_earlier_release_prices_stored_users_as_rows():
     words = ("--users", "1k", "--costs", str(Path(__file__).with_name("released_costs.json")))
     none, many = (plan(*words, "--stored-users", n)["result"] for n in ("0", "1M"))
@@ -84,6 +85,7 @@ def test_fifty_million_users_get_a_plan_that_says_how_far_it_extrapolates():
         assert part in done.stdout
 
 
+@pytest.mark.slow
 def test_presence_up_has_the_printed_options():
     _, name, *words = plan("--users", "300k")["result"]["command"].split()
     typer.main.get_command(app).commands[name].make_context(name, words)
@@ -96,6 +98,7 @@ def test_a_machine_that_is_too_small_for_one_node_fails():
     assert "The limit is memory" in done.stdout
 
 
+@pytest.mark.slow
 def test_other_costs_give_another_plan(tmp_path):
     costs = json.loads(COSTS_FILE.read_text())
     costs["units"]["cpu_us"] = {term: 3 * us for term, us in costs["units"]["cpu_us"].items()}
@@ -121,6 +124,7 @@ def test_an_unusable_costs_file_is_refused(tmp_path, content, cause):
     assert cause in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["--users 10M", "--users 5M --watched 100 --rooms 0"])
 def test_millions_of_users_fit_one_cluster(words):
     result = plan(*words.split())["result"]
@@ -128,6 +132,7 @@ def test_millions_of_users_fit_one_cluster(words):
     assert result["shards"] >= result["nodes_per_zone"]
 
 
+@pytest.mark.slow
 def test_the_loss_of_a_rack_closes_shards_unless_they_have_a_replica_in_another():
     for words, shards in (("--racks 2", 0), ("--racks 1", 4), ("--replicas 1", 4)):
         loss = plan("--users", "1k", *words.split())["result"]["rack_loss"]

@@ -74,6 +74,7 @@ def test_a_machine_has_fewer_nodes_than_cores_if_it_lacks_something_else(costs, 
     assert (result.processes, result.machines, result.bottleneck) == (20, 10, bottleneck)
 
 
+@pytest.mark.slow
 def test_a_mesh_that_outgrows_one_zone_leads_to_several():
     found = report(BEATING, heartbeat=20_000, beat=500, frame=2_500)
     assert (found.shortfall.limit, found.result.clusters, found.result.zones) == ("mesh", 1, 2)

@@ -326,6 +326,7 @@ def test_a_nearly_empty_run_is_named_with_the_speed_that_plays_all(read):
     assert "nearly empty" not in trace_text(facts, 2) + trace_text(read(PLAIN)[1], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("row", "count"), [("a,?,\n", 250_000), ("?", 32_000_000)])
 def test_a_trace_beyond_the_limit_is_refused_before_its_rows_are_read(read, row, count):
     with pytest.raises(UsageError, match="may have 250,000 lines and 32 MB"):

@@ -159,6 +159,7 @@ def test_a_device_that_withdraws_is_gone_at_once() -> None:
     assert all(is_end_request(row) for row in stage.replica.written[written:])
 
 
+@pytest.mark.slow
 def test_devices_of_one_user_have_a_limit() -> None:
     """A new device is refused, while existing ones can still post."""
     stage = Stage()

@@ -82,6 +82,7 @@ def test_a_lost_connection_has_no_effect_during_its_grace_period() -> None:
     assert shown.status == "offline"
 
 
+@pytest.mark.slow
 def test_thousands_that_went_together_end_a_few_at_a_time() -> None:
     """Other events are handled in between. Ending 10,000 at once can take 200 ms."""
     stage, count = Stage(), 2 * DUE_AT_ONCE + 50

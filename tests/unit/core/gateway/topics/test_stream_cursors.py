@@ -138,6 +138,7 @@ def test_only_streams_get_marks() -> None:
     assert marks_of.take_due([both]) == []
 
 
+@pytest.mark.slow
 def test_a_stream_has_no_lease() -> None:
     """It cannot send heartbeats. The edge detects a dead connection."""
     stage = Stage()

@@ -173,6 +173,7 @@ def test_in_large_zones_a_new_link_carries_reports_only_between_neighbours() -> 
     assert greeted == {*sharing, "b/w0", "b/w40"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [(40, 40), (40, 3), (17, 50)])
 def test_of_large_zones_few_pairs_have_a_link_and_both_ends_expect_it(sizes) -> None:
     workers = {

@@ -191,6 +191,7 @@ def test_a_late_acceptance_cancels_the_retry() -> None:
     assert stage.waits(60_000) == []
 
 
+@pytest.mark.slow
 def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
     stage = Notifier()
     stage.writes(ALICE)
@@ -232,6 +233,7 @@ def test_retry_after_pauses_all_notifications() -> None:
     assert {one.user for one in stage.waits(5_000)} == {"alice", "bob"}
 
 
+@pytest.mark.slow
 def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
     stage = Notifier()
     stage.writes(ALICE)
