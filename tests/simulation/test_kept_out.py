@@ -29,6 +29,7 @@ from tests.simulation.test_sick_machine import MACHINES, machines
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 ROOM = ROOMS[0]
+LONG = pytest.mark.long
 LOSSES = ("connection", "gateway", "shard", "zone")
 HINDRANCES = ("none", "refused", "starved", "lapsed")
 OUT_S = 100
@@ -185,7 +186,14 @@ def play(loss: str, hindrance: str, *, ahead_s: int = 0, clock: int = 0, **shape
     case.run_until_all_know(by_s=out_s + 100)
 
 
-@pytest.mark.parametrize(("loss", "hindrance"), [*product(LOSSES, HINDRANCES)])
+# The gate has each loss and each hindrance once.
+@pytest.mark.parametrize(
+    ("loss", "hindrance"),
+    [
+        one if one in zip(LOSSES, HINDRANCES, strict=True) else pytest.param(*one, marks=LONG)
+        for one in product(LOSSES, HINDRANCES)
+    ],
+)
 def test_only_a_user_who_has_gone_is_certainly_offline(loss, hindrance) -> None:
     """Guarantee G4."""
     play(loss, hindrance)
@@ -193,7 +201,7 @@ def test_only_a_user_who_has_gone_is_certainly_offline(loss, hindrance) -> None:
 
 @pytest.mark.parametrize(
     ("loss", "hindrance", "ahead_s", "clock"),
-    [("shard", "none", -300, 0), *(pytest.param(*one, marks=pytest.mark.long) for one in CLOCKS)],
+    [("shard", "none", -300, 0), *(pytest.param(*one, marks=LONG) for one in CLOCKS)],
 )
 def test_a_wrong_clock_shortens_no_wait(loss, hindrance, ahead_s, clock) -> None:
     play(loss, hindrance, ahead_s=ahead_s, clock=clock)
