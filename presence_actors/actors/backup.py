@@ -20,6 +20,7 @@ from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.replica.persistence import batches_by_shard
+from presence_actors.core.replica.records.adoption import to_report_anew
 from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
@@ -157,7 +158,7 @@ def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Co
     shards = _Shards(cluster)
     records, outdated = records_to_restore(
         backup,
-        WallMs(time.time_ns() // 1_000_000),
+        _now(),
         ended_intent_ms=FOREVER_MS if replace else cluster.config.knobs.ended_intent_ms,
     )
     counts = Counter({Restored.VOID: outdated})
@@ -175,6 +176,7 @@ def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
     Raises:
         UsageError: The folder cannot be written.
     """
+    wall = _now()
     try:
         with translated_errors():
             # A new folder would not know that clients are waiting to return.
@@ -182,13 +184,18 @@ def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
             with _scratch_folder(folder) as scratch:
                 with RecordFile(scratch / "backup") as file:
                     for one in backup:
-                        file.write(
-                            [ShardChanges(one.key, [*one.records], one.vector, one.sessions)]
-                        )
+                        records = [to_report_anew(row, wall) for row in one.records]
+                        file.write([ShardChanges(one.key, records, one.vector, one.sessions)])
                     file.sync()
+                # No worker loads this file as its own, so each record gets a new stamp. Otherwise
+                # a peer that has the original of a changed record would never receive the change.
                 add_file(folder, f"{zone}.w0.sqlite", file.path.read_bytes())
     except DiskError as error:
         raise UsageError(f"{folder} cannot be written ({error})") from error
+
+
+def _now() -> WallMs:
+    return WallMs(time.time_ns() // 1_000_000)
 
 
 class _Shards:

@@ -13,18 +13,22 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import compress
+from typing import Final
 
+import msgspec
 import numpy as np
 
-from crdt import Key, LWWMap, Row, VersionVector
+from crdt import Key, LWWMap, Row, VersionVector, epoch_resume, pack_epoch
 from crdt.hlc import stamp_wall
+from crdt.rows import epoch_move
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import intent_epoch, made_at, turn_of
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX, ENDED_ORIGINS_MAX, GOSSIP_LISTED_MAX
 from presence_actors.core.replica.records.user_records import last_seen_record, reasserted
-from presence_actors.core.shared.rules import Markers, generation_of, is_rule
+from presence_actors.core.replica.webhooks.user_rows import DISPUTED
+from presence_actors.core.shared.rules import STATE_BITS, Markers, generation_of, is_rule
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.stored import Restored, SessionNote, Sessions, StoredShard
 from presence_actors.core.values import (
@@ -35,6 +39,8 @@ from presence_actors.core.values import (
     LeaveReason,
     decode_intent,
     decode_last_seen,
+    decode_notified,
+    encode_value,
     entry_intent,
     is_ephemeral,
 )
@@ -45,7 +51,12 @@ __all__ = [
     "records_to_compact",
     "restored_records",
     "sessions_since",
+    "to_report_anew",
 ]
+
+#: How far a webhook's number may be ahead of the time in seconds. Clocks differ, and a user's
+#: numbers can briefly grow faster than the time.
+_NUMBER_LEAD_MAX: Final = 60
 
 
 def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
@@ -87,7 +98,7 @@ def records_to_compact(durable: LWWMap, *, running: VersionVector) -> list[Row]:
 
 
 def restored_records(
-    durable: LWWMap, records: Iterable[Row], *, replace: bool
+    durable: LWWMap, records: Iterable[Row], wall: WallMs, *, replace: bool
 ) -> tuple[list[Row], Counter[Restored]]:
     """Return the records to write for those of a backup, and how many had each outcome.
 
@@ -100,9 +111,29 @@ def restored_records(
         stored = durable.get(row.key)
         outcome = Restored.ADDED if stored is None else _compare(row, stored, replace=replace)
         counts[outcome] += 1
-        if outcome not in (Restored.KEPT, Restored.EQUAL):
+        if row.key[2] == NOTIFIED_KEY:
+            if stored is None or stored.epoch <= row.epoch:
+                written.append(to_report_anew(row, wall))
+        elif outcome not in (Restored.KEPT, Restored.EQUAL):
             written.append(row if stored is None else _superseding(row, stored))
     return written, counts
+
+
+def to_report_anew(record: Row, wall: WallMs) -> Row:
+    """Return what to adopt for a record of a backup. Only webhook records change.
+
+    The receiver may have been sent other statuses since the backup, under greater numbers. So the
+    record becomes disputed, and its number passes all of those. The sender then posts the user's
+    current status under the next number.
+    """
+    if record.key[2] != NOTIFIED_KEY:
+        return record
+    number = max(epoch_resume(record.epoch), wall // 1_000 + _NUMBER_LEAD_MAX)
+    generation = epoch_move(record.epoch) >> STATE_BITS
+    return record._replace(
+        epoch=pack_epoch(number, generation << STATE_BITS | DISPUTED),
+        value=encode_value(msgspec.structs.replace(decode_notified(record.value), state=DISPUTED)),
+    )
 
 
 def _compare(row: Row, stored: Row, *, replace: bool) -> Restored:

@@ -74,8 +74,8 @@ class DurableRecords:
         self, records: Sequence[Row], *, replace: bool
     ) -> tuple[list[Row], Counter[Restored]]:
         """Return the records to write for those of a backup, and how many had each outcome."""
-        admitted = self._admit(records)
-        written, counts = restored_records(self._durable, admitted, replace=replace)
+        admitted, wall = self._admit(records), self._context.now.wall
+        written, counts = restored_records(self._durable, admitted, wall, replace=replace)
         return written, counts + Counter({Restored.VOID: len(records) - len(admitted)})
 
     def _admit(self, records: Iterable[Row]) -> list[Row]:

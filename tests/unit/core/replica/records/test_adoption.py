@@ -10,6 +10,7 @@ from presence_actors.core.replica.records.adoption import (
     records_to_compact,
     restored_records,
 )
+from presence_actors.core.replica.webhooks.user_rows import ACCEPTED, DISPUTED
 from presence_actors.core.values import IntentValue, LastSeenValue, NotifiedValue
 from tests.golden.records import AT, RULES, record
 
@@ -29,8 +30,10 @@ def last_seen(at: int, user: str = "alice", **fields):
     return record(user, "last_seen", at, LastSeenValue(at), **fields)
 
 
-def told(status: str, number: int):
-    return record("alice", "told", number << 32, NotifiedValue(status, 1, "offline", AT))
+def told(status: str, number: int, state: int = ACCEPTED):
+    """Return a webhook record of the generation 7."""
+    value = NotifiedValue(status, state, "offline", AT)
+    return record("alice", "told", number << 32 | 7 << 2 | state, value)
 
 
 def test_only_the_greatest_version_above_the_stored_one_is_adopted() -> None:
@@ -52,14 +55,12 @@ def test_only_the_greatest_version_above_the_stored_one_is_adopted() -> None:
         (intent("invisible", 2, 9), intent("dnd", 0, 5), "kept", "replaced"),
         (last_seen(5), last_seen(6), "updated", "updated"),
         (last_seen(6), last_seen(5), "kept", "replaced"),
-        (told("online", 5), told("away", 6), "updated", "updated"),
-        (told("online", 6), told("away", 5), "kept", "kept"),
     ],
 )
 def test_a_restore_keeps_what_is_newer_unless_it_replaces(stored, saved, plain, forced) -> None:
     for replace, outcome in ((False, plain), (True, forced)):
         written, counts = restored_records(
-            map_of(*filter(None, [stored])), [saved], replace=replace
+            map_of(*filter(None, [stored])), [saved], AT, replace=replace
         )
         assert counts == {outcome: 1}
         assert [row.value for row in written] == (
@@ -68,7 +69,26 @@ def test_a_restore_keeps_what_is_newer_unless_it_replaces(stored, saved, plain, 
         for row in written if stored else ():
             assert row.epoch > stored.epoch
             assert row.holder == (saved.holder or stored.holder)
-            assert restored_records(map_of(row), [saved], replace=True) == ([], {"equal": 1})
+            assert restored_records(map_of(row), [saved], AT, replace=True) == ([], {"equal": 1})
+
+
+@pytest.mark.parametrize(
+    ("stored", "saved", "outcome", "number"),
+    [
+        (None, told("away", 6), "added", AT // 1_000 + 60),
+        (None, told("away", AT // 1_000 + 99), "added", AT // 1_000 + 99),
+        (told("online", 5), told("away", 6), "updated", AT // 1_000 + 60),
+        (told("away", 6), told("away", 6), "equal", AT // 1_000 + 60),
+        (told("online", 7), told("away", 6), "kept", None),
+    ],
+)
+def test_a_restore_disputes_a_webhook_record_once(stored, saved, outcome, number) -> None:
+    expected = [] if number is None else [told("away", number, DISPUTED)]
+    for replace in (False, True):
+        found = restored_records(map_of(*filter(None, [stored])), [saved], AT, replace=replace)
+        assert found == (expected, {outcome: 1})
+        again = restored_records(map_of(*expected or [stored]), [saved], 2 * AT, replace=replace)
+        assert again == ([], {"kept": 1})
 
 
 @pytest.mark.parametrize("rule", RULES)
@@ -76,9 +96,9 @@ def test_the_greater_epoch_of_a_rule_wins_even_against_replace(rule) -> None:
     newer = rule._replace(epoch=rule.epoch + 1)
     assert newer_records(map_of(rule), [newer, rule]) == [newer]
     assert newer_records(map_of(newer), [rule]) == []
-    assert restored_records(map_of(rule), [newer], replace=False) == ([newer], {"updated": 1})
-    assert restored_records(map_of(rule), [rule], replace=True) == ([], {"equal": 1})
-    assert restored_records(map_of(newer), [rule], replace=True) == ([], {"kept": 1})
+    assert restored_records(map_of(rule), [newer], AT, replace=False) == ([newer], {"updated": 1})
+    assert restored_records(map_of(rule), [rule], AT, replace=True) == ([], {"equal": 1})
+    assert restored_records(map_of(newer), [rule], AT, replace=True) == ([], {"kept": 1})
 
 
 def test_the_smallest_ended_origins_are_compacted_beyond_the_limit() -> None:
