@@ -36,6 +36,7 @@ __all__ = [
     "SetActivity",
     "ShareLastSeen",
     "WalkCommand",
+    "WhenGone",
     "Withdraw",
     "http_session_id",
     "http_session_name",
@@ -107,6 +108,21 @@ class ClearActivity(msgspec.Struct, frozen=True, tag=True):
 
     user: UserId
     name: str
+
+
+class WhenGone(msgspec.Struct, frozen=True, tag=True):
+    """Have one webhook posted once a user has been gone from a room for `after_ms`.
+
+    Without a room she must be offline. Without a user the room must be empty.
+    """
+
+    id: str
+    user: UserId | None = None
+    #: A topic without namespace.
+    room: str | None = None
+    after_ms: int = 15_000
+    #: Whether to end the trigger instead. A webhook that is on its way still arrives.
+    cancels: bool = False
 
 
 class Publish(msgspec.Struct, frozen=True, tag=True):
@@ -238,4 +254,5 @@ AccessCommand = (
 )
 IntentCommand = Choose | AmendIntent | ReadIntent
 WalkCommand = FindSources | FindHidden
-Command = Kick | IntentCommand | Publish | Withdraw | Forget | Explain | WalkCommand | AccessCommand
+_UserCommand = Kick | IntentCommand | Publish | Withdraw | Forget | Explain
+Command = _UserCommand | WalkCommand | AccessCommand | WhenGone

@@ -67,6 +67,7 @@ __all__ = [
     "LimitReached",
     "Mark",
     "Notify",
+    "NotifyGone",
     "OpenConnection",
     "PassOn",
     "Presence",
@@ -134,6 +135,26 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     #: For `offline` while a server is silent at this attempt: the last contact with it.
     #: The same `offline` follows without it and with the next number, unless the user returns.
     as_of: WallMs | None = None
+    #: For `offline`: why her last session ended, if that is known.
+    reason: str | None = None
+
+
+class NotifyGone(msgspec.Struct, frozen=True, tag=True, kw_only=True):
+    """Notify an app server that its trigger has fired. Answered by `NoticeAnswered`."""
+
+    shard: ShardId
+    #: Equal at all replicas that post the same trigger.
+    id: str
+    namespace: str
+    #: The app's id.
+    trigger: str
+    user: UserId | None
+    room: str | None
+    #: Why and when the last entry ended, if one has since the trigger was set.
+    reason: str | None
+    left_at: WallMs | None
+    #: When `after` was over.
+    at: WallMs
 
 
 class Save(msgspec.Struct, frozen=True, tag=True):
@@ -259,8 +280,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     hidden: list[Occupant] = []
 
 
-ReplicaEffect = Send | Report | Notify
-WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
+ReplicaEffect = Send | Report | Notify | NotifyGone
+WorkerEffect = Send | Report | Dial | Notify | NotifyGone | Save | Discard | RestoreResult
 GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult | LimitReached
 
 #: An earlier name, which is released.

@@ -16,7 +16,8 @@ import msgspec
 from presence_actors.core.entries import Activities, Meta, entry_ref
 from presence_actors.core.ids import NodeId, NodeName, UserId, name_of, user_topic, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import TRANSITIONS_SHOWN_MAX
+from presence_actors.core.limits import TRANSITIONS_SHOWN_MAX, TRIGGERS_EXPLAINED_MAX
+from presence_actors.core.triggers import ExplainedTrigger, Wait
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
 __all__ = [
@@ -71,6 +72,13 @@ class Cause(enum.StrEnum):
     INTENT_SET = "intent_set"
     INTENT_CLEARED = "intent_cleared"
     INTENT_EXPIRED = "intent_expired"
+    ROOM_JOINED = "room_joined"
+    ROOM_LEFT = "room_left"
+    ROOM_NOT_RESTATED = "room_not_restated"
+    ROOM_FORBIDDEN = "room_forbidden"
+    ROOMS_ENDED = "rooms_ended"
+    WEBHOOK_SENT = "webhook_sent"
+    WEBHOOK_DONE = "webhook_done"
 
 
 _TEXTS: Final[dict[str, str]] = {
@@ -100,6 +108,13 @@ _TEXTS: Final[dict[str, str]] = {
     Cause.INTENT_SET: "intent set to {}",
     Cause.INTENT_CLEARED: "intent set without a status, so the devices decide",
     Cause.INTENT_EXPIRED: "the intent {} expired",
+    Cause.ROOM_JOINED: "joined {}",
+    Cause.ROOM_LEFT: "left {}",
+    Cause.ROOM_NOT_RESTATED: "left {}: no page or connection joined it again in time",
+    Cause.ROOM_FORBIDDEN: "lost {}: the permission expired or was revoked",
+    Cause.ROOMS_ENDED: "the end of the session took it out of {}",
+    Cause.WEBHOOK_SENT: "webhook sent: {}",
+    Cause.WEBHOOK_DONE: "webhook accepted or given up: {}",
 }
 
 
@@ -109,10 +124,10 @@ class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at: WallMs
     #: A `Cause`. It is a string, because a newer release at another seat may have more causes.
     cause: str
-    #: Empty for an intent and for a refused connection.
+    #: Empty for an intent, a webhook and a refused connection.
     session: str = ""
     device: str = ""
-    #: The incarnation of the gateway; empty for an intent.
+    #: The incarnation of the gateway; empty for an intent and a webhook.
     gateway: str = ""
     #: The variable part of the cause's text.
     detail: str = ""
@@ -258,6 +273,7 @@ class SeatReport(msgspec.Struct, frozen=True, kw_only=True):
     is_full: bool
     transitions: list[Recorded]
     sessions: list[HeldSession] = []
+    triggers: list[ExplainedTrigger] = []
 
 
 class ExplainedEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -329,7 +345,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     silent: list[str]
     #: The latest transitions, oldest first.
     transitions: list[Transition]
-    #: How far back the oldest ring reaches, and how far all rings do; null if no seat answered.
+    #: How far back `transitions` reaches, and from when it lacks none; null if no seat answered.
     reaches_back_to: WallMs | None
     complete_since: WallMs | None
     rings: list[SeatHistory]
@@ -339,6 +355,11 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     awaits_clients_until: WallMs | None = None
     #: From app servers. Those of devices are in `entries`.
     activities: list[ExplainedActivity] = []
+    #: Whether older transitions are recorded than those that are listed.
+    has_older: bool = False
+    #: Her armed triggers and those of the last hour, oldest first, and whether older ones exist.
+    triggers: list[ExplainedTrigger] = []
+    has_older_triggers: bool = False
 
 
 # --- assembling it --------------------------------------------------------------------------------
@@ -376,7 +397,9 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
     history = _history(standing, answered)
     rule = _special_case(standing, entries, history)
     is_awaited = rule is StatusRule.NOT_SYNCED and standing.awaits_clients_until is not None
-    starts = [report.since for report in answered.values()]
+    shown, triggers = history[-TRANSITIONS_SHOWN_MAX:], _triggers(answered)
+    cut_at = shown[0].at if len(shown) < len(history) else WallMs(0)
+    starts = [max(report.since, cut_at) for report in answered.values()]
     return Explanation(
         user=standing.shown.user,
         namespace=standing.namespace,
@@ -390,14 +413,26 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
         intent=standing.intent,
         restrictions=standing.restrictions,
         silent=standing.silent,
-        transitions=[_transition(standing, one) for one in history[-TRANSITIONS_SHOWN_MAX:]],
+        transitions=[_transition(standing, one) for one in shown],
         reaches_back_to=min(starts, default=None),
         complete_since=max(starts, default=None),
         rings=[SeatHistory(name, one.since, one.is_full) for name, one in answered.items()],
         unanswered=sorted(name for name in reports if name not in answered),
         awaits_clients_until=standing.awaits_clients_until,
         activities=standing.activities,
+        has_older=len(shown) < len(history),
+        triggers=triggers[-TRIGGERS_EXPLAINED_MAX:],
+        has_older_triggers=len(triggers) > TRIGGERS_EXPLAINED_MAX,
     )
+
+
+def _triggers(answered: Mapping[NodeName, SeatReport]) -> list[ExplainedTrigger]:
+    """Return each trigger once, oldest first, from the replica that knows most of it."""
+    found = sorted(
+        (one for report in answered.values() for one in report.triggers),
+        key=lambda one: (one.set_at, one.outcome is not None, one.waits_for != Wait.SENDER),
+    )
+    return [*{(one.id, one.room): one for one in found}.values()]
 
 
 def _special_case(

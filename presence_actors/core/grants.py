@@ -42,6 +42,8 @@ class Scope(enum.StrEnum):
     REVOKE = "presence:revoke"
     #: Erase all data of a user.
     FORGET = "presence:forget"
+    #: Set, cancel and list triggers.
+    TRIGGER = "presence:trigger"
     #: Ask why a user has a status. For operators: it reveals invisible users and blocks.
     EXPLAIN = "presence:explain"
 
@@ -138,3 +140,5 @@ class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     token_id: str = ""
     #: Overrides keys of the token's profile, in the rooms that the permit lets the user join.
     profile: dict[str, object] | None = None
+    #: Those of these rooms in which triggers count the user while she is invisible.
+    keeps: Names | None = None

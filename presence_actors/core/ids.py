@@ -26,9 +26,12 @@ __all__ = [
     "is_newer",
     "mint_node_id",
     "name_of",
+    "room_name",
     "short_name",
+    "shown_topic",
     "started_wall",
     "successor_of",
+    "unseen_topic",
     "user_topic",
     "zone_of",
 ]
@@ -130,3 +133,31 @@ def is_newer(node: str, than: str) -> bool:
 def user_topic(namespace: str, user: str) -> Topic:
     """Return the topic of a user."""
     return Topic(f"{namespace}/user:{user}")
+
+
+def room_name(topic: str) -> str:
+    """Return the shortest name by which a request can mean a room, given without its namespace.
+
+    >>> room_name("room:lobby"), room_name("room:user:42"), room_name("room:room:1")
+    ('lobby', 'room:user:42', 'room:room:1')
+    """
+    name = topic.removeprefix("room:")
+    return topic if name.startswith(("room:", "user:")) else name
+
+
+def unseen_topic(room: str) -> Topic:
+    """Return the topic for the entries that invisible users keep in a room.
+
+    These are stored in the room's shard, where only triggers read them. No name may have a control
+    character, so no client can watch or list this topic, at a gateway of any release.
+    """
+    return Topic(room.replace("/", "/\x1f", 1))
+
+
+def shown_topic(topic: str) -> Topic:
+    """Return the room of an `unseen_topic`, and any other topic as it is.
+
+    >>> shown_topic(unseen_topic("default/room:a/b"))
+    'default/room:a/b'
+    """
+    return Topic(topic.replace("/\x1f", "/", 1))

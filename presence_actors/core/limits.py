@@ -60,6 +60,8 @@ __all__ = [
     "NAMES_PER_REQUEST",
     "NOTIFICATIONS_IN_FLIGHT_MAX",
     "NOTIFICATION_ANSWER_MS_MAX",
+    "NOTIFICATION_PROBE_MS",
+    "NOTIFICATION_RETRIES_IN_A_ROW_MAX",
     "NOTIFICATION_RETRY_MS_MAX",
     "NOTIFICATION_RETRY_MS_MIN",
     "NOTIFICATION_SPAN_MS_MAX",
@@ -94,6 +96,11 @@ __all__ = [
     "TOPICS_PER_SEGMENT_MAX",
     "TRANSITIONS_SHOWN_MAX",
     "TRANSITION_RING_BYTES_MAX",
+    "TRIGGERS_EXPLAINED_MAX",
+    "TRIGGERS_PER_SHARD_MAX",
+    "TRIGGERS_PER_TARGET_MAX",
+    "TRIGGER_AFTER_MS_MAX",
+    "TRIGGER_STUCK_MS",
     "UNSENT_BYTES_MAX",
     "WATCH_HISTORY_BYTES_MAX",
     "WORKERS_REPORTED_MAX",
@@ -171,7 +178,7 @@ WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
 #: oldest are overwritten.
 TRANSITION_RING_BYTES_MAX: Final = 32_000_000
 #: Transitions in the explanation of a status. Beyond: the oldest are left out.
-TRANSITIONS_SHOWN_MAX: Final = 20
+TRANSITIONS_SHOWN_MAX: Final = 60
 #: Resume attempts of one session: half of an epoch's 64 bits. Beyond: `bad_frame`.
 RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
@@ -194,7 +201,8 @@ QUERY_SHARED_ENTRIES_MAX: Final = 5_000
 SCANNED_ROWS_MAX: Final = 250
 #: Entries that a list of rooms gathers before its gateway checks their users in one step.
 CHECKED_ENTRIES_MAX: Final = 2_000
-#: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
+#: Commands of app servers that wait for a replica's acknowledgement, and orders for triggers that
+#: wait for one shard. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
 #: The age of a repeated command, for which later acts are remembered. Beyond: `bad_frame`.
 REPEAT_MS_MAX: Final = 3_600_000
@@ -221,8 +229,8 @@ HTTP_SESSIONS_PER_USER_MAX: Final = 100
 #: other limit. Beyond: the one that has been kept longest times out.
 KEPT_SESSIONS_MAX: Final = 50_000
 KEPT_SESSIONS_PER_USER_MAX: Final = 16
-#: Users of one shard with a notification in flight. Beyond: further users wait, and their
-#: notifications carry the status at the time of sending.
+#: Webhooks of one kind and shard that await their answers. Beyond: further ones wait, and say what
+#: is true at the time of sending.
 NOTIFICATIONS_IN_FLIGHT_MAX: Final = 500
 #: Timeout for the answer to a notification: the receiver's 15 s, plus time in a queue. Beyond: the
 #: attempt counts as failed.
@@ -230,10 +238,24 @@ NOTIFICATION_ANSWER_MS_MAX: Final = 20_000
 #: Delay before a failed notification is retried. It doubles from the minimum up to the maximum.
 NOTIFICATION_RETRY_MS_MIN: Final = 1_000
 NOTIFICATION_RETRY_MS_MAX: Final = 300_000
+#: Retries of one kind and shard since the receiver last accepted a webhook. Beyond: it counts as
+#: down, and gets one retry in this time, until it accepts any.
+NOTIFICATION_RETRIES_IN_A_ROW_MAX: Final = 500
+NOTIFICATION_PROBE_MS: Final = 500
 #: How long a notification is retried: three days. Beyond: it is given up as dead.
 NOTIFICATION_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
 #: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
 DEAD_NOTIFICATIONS_MAX: Final = 100
+#: The absence that a trigger may wait for, since a new replica counts from the start. It must be at
+#: least `Knobs.margin_ms`, in which a cut is noticed. Beyond: `bad_frame`.
+TRIGGER_AFTER_MS_MAX: Final = 3_600_000
+#: Armed triggers with one user and room, and of one namespace in one shard. Beyond: `too_many`.
+TRIGGERS_PER_TARGET_MAX: Final = 1_000
+TRIGGERS_PER_SHARD_MAX: Final = 100_000
+#: Triggers in the explanation of a user. Beyond: the oldest are left out.
+TRIGGERS_EXPLAINED_MAX: Final = 50
+#: How long a trigger is due before operators are told. No wait after a single fault is that long.
+TRIGGER_STUCK_MS: Final = 120_000
 #: Changes of a map that a gossip delta sends as a list of rows. Beyond: the rows go in columns,
 #: which have a fixed cost but need no Python object per row.
 GOSSIP_LISTED_MAX: Final = 64

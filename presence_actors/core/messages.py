@@ -31,6 +31,7 @@ from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
+    RequestId,
     ShardId,
     Topic,
     ZoneId,
@@ -39,6 +40,7 @@ from presence_actors.core.ids import (
     zone_of,
 )
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.vocabulary import ErrorCode
 
 __all__ = [
     "DURABLE",
@@ -70,6 +72,8 @@ __all__ = [
     "Said",
     "Segment",
     "Timing",
+    "TriggerAnswer",
+    "TriggerOrder",
     "Worker",
     "ZoneReport",
 ]
@@ -395,6 +399,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     runs_ms: _Number | None = None
     #: How long ago the zone started, if that was recently and it has had clients before.
     restarted_ms: _Number | None = None
+    #: The shards without a synced replica here. Their users' new sessions are written to no room.
+    lacks: tuple[ShardId, ...] = ()
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -467,6 +473,26 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     overdue_ms: _Number = 0
 
 
+class TriggerOrder(msgspec.Struct, frozen=True, array_like=True):
+    """Asks a replica to set or cancel a trigger. A replica of release 0.3.0 does not answer."""
+
+    request: RequestId
+    key: Key
+    #: When the app server asked, and whether a replica may have got this before.
+    at: _Wall
+    is_repeat: bool
+    after_ms: _Number
+    cancels: bool
+
+
+class TriggerAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """Says that a replica has saved an order, or else why it has refused that."""
+
+    request: RequestId
+    code: ErrorCode | None = None
+    message: str = ""
+
+
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A gateway's requests to a replica, in order: rows to stamp, topics to watch or unwatch.
 
@@ -488,6 +514,7 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     wants_vectors: bool = False
     #: Whether this completes the announcement. The gateway's rows that it omits have ended.
     whole: bool = False
+    triggers: list[TriggerOrder] = []
 
 
 class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -557,6 +584,7 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: If set, the intents stamped before this time have reached all holders and a disk. Sent with
     #: the intents of a first attachment, and in answer to `wants_vectors`.
     settled_before: _Wall = WallMs(0)
+    triggers: list[TriggerAnswer] = []
 
 
 Body = Attach | Operations | Changed

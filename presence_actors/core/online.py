@@ -1,4 +1,4 @@
-"""The lists of a namespace's online users and occupied rooms, put together from slices of replicas.
+"""The lists of a namespace's online users, occupied rooms and triggers, from slices of replicas.
 
 No process has all topics, and the lists are stored nowhere. A gateway walks the shards in order,
 and asks one replica of each for one slice after the other (`core.replica.scanning`). A shard's
@@ -21,8 +21,9 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from presence_actors.core import limits
-from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId
+from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, room_name
 from presence_actors.core.instants import WallMs
+from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
 __all__ = [
@@ -37,6 +38,8 @@ __all__ = [
     "Slice",
     "SliceQuestion",
     "Sources",
+    "TriggerWalk",
+    "TriggersPage",
     "Walk",
 ]
 
@@ -146,8 +149,16 @@ class RoomsPage(_Completeness, frozen=True, kw_only=True):
     next: str | None
 
 
-_Question = TypeVar("_Question", SliceQuestion, RoomQuestion)
-_Slice = TypeVar("_Slice", Slice, RoomSlice)
+class TriggersPage(_Completeness, frozen=True, kw_only=True):
+    """A page of the armed triggers."""
+
+    triggers: list[ListedTrigger]
+    #: The value that requests the next page, which may be empty; None on the last page.
+    next: str | None
+
+
+_Question = TypeVar("_Question", SliceQuestion, RoomQuestion, TriggerQuestion)
+_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
 
 
 class ShardWalk(ABC, Generic[_Question, _Slice]):
@@ -290,7 +301,7 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
     def page(self) -> RoomsPage:
         """Return the result."""
         rooms = [
-            RoomCount(_name_of(room), len(devices), devices.total())
+            RoomCount(room_name(room), len(devices), devices.total())
             for room, devices in islice(self._rooms.items(), self._limit)
         ]
         last = rooms[-1].room if len(self._rooms) > self._limit else None
@@ -308,11 +319,27 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
         return rooms > self._limit or self._unchecked_count >= limits.CHECKED_ENTRIES_MAX
 
 
-def _name_of(topic: str) -> str:
-    """Return the shortest name by which a request can mean this room.
+class TriggerWalk(ShardWalk[TriggerQuestion, TriggerSlice]):
+    """Gathers one page of up to `limit` triggers."""
 
-    >>> _name_of("room:lobby"), _name_of("room:user:42"), _name_of("room:room:1")
-    ('lobby', 'room:user:42', 'room:room:1')
-    """
-    name = topic.removeprefix("room:")
-    return topic if name.startswith(("room:", "user:")) else name
+    def __init__(self, sources: Sources, question: TriggerQuestion, *, limit: int) -> None:
+        # Triggers outlive a restart, so the wait for clients leaves their list complete.
+        super().__init__(replace(sources, awaits_clients=False), question)
+        self._limit = limit
+        self._triggers: list[ListedTrigger] = []
+
+    @property
+    def last(self) -> ListedTrigger | None:
+        """The trigger after which the next page begins, if there may be one."""
+        return self._triggers[-1] if self._is_full else None
+
+    def page(self, following: str | None) -> TriggersPage:
+        """Return the result, with the name of the next page."""
+        return TriggersPage(triggers=self._triggers, next=following, **asdict(self._doubts()))
+
+    def _gather(self, answer: TriggerSlice) -> None:
+        self._triggers += answer.triggers[: self._limit - len(self._triggers)]
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._triggers) == self._limit

@@ -100,6 +100,8 @@ class LeaveReason(enum.StrEnum):
     GATEWAY_LOST = "gateway_lost"
     RETIRED = "retired"
     ERASED = "erased"
+    #: From a room, because the permission to be there has expired or was revoked.
+    FORBIDDEN = "forbidden"
 
 
 class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -189,7 +191,7 @@ class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last webhook notification about a user (`core.replica.records.notifications`)."""
+    """The last webhook notification about a user (`core.replica.webhooks.ledger`)."""
 
     status: str
     #: How far the delivery has come.

@@ -19,6 +19,8 @@ __all__ = [
     "NoticesView",
     "PeerLag",
     "ReplicaView",
+    "StuckTrigger",
+    "TriggersView",
     "Unready",
     "WorkerView",
     "ZoneView",
@@ -49,6 +51,28 @@ class DeadNotice(msgspec.Struct, frozen=True, kw_only=True):
     at: WallMs
     #: Why the last attempt failed.
     reason: str
+    #: The app's id, if it was the webhook of a trigger. `status` is then `gone`.
+    trigger: str | None = None
+
+
+class StuckTrigger(msgspec.Struct, frozen=True):
+    """A trigger that has been due for `TRIGGER_STUCK_MS`."""
+
+    namespace: str
+    id: str
+    #: A `core.triggers.Wait`.
+    waits_for: str
+
+
+class TriggersView(msgspec.Struct, frozen=True, kw_only=True):
+    """The triggers of one shard. A replica that is not its sender gives only its own total."""
+
+    fired: int = 0
+    armed: int = 0
+    #: Those whose users have been gone for their `after`, and the stuck ones among these.
+    due: int = 0
+    stuck: int = 0
+    named: list[StuckTrigger] = []
 
 
 class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +88,7 @@ class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
     dead: list[DeadNotice]
     #: Why a notification keeps failing, or why none is sent any more; None if neither is so.
     failure: str | None = None
+    triggers: TriggersView = TriggersView()
 
 
 class ReplicaView(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from presence_actors.core.entries import Activities, Meta
-from presence_actors.core.grants import Action, Grants, Scope
+from presence_actors.core.grants import Action, Grants, Names, Scope
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 
@@ -109,6 +109,8 @@ class Identity(msgspec.Struct, frozen=True):
     ephemeral: bool = False
     #: What the issuer says about the user, for the entries in rooms.
     profile: Meta | None = None
+    #: The rooms in which triggers count the user while she is invisible.
+    keeps: Names | None = None
 
 
 class ErrorCode(enum.StrEnum):

@@ -25,8 +25,8 @@ from presence_actors.core.limits import (
     QUERY_TOPICS_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
-from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage
-from presence_actors.edge.http import commands, monitoring, online, queries, schemas
+from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
+from presence_actors.edge.http import commands, monitoring, online, queries, schemas, triggers
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.openapi import (
@@ -361,6 +361,40 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The cleared activity.", commands.UserActivity)} | _USUAL,
         scope=Scope.INTENT,
         handler=commands.clear_activity,
+    ),
+    # Triggers.
+    ApiRoute(
+        "PUT /v1/triggers/{trigger}",
+        "Have one webhook posted once a user has left a room or is offline, or a room is empty.",
+        {200: ("The trigger is saved.", triggers.TriggerSet)} | _USUAL | _errors(413),
+        scope=Scope.TRIGGER,
+        body=http_bodies.TriggerBody,
+        handler=triggers.set_trigger,
+    ),
+    ApiRoute(
+        "DELETE /v1/triggers/{trigger}",
+        "Cancel a trigger. Give the user and the room with which it was set.",
+        {200: ("The trigger is not armed.", triggers.TriggerCancelled)} | _USUAL,
+        scope=Scope.TRIGGER,
+        query=(
+            Parameter("user", schemas.ID, "The trigger's user, if it has one."),
+            Parameter("room", schemas.ROOM, "The trigger's room, if it has one."),
+        ),
+        handler=triggers.cancel,
+    ),
+    ApiRoute(
+        "GET /v1/triggers",
+        "Get a page of the armed triggers, with what each waits for.",
+        {200: ("The page.", TriggersPage)} | _USUAL,
+        scope=Scope.TRIGGER,
+        query=(
+            Parameter("id", schemas.ID, "Only those with this id."),
+            Parameter("user", schemas.ID, "Only those of this user."),
+            Parameter("room", schemas.ROOM, "Only those of this room."),
+            Parameter("limit", schemas.LIMIT, "Triggers per page."),
+            Parameter("page", schemas.CURSOR, "The value of `next` in the previous page."),
+        ),
+        handler=triggers.page,
     ),
     # HTTP sessions.
     ApiRoute(

@@ -14,12 +14,15 @@ from collections.abc import Callable, Sequence
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Final
+from weakref import WeakValueDictionary
 
 import aiohttp
 import msgspec
 
-from presence_actors.core.effects import Notify
+from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.events import NoticeAnswered
+from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX
+from presence_actors.core.vocabulary import UserStatus
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.signing.webhooks import signature
@@ -28,7 +31,7 @@ __all__ = ["WebhookSender", "body_of"]
 
 _log = logging.getLogger(__name__)
 
-#: The timeout of a request, and the number of concurrent requests.
+#: The timeout of a request, and the concurrent requests for one kind of webhook and one namespace.
 _TIMEOUT_S: Final = 15.0
 _CONCURRENCY: Final = 20
 _REASON_CHARACTERS: Final = 200
@@ -38,25 +41,41 @@ _MS_PER_SECOND: Final = 1_000
 _PAUSE_MS_MAX: Final = 24 * 3_600 * _MS_PER_SECOND
 
 
-def body_of(notify: Notify) -> bytes:
+def body_of(notify: Notify | NotifyGone) -> bytes:
     """Return the request body. Equal notifications have equal bodies."""
     at = dt.datetime.fromtimestamp(notify.at / 1_000, dt.UTC)
     return msgspec.json.encode(
         {
-            "type": "presence.status",
+            "type": "presence.status" if isinstance(notify, Notify) else "presence.gone",
             "timestamp": at.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-            "data": {
-                "namespace": notify.namespace,
-                "user": notify.user,
-                "status": notify.status,
-                "certain": notify.as_of is None,
-                "previous": notify.previous,
-                "number": notify.number,
-                "at": notify.at,
-                **({} if notify.as_of is None else {"as_of": notify.as_of}),
-            },
+            "data": _status_data(notify) if isinstance(notify, Notify) else _gone_data(notify),
         }
     )
+
+
+def _status_data(notify: Notify) -> dict[str, object]:
+    return {
+        "namespace": notify.namespace,
+        "user": notify.user,
+        "status": notify.status,
+        "certain": notify.as_of is None,
+        "previous": notify.previous,
+        "number": notify.number,
+        "at": notify.at,
+        **({} if notify.as_of is None else {"as_of": notify.as_of}),
+        **({"reason": notify.reason} if notify.status == UserStatus.OFFLINE else {}),
+    }
+
+
+def _gone_data(notify: NotifyGone) -> dict[str, object]:
+    return {
+        "id": notify.trigger,
+        "namespace": notify.namespace,
+        "user": notify.user,
+        "room": notify.room,
+        "reason": notify.reason,
+        "left_at": notify.left_at,
+    }
 
 
 class WebhookSender:
@@ -82,7 +101,10 @@ class WebhookSender:
         self._answered = answered
         self._clock: Clock = clock if clock is not None else SystemClock()
         self._session: aiohttp.ClientSession | None = None
-        self._semaphore = asyncio.Semaphore(_CONCURRENCY)
+        #: A handler that hangs for one tenant, or for statuses, must not hold up the others.
+        self._lanes: WeakValueDictionary[tuple[type, str], asyncio.Semaphore] = (
+            WeakValueDictionary()
+        )
         self._tasks: set[asyncio.Task[None]] = set()
         #: The ids of the notifications that are queued or in flight.
         self._pending: set[str] = set()
@@ -91,7 +113,7 @@ class WebhookSender:
         #: The end of the pause that the receiver requested with `Retry-After`.
         self._paused_until = 0
 
-    def send(self, notify: Notify) -> None:
+    def send(self, notify: Notify | NotifyGone) -> None:
         """Queue a notification, unless it is already queued or in flight."""
         if notify.id in self._pending:
             return
@@ -108,10 +130,12 @@ class WebhookSender:
         if self._session is not None:
             await self._session.close()
 
-    async def _deliver(self, notify: Notify) -> None:
+    async def _deliver(self, notify: Notify | NotifyGone) -> None:
+        name, queued_at = (type(notify), notify.namespace), self._clock.now().instant
+        lane = self._lanes.setdefault(name, asyncio.Semaphore(_CONCURRENCY))
         try:
-            async with self._semaphore:
-                reason = self._suspension_reason() or await self._post(notify)
+            async with lane:
+                reason = self._refusal(queued_at) or await self._post(notify)
         finally:
             self._pending.discard(notify.id)
         if reason:
@@ -127,15 +151,18 @@ class WebhookSender:
             )
         )
 
-    def _suspension_reason(self) -> str:
-        """Return why posting is suspended, or an empty string."""
+    def _refusal(self, queued_at: int) -> str:
+        """Return why a webhook is not posted, or an empty string."""
         if self._is_gone:
             return "status 410: the receiver accepts no more notifications"
         if self._clock.now().instant < self._paused_until:
             return "the receiver requested a pause with Retry-After"
+        if self._clock.now().instant - queued_at > NOTIFICATION_ANSWER_MS_MAX:
+            # What it says may no longer be true. The replica checks that before its retry.
+            return "the receiver is too slow for the webhooks that wait"
         return ""
 
-    async def _post(self, notify: Notify) -> str:
+    async def _post(self, notify: Notify | NotifyGone) -> str:
         """Post a notification. Return the reason for a failure, or an empty string."""
         body = body_of(notify)
         timestamp = self._clock.now().wall // _MS_PER_SECOND

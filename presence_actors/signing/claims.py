@@ -16,10 +16,12 @@ from presence_actors.wire.validation import ROOM, identifier, plain_value, room_
 __all__ = [
     "AUDIENCE",
     "DEFAULT_NAMESPACE",
+    "KEEP_CLAIM",
     "LIFETIME_RULE",
     "NAMESPACE_RULE",
     "PermissionClaims",
     "is_namespace",
+    "kept_rooms",
     "permission_claims",
 ]
 
@@ -28,6 +30,8 @@ LIFETIME_RULE: Final = (
 )
 
 AUDIENCE: Final = "presence"
+#: No key of `rooms`, since that would restrict a token, and release 0.3.0 would refuse it.
+KEEP_CLAIM: Final = "presence_keep"
 DEFAULT_NAMESPACE: Final = Namespace("default")
 _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
@@ -93,6 +97,18 @@ def permission_claims(
     claims.grants(Names.literal)
     plain: dict[str, object] = msgspec.to_builtins(claims, enc_hook=plain_value)
     return plain
+
+
+def kept_rooms(written: Iterable[str]) -> list[str]:
+    """Return the names in `KEEP_CLAIM`, without a prefix.
+
+    Raises:
+        FrameRefused: A name is invalid.
+        TypeError: The list is given as one string.
+    """
+    if isinstance(written, str):
+        raise TypeError("keep is a list of names, and not a string")
+    return _room_names(written, KEEP_CLAIM)
 
 
 def _room_names(written: Iterable[str], claim: str) -> list[str]:

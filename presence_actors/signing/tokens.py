@@ -12,19 +12,23 @@ import msgspec
 
 from presence_actors.core.entries import PROFILE_FIELD, Meta
 from presence_actors.core.grants import Scope, known_scopes
+from presence_actors.core.ids import room_name
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
+    KEEP_CLAIM,
     LIFETIME_RULE,
     NAMESPACE_RULE,
     is_namespace,
+    kept_rooms,
     permission_claims,
 )
 from presence_actors.signing.keys import signing_key
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import (
+    ROOM,
     FrameRefused,
     check_profile,
     identifier,
@@ -69,20 +73,22 @@ def mint(  # noqa: PLR0913  # one for each claim
     token_id: str | None = None,
     ephemeral: bool = False,
     profile: Mapping[str, object] | None = None,
+    keep: Iterable[str] | None = None,
 ) -> str:
     """Return a token for a user. Without a key, return one for an open gateway.
 
     Scopes make it an app server's token. An open gateway grants such a token every scope.
     With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
     they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
-    leaves no record. The `profile` appears in the user's entries in rooms.
+    leaves no record. The `profile` appears in the user's entries in rooms. In the rooms to `keep`,
+    triggers count her while she is invisible.
 
     Raises:
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the token would never be valid.
     """
     with _as_usage_error():
-        user = identifier(user, what="user")
+        user, kept = identifier(user, what="user"), _keep_claim(keep)
         permissions = permission_claims(join, watch, say, users)
     granted = known_scopes(scopes)
     claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
@@ -101,12 +107,14 @@ def mint(  # noqa: PLR0913  # one for each claim
             raise UsageError("a token for an open gateway cannot be ephemeral", remedy=KEY_REMEDY)
         if profile:
             raise UsageError("a token for an open gateway has no profile", remedy=KEY_REMEDY)
+        if kept:
+            raise UsageError("a token for an open gateway keeps no rooms", remedy=KEY_REMEDY)
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
     if ephemeral:
         claims["ephemeral"] = True
     if granted:
         claims["scope"] = " ".join(granted)
-    return _signed({**claims, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)
+    return _signed({**claims, **kept, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)
 
 
 def mint_permit(  # noqa: PLR0913  # one for each claim
@@ -122,24 +130,35 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     users: Iterable[str] | None = None,
     token_id: str | None = None,
     profile: Mapping[str, object] | None = None,
+    keep: Iterable[str] | None = None,
 ) -> str:
     """Return a permit that opens exactly these rooms and users to the sessions of `user`.
 
-    In the rooms to `join`, the keys of `profile` override those of the token's profile.
+    In the rooms to `join`, the keys of `profile` override those of the token's profile. In those of
+    them to `keep`, triggers count the user while she is invisible.
 
     Raises:
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the permit would never be valid.
     """
     with _as_usage_error():
-        user = identifier(user, what="user")
+        user, kept = identifier(user, what="user"), _keep_claim(keep)
+        join = join if isinstance(join, str | None) else [*join]
         permissions = permission_claims(join, watch, say, users)
+        if others := {*kept_rooms(kept.get(KEEP_CLAIM, ()))} - {*kept_rooms(join or ())}:
+            error = f"the permit keeps {min(others)!r}, but does not open it"
+            raise UsageError(error, remedy="name that room in join too")
     if not permissions:
         raise UsageError("the permit opens nothing", remedy="name a room or a user")
     if profile and join is None:
         raise UsageError("a permit's profile shows only in its rooms", remedy="name a room to join")
     claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
-    return _signed({**claims, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
+    return _signed({**claims, **kept, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
+
+
+def _keep_claim(keep: Iterable[str] | None) -> dict[str, list[str]]:
+    names = [ROOM + name for name in kept_rooms(keep or ())]
+    return {KEEP_CLAIM: [*map(room_name, names)]} if names else {}
 
 
 def checked_profile(profile: Mapping[str, object]) -> Meta:

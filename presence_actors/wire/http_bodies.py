@@ -21,6 +21,7 @@ from presence_actors.core.commands import (
     Revoke,
     RevokeToken,
     SetActivity,
+    WhenGone,
     http_session_id,
 )
 from presence_actors.core.entries import Activities, Meta
@@ -63,6 +64,7 @@ __all__ = [
     "PresenceBody",
     "PrivacyBody",
     "RevocationBody",
+    "TriggerBody",
     "activity_of",
     "blocks_of",
     "change_of",
@@ -76,6 +78,7 @@ __all__ = [
     "ref_of",
     "revocation_of",
     "session_named",
+    "trigger_of",
     "watcher_of",
     "without_mark",
 ]
@@ -142,6 +145,16 @@ class ActivityBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     lasting: str | None = msgspec.field(default=None, name="for")
     #: Whether it also shows while the user is `offline`.
     offline: bool = False
+
+
+class TriggerBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Who must be gone: a user from a room, a user from all devices, or everybody from a room."""
+
+    # Null is refused. Otherwise a caller's missing user would wait for the whole room.
+    user: str | UnsetType = UNSET
+    room: str | UnsetType = UNSET
+    #: For how long, with a unit.
+    after: str = "15s"
 
 
 class BlocksBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -302,6 +315,20 @@ def _end_of(body: IntentBody | ActivityBody, wall: WallMs) -> int | None:
     if body.until is not None:
         raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
     return wall + _duration_ms(body.lasting)
+
+
+def trigger_of(body: TriggerBody, name: str) -> WhenGone:
+    """Convert a body to a `WhenGone` command.
+
+    Raises:
+        FrameRefused: The body or the id is invalid.
+    """
+    return WhenGone(
+        identifier(name, what="the trigger's id"),
+        None if body.user is UNSET else UserId(identifier(body.user, what="user")),
+        None if body.room is UNSET else room_topic(body.room, what="room"),
+        duration_ms_of("after", body.after),
+    )
 
 
 def change_of(body: IntentChangeBody) -> Amend:

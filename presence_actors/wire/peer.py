@@ -27,6 +27,7 @@ from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import Loan, PeerMessage, Segment
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
+from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = [
@@ -36,12 +37,14 @@ __all__ = [
     "ROOMS_SUBJECT",
     "SLICE_SUBJECT",
     "SUBJECT",
+    "TRIGGERS_SUBJECT",
     "VERSION",
     "VERSIONS",
     "Reporter",
     "answer_question",
     "answer_room_question",
     "answer_slice_question",
+    "answer_trigger_question",
     "decode_frame",
     "decode_report",
     "decode_slice",
@@ -208,17 +211,18 @@ def decode_report(answer: bytes | None) -> SeatReport | None:
         return None
 
 
-# --- the questions that a gateway asks a worker for a slice of the online users or rooms ----------
+# --- the questions that a gateway asks a worker for a slice of a list -----------------------------
 
 #: A release that does not know a subject says so at once, so a new one needs no new version.
 SLICE_SUBJECT: Final = "online"
 #: A subject of its own, since an earlier worker would skip a new field and answer with users.
 ROOMS_SUBJECT: Final = "rooms"
+TRIGGERS_SUBJECT: Final = "triggers"
 
-_Slice = TypeVar("_Slice", Slice, RoomSlice)
+_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
 
 
-def encode_slice_question(question: SliceQuestion | RoomQuestion) -> bytes:
+def encode_slice_question(question: SliceQuestion | RoomQuestion | TriggerQuestion) -> bytes:
     """Encode the question."""
     return msgspec.msgpack.encode(question)
 
@@ -233,6 +237,13 @@ def answer_slice_question(
 def answer_room_question(occupants: Callable[[RoomQuestion], RoomSlice], question: bytes) -> bytes:
     """Return a worker's encoded slice of rooms."""
     return msgspec.msgpack.encode(occupants(msgspec.msgpack.decode(question, type=RoomQuestion)))
+
+
+def answer_trigger_question(
+    triggers: Callable[[TriggerQuestion], TriggerSlice], question: bytes
+) -> bytes:
+    """Return a worker's encoded slice of triggers."""
+    return msgspec.msgpack.encode(triggers(msgspec.msgpack.decode(question, type=TriggerQuestion)))
 
 
 def decode_slice(answer: bytes | None, kind: type[_Slice]) -> _Slice | None:

@@ -26,6 +26,8 @@ from presence_actors.actors.local.state_folder import command_for
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import TRIGGER_STUCK_MS
+from presence_actors.core.triggers import describe_wait
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo
 
@@ -50,6 +52,7 @@ _REFUSED_TOKENS_MIN: Final = 20
 _TLS_CODES: Final = ("tls", "certificate")
 _NEED_RAY: Final = ("fault", "open-shards", "restart", "retire-zone", "scale")
 _RECENTLY: Final = f"in the last {RECENT_MS // 1_000} s"
+_TRIGGERS_NAMED: Final = 3
 _CHECK_RECEIVER: Final = "they are retried: check the URL of --webhook, and the receiver's log"
 _CHECK_KEY: Final = (
     "they are retried: check that the receiver has the key of --webhook-key-file and the right "
@@ -81,6 +84,7 @@ class TroubleKind(enum.StrEnum):
     DELTAS_REFUSED = "deltas_refused"
     SHARED_MACHINE = "shared_machine"
     WEBHOOKS = "webhooks"
+    TRIGGERS = "triggers"
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -111,6 +115,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
         *rules.refused_deltas(),
         *rules.shared_machines(),
         *rules.webhooks(),
+        *rules.triggers(),
     ]
     return sorted(found, key=lambda trouble: list(TroubleKind).index(trouble.kind))
 
@@ -540,6 +545,20 @@ class _Rules:
             remedy = _WEBHOOK_REMEDIES.get(cause.partition(":")[0], _CHECK_RECEIVER)
             text = f"webhooks fail ({cause}), so your backend does not learn of changes; {remedy}"
             yield Trouble(TroubleKind.WEBHOOKS, self._survey.zone, text)
+
+    def triggers(self) -> Iterator[Trouble]:
+        """Report the triggers that have long been due, and name some with what they wait for."""
+        views = (one.notices for view in self._workers.values() for one in view.replicas)
+        shards = [one.triggers for one in views if one]
+        if stuck := sum(one.stuck for one in shards):
+            named = [one for shard in shards for one in shard.named][:_TRIGGERS_NAMED]
+            waits = (f"{o.namespace}/{o.id} waits for {describe_wait(o.waits_for)}" for o in named)
+            text = (
+                f"{stuck} {'trigger has' if stuck == 1 else 'triggers have'} been due for over "
+                f"{TRIGGER_STUCK_MS // 60_000} minutes, so your backend has not released what "
+                f"they guard: {'; '.join(waits)}"
+            )
+            yield Trouble(TroubleKind.TRIGGERS, self._survey.zone, text)
 
     def _command(self, arguments: str) -> str:
         must_wait = self._is_headless and arguments.startswith(_NEED_RAY)

@@ -83,6 +83,8 @@ METRICS: Final = {
     "storage_size_bytes": "Size of the worker's file, with its log.",
     "storage_free_bytes": "Free space in the worker's data folder.",
     "webhooks_total": "Webhooks that were delivered or abandoned, and attempts that failed.",
+    "triggers": "Triggers of the shards that the worker posts for: armed, due, or long due.",
+    "triggers_fired_total": "Webhooks of triggers that were accepted.",
 }
 
 _BOUNDS: Final = (*(floatToGoString(bound / 1_000) for bound in BOUNDS_MS), "+Inf")  # type: ignore[no-untyped-call]
@@ -283,6 +285,10 @@ def _of_totals(read: _Labelled, inspection: Inspection, view: WorkerView) -> Ite
         yield read("webhooks_total", totals[outcome], outcome=outcome)
     waiting = sum(replica.notices.waiting for replica in view.replicas if replica.notices)
     yield read("queue_length", waiting, queue="webhooks")
+    yield read("triggers_fired_total", totals["triggers_fired"])
+    shards = [replica.notices.triggers for replica in view.replicas if replica.notices]
+    for state in ("armed", "due", "stuck"):
+        yield read("triggers", sum(getattr(one, state) for one in shards), state=state)
 
 
 def _of_storage(read: _Labelled, inspection: Inspection) -> Iterator[Reading]:

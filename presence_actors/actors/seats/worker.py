@@ -20,6 +20,7 @@ from presence_actors.core.effects import (
     Dial,
     Discard,
     Notify,
+    NotifyGone,
     Report,
     RestoreResult,
     Save,
@@ -48,8 +49,10 @@ from presence_actors.storage.worker_disk import WorkerDisk
 from presence_actors.wire.peer import (
     ROOMS_SUBJECT,
     SLICE_SUBJECT,
+    TRIGGERS_SUBJECT,
     answer_room_question,
     answer_slice_question,
+    answer_trigger_question,
 )
 
 #: How often `stop` checks whether all changes are saved, and how often at most.
@@ -98,6 +101,7 @@ class HostedWorker(HostedSeat):
         process.inquiries.serve(ZONE_SUBJECT, self._tell_zone_state, other_zones=True)
         process.inquiries.serve(SLICE_SUBJECT, self._tell_slice)
         process.inquiries.serve(ROOMS_SUBJECT, self._tell_rooms)
+        process.inquiries.serve(TRIGGERS_SUBJECT, self._tell_triggers)
         self._settings = settings
         self._machine = machine
         self._host = host
@@ -255,6 +259,9 @@ class HostedWorker(HostedSeat):
     def _tell_rooms(self, question: bytes) -> bytes:
         return answer_room_question(self._machine.occupants, question)
 
+    def _tell_triggers(self, question: bytes) -> bytes:
+        return answer_trigger_question(self._machine.triggers, question)
+
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:
             case Send(to=to, messages=messages):
@@ -263,11 +270,11 @@ class HostedWorker(HostedSeat):
                 self.process.report(effect)
             case Dial():
                 self.process.dial(effect)
-            case Notify() if self._webhooks is not None:
+            case Notify() | NotifyGone() if self._webhooks is not None:
                 self._webhooks.send(effect)
             case Save() | Discard() if self._disk is not None:
                 self._disk.carry_out(effect)
             case RestoreResult():
                 self._restored = effect
-            case Notify() | Save() | Discard():
+            case Notify() | NotifyGone() | Save() | Discard():
                 pass

@@ -30,6 +30,8 @@ from presence_actors.client import (
 )
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
+from presence_actors.core.shared.triggers import Outcome
+from presence_actors.core.triggers import Wait, describe_wait
 from presence_actors.core.vocabulary import Entry
 
 __all__ = [
@@ -42,6 +44,10 @@ __all__ = [
 ]
 #: The characters of a ref that tell the sessions of one user apart in the history.
 _REF_CHARACTERS: Final = 6
+_OUTCOMES: Final[dict[str, str]] = {
+    Outcome.ACCEPTED: "fired; the backend accepted it",
+    Outcome.GIVEN_UP: "fired; given up without an acceptance",
+}
 
 
 def clock(wall_ms: int | None) -> str:
@@ -160,7 +166,7 @@ def _status_parts(status: Status) -> list[str]:
 
 
 def explanation_lines(explanation: Explanation) -> list[str]:
-    """Return the lines to print: the verdict, the sessions, the transitions and the reach."""
+    """Return the lines to print: the verdict, the sessions, the triggers and the history."""
     entries, transitions = explanation.entries, explanation.transitions
     lines = [
         *_verdict(explanation),
@@ -169,6 +175,7 @@ def explanation_lines(explanation: Explanation) -> list[str]:
         "Sessions:" if entries else "Sessions: none",
         *(line for entry in entries for line in _entry(entry, explanation.at)),
         "",
+        *_triggers(explanation),
         "Transitions, oldest first:" if transitions else "Transitions: none recorded",
         *_aligned([_transition(one) for one in transitions]),
         "",
@@ -252,6 +259,28 @@ def _state(entry: ExplainedEntry) -> str:
     }[entry.state]
 
 
+def _triggers(explanation: Explanation) -> Iterator[str]:
+    if not explanation.triggers:
+        return
+    yield (
+        "Triggers, oldest first"
+        + " (older ones are left out)" * explanation.has_older_triggers
+        + ":"
+    )
+    for one in explanation.triggers:
+        where = "offline" if one.room is None else f"gone from {one.room}"
+        yield f"  {one.id}: {where} for {one.after_ms / 1_000:g} s; set {clock(one.set_at)}"
+        facts = [f"waits for {describe_wait(one.waits_for)}"]
+        if one.outcome is not None:
+            facts = [f"{_OUTCOMES.get(one.outcome, one.outcome)} {clock(one.ended_at)}"]
+        if one.reason is not None:
+            facts.append(f"left {clock(one.left_at) or 'in a restart'} ({one.reason})")
+        elif one.outcome != Outcome.CANCELLED and one.waits_for != Wait.LEAVE:
+            facts.append("not seen there since it was set")
+        yield f"    {'; '.join(facts)}"
+    yield ""
+
+
 def _transition(transition: Transition) -> tuple[str, ...]:
     ref = (transition.ref or "")[:_REF_CHARACTERS]
     until = "" if transition.until is None else f" until {clock(transition.until)}"
@@ -266,10 +295,14 @@ def _aligned(rows: list[tuple[str, ...]]) -> Iterator[str]:
 
 
 def _reach(explanation: Explanation) -> Iterator[str]:
-    if explanation.reaches_back_to is not None:
+    if explanation.has_older:
+        yield f"Transitions before {clock(explanation.reaches_back_to)} are left out."
+    elif explanation.reaches_back_to is not None:
         yield f"The history reaches back to {clock(explanation.reaches_back_to)}."
     names: dict[str, list[str]] = {}
     for ring in sorted(explanation.rings, key=lambda ring: ring.since):
+        if explanation.has_older and ring.since <= (explanation.reaches_back_to or 0):
+            continue
         reason = "earlier ones are overwritten" if ring.is_full else "when the process started"
         names.setdefault(f"transitions since {clock(ring.since)}, {reason}", []).append(ring.name)
     for text, seats in names.items():

@@ -18,6 +18,10 @@ Join = Annotated[list[str] | None, typer.Option(help="A room to join and watch; 
 Watch = Annotated[list[str] | None, typer.Option(help="A room to watch; repeatable.")]
 Say = Annotated[list[str] | None, typer.Option(help="A room to broadcast in; repeatable.")]
 WatchUser = Annotated[list[str] | None, typer.Option(help="A user to watch; repeatable.")]
+Keep = Annotated[
+    list[str] | None,
+    typer.Option(help="A room in which triggers count her while invisible; repeatable."),
+]
 TokenId = Annotated[str | None, typer.Option("--id", help="An id (jti) to revoke it by.")]
 Profile = Annotated[
     list[str] | None, typer.Option(help="A field of the signed profile, key=value; repeatable.")
@@ -50,6 +54,7 @@ def token(  # noqa: PLR0913  # each is an option
         bool, typer.Option("--ephemeral", help="For a guest: store no last seen and no intent.")
     ] = False,
     profile: Profile = None,
+    keep: Keep = None,
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
@@ -73,6 +78,7 @@ def token(  # noqa: PLR0913  # each is an option
         token_id=token_id,
         ephemeral=ephemeral,
         profile=parse_fields("--profile", profile),
+        keep=keep,
     )
     if key is None:
         console(stderr=True).print(
@@ -95,6 +101,7 @@ def permit(  # noqa: PLR0913  # each is an option
     watch_user: WatchUser = None,
     token_id: TokenId = None,
     profile: Profile = None,
+    keep: Keep = None,
 ) -> None:
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
     from presence_actors.signing.tokens import mint_permit
@@ -114,6 +121,7 @@ def permit(  # noqa: PLR0913  # each is an option
         users=watch_user,
         token_id=token_id,
         profile=parse_fields("--profile", profile),
+        keep=keep,
     )
     print(signed, flush=True)  # noqa: T201  # for `$(...)`
 

@@ -241,7 +241,7 @@ def webhook_tables_of(inspections: Mapping[str, Inspection | None]) -> list[Tabl
         dead.add_row(
             f"{when:%Y-%m-%d %H:%M:%S}",
             clean(f"{notification.namespace}/{notification.user}"),
-            notification.status,
+            clean(f"{notification.status} {notification.trigger or ''}".rstrip()),
             clean(notification.reason),
             notification.id,
         )

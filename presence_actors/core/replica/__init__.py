@@ -7,7 +7,8 @@ imports from one above it.
   `disk_writer` connect them to the disk, and `coverage` compares them with another zone's.
 * One replica: `machine`.
 * Its steps: `writer` writes rows and publishes changes. `reachability` decides when the replica is
-  synced and which nodes are silent, and `departure` when it may go.
+  synced and which nodes are silent, and `departure` when it may go. `trigger_orders` sets and
+  cancels triggers.
 * Its neighbours and records: `peers`, `gateways` and `records`; for explanations, `row_history`.
 * What app servers are told: `webhooks`.
 * What all parts share: `context`, and `store` with the two maps and the clock.

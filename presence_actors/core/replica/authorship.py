@@ -52,8 +52,10 @@ from presence_actors.core.shared.rules import (
     is_activity,
     is_marker,
     is_rule,
+    is_trigger,
     marker_in,
 )
+from presence_actors.core.shared.triggers import trigger_in
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -289,6 +291,8 @@ def is_readable(which: int, row: Row) -> bool:
             vector_in(row)
         elif is_activity(row):
             activities_in([row], WallMs(0))
+        elif is_trigger(row):
+            trigger_in(row)
         elif is_rule(row):
             ends_at(row)
         else:

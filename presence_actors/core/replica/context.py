@@ -32,6 +32,8 @@ class Context:
     reach: Reach
     #: The rule for lost clients, with what the zone's gateways have told this worker.
     returns: WorkerReturns
+    #: The number of shards in the cluster.
+    shards: int = 1
     #: What the next tick returns.
     effects: list[ReplicaEffect] = field(default_factory=list)
 

@@ -179,6 +179,10 @@ class DiskWriter:
         """Return whether the file has a shard's records up to a log position."""
         return position <= (self._saved[shard].records if shard in self._saved else 0)
 
+    def is_settled(self, shard: ShardId, position: int, now: Now) -> bool:
+        """Return whether the file has reached a position, or is not worth waiting for."""
+        return self.has_saved(shard, position) or self.is_in_trouble(now)
+
     def saved_vector(self, shard: ShardId) -> VersionVector:
         """Return a vector that covers only records that the file has."""
         return self._saved.get(shard, SavedUpTo()).vector
@@ -231,6 +235,7 @@ class DiskWriter:
         if purges:
             self._purging = self._swept(changes)
             purges = bool(self._purging) or self.is_clearing
+        syncs = syncs or any(self._replicas[shard].orders.unsaved for shard in self._saving)
         self._save = Save(
             changes, is_whole=is_whole, purges=purges, cleared=self._cleared.copy(), syncs=syncs
         )

@@ -67,7 +67,8 @@ from presence_actors.core.replica.records.user_records import rule_records
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.scanning import scan, scan_rooms
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.replica.webhooks.notifications import Notifications
+from presence_actors.core.replica.trigger_orders import TriggerOrders
+from presence_actors.core.replica.webhooks.sender import Webhooks
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.lease import StallGuard
 from presence_actors.core.shared.reliable_stream import Stream
@@ -99,25 +100,30 @@ class ReplicaMachine:
         history: RowHistory | None = None,
         awaited: WorkerReturns | None = None,
         began: Instant | None = None,
+        shards: int = 1,
     ) -> None:
         is_ready = first and not has_disk
         returns = awaited or WorkerReturns(knobs, now)
         memory = ShardMemory(returns, now.instant if began is None else began, now, is_first=first)
         reach = Reach(ready=is_ready, origins={}, holders={}, zones={}, memory=memory.verdict)
         store = self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
-        context = self._context = Context(node, shard, knobs, store, now, is_ready, reach, returns)
+        context = Context(node, shard, knobs, store, now, is_ready, reach, returns, shards)
+        self._context = context
         self._replicas = replicas
         self._history = history
 
-        records = self._records = DurableRecords(context, has_webhooks=speaks, has_disk=has_disk)
+        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
+        records = DurableRecords(context, liveness.news, has_webhooks=speaks, has_disk=has_disk)
+        self._records = records
         self.erasure = records.erasure
         gossip = self._gossip = Gossip(node, shard, store, knobs, now)
         if has_disk:
             gossip.saved, gossip.lacks_records = VersionVector(), True
         attached = self._attached = AttachedGateways(knobs)
-        liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
 
         self._writer = Writer(context, records, gossip, attached, liveness, history)
+        self.orders = TriggerOrders(context, records, self._writer, has_disk=has_disk)
+        self.triggers = None if records.webhooks is None else records.webhooks.triggers
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
         self._readiness = Readiness(context, gossip, attached, first=first, has_disk=has_disk)
         self._reachability = Reachability(
@@ -148,8 +154,8 @@ class ReplicaMachine:
             case ClusterChanged():
                 self._on_cluster(event)
             case NoticeAnswered():
-                if self._records.notifications is not None:
-                    self._records.notifications.note_answer(event, now)
+                if self._records.webhooks is not None:
+                    self._records.webhooks.note_answer(event)
             case DeadlineReached():
                 return self.tick(now)
         return []
@@ -169,7 +175,7 @@ class ReplicaMachine:
 
     def inspect(self, *, digest: bool = True) -> ReplicaView:
         """Return a view of the state for operators and metrics. The digest reads every entry."""
-        presence, notifications = self._store.presence, self._records.notifications
+        presence, webhooks = self._store.presence, self._records.webhooks
         return ReplicaView(
             shard=self._context.shard,
             ready=self._context.is_ready,
@@ -182,7 +188,7 @@ class ReplicaMachine:
             digest=presence.digest_of_live().hex() if digest else "",
             origins=len(presence.vector),
             deltas_refused=self._store.deltas_refused,
-            notices=None if notifications is None else notifications.inspect(),
+            notices=None if webhooks is None else webhooks.inspect(),
             may_stamp=self.may_stamp(self._context.now),
             awaits_records=self.awaits_records,
         )
@@ -227,7 +233,7 @@ class ReplicaMachine:
                 self._gossip.note_ack(sender, message, now)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
-        has_webhooks = self._records.notifications is not None
+        has_webhooks = self._records.webhooks is not None
         has_output = self._context.effects or has_webhooks or self.is_sending
         self._due = min(self._due, now.instant if has_output else self._gossip.next_round)
         return True
@@ -240,8 +246,8 @@ class ReplicaMachine:
         self._store.track_only([*gossip.known(), *gossip.unmet()])
         self.departure.note_successors(membership.staying if mine in membership.retiring else ())
         self._reachability.note_cluster(event, membership)
-        if self._records.notifications is not None:
-            self._records.notifications.note_cluster(event, now)
+        if self._records.webhooks is not None:
+            self._records.webhooks.note_cluster(event)
 
     # From peers.
 
@@ -283,8 +289,8 @@ class ReplicaMachine:
         self.awaits_handover = False
         self.note_records_complete()
         self._writer.write_urgent(self._records.take_early_intents())
-        if self._records.notifications is not None:
-            self._records.notifications.note_all(self._context.now)
+        if self._records.webhooks is not None:
+            self._records.webhooks.note_all()
         self._gossip.want_round(self._context.now)
 
     # From gateways.
@@ -331,6 +337,8 @@ class ReplicaMachine:
         if body.durable:
             self._writer.write_urgent(intents)
             self._write_rules(attachment, body.durable)
+        if body.triggers:
+            self.orders.execute(attachment, body.triggers)
         self._writer.write(PRESENCE, body.end_requests)
         self._attached.follow(attachment, body, self._context)
         if body.wants_vectors:
@@ -381,8 +389,8 @@ class ReplicaMachine:
             self._reachability.note_origin(origin)
         if now.instant >= self._gossip.next_round:
             self._round()
-        notifications = self._records.notifications
-        notify_at = None if notifications is None else self._notify(notifications)
+        webhooks = self._records.webhooks
+        notify_at = None if webhooks is None else self._notify(webhooks)
         due = min(self._gossip.next_round, self._next_cleanup)
         self._due = min(due, notify_at or due, self.erasure.deadline() or due)
         if self._writer.owes_old_intents and self._context.reach.ready:
@@ -409,22 +417,21 @@ class ReplicaMachine:
         self._writer.end(self.erasure.sweep(self._context.now), LeaveReason.ERASED)
         self._writer.write_urgent(self.erasure.take_receipts(self._context.now))
 
-    def _notify(self, notifications: Notifications) -> Instant | None:
+    def _notify(self, webhooks: Webhooks) -> Instant | None:
         """Send the webhooks that are due, write their records, and return when more are due."""
         context, now = self._context, self._context.now
         # Behind a cut every replica leads. Its webhooks would contradict those of the zone.
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
-        notifications.run_due(
-            now,
+        webhooks.run_due(
             is_synced=context.is_ready and is_current,
             is_sender=is_sender,
             found_dead_at=self._liveness.found_dead_at,
         )
         if self._store.is_clock_usable(now):
-            self._writer.write_urgent(notifications.take_records())
-        return notifications.deadline()
+            self._writer.write_urgent(webhooks.take_records())
+        return webhooks.deadline()
 
     def _round(self) -> None:
         """Send peers their deltas. In an idle round, do the upkeep first and add promises."""
@@ -497,7 +504,7 @@ class ReplicaMachine:
     def _expire_records(self) -> None:
         records, reach, now = self._records, self._context.reach, self._context.now
         # Webhook records of ephemeral users expire even without limits. Any zone may have some.
-        may_have_webhooks = records.notifications is not None or self._reachability.zones
+        may_have_webhooks = records.webhooks is not None or self._reachability.zones
         if not (records.retention.has_limits or may_have_webhooks):
             records.drop_ended()
             return

@@ -34,6 +34,7 @@ from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import outdated_intents
 from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 from presence_actors.core.shared.rules import is_marker
+from presence_actors.core.shared.triggers import home_of
 from presence_actors.core.stored import Sessions, ShardKey, StoredShard
 
 __all__ = ["Persistence", "batches_by_shard"]
@@ -275,7 +276,7 @@ def batches_by_shard(records: Iterable[Row], *, shards: int) -> Iterator[tuple[S
         if is_marker(row):
             markers.append(row)
         elif not is_receipt(row):
-            by_topic.setdefault(row.key[0], []).append(row)
+            by_topic.setdefault(home_of(row.key), []).append(row)
     by_shard = {ShardId(shard): markers.copy() for shard in range(shards) if markers}
     for topic, rows in by_topic.items():
         by_shard.setdefault(shard_of(Topic(topic), shards=shards), []).extend(rows)
@@ -447,10 +448,9 @@ class HandoverReceiver:
 
     def _acks(self, now: Now) -> dict[NodeId, HandoverAck]:
         return {
-            sender: HandoverAck(sender, number, is_saved)
+            sender: HandoverAck(sender, number, self._writer.has_saved(shard, position))
             for sender, (number, shard, position) in self._adopted.items()
-            if (is_saved := self._writer.has_saved(shard, position))
-            or self._writer.is_in_trouble(now)
+            if self._writer.is_settled(shard, position, now)
         }
 
     def take_questions(self, workers: Sequence[Worker], now: Now) -> list[Send]:

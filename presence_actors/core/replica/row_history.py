@@ -1,7 +1,7 @@
 """Derives transitions from the rows that a worker's replicas merge, for explanations.
 
-Only workers record intents and the ends that replicas write. Their other records are less exact
-than a gateway's, but outlive the gateway and also cover other zones.
+Only workers record intents, webhooks and the ends that replicas write. Their other records are less
+exact than a gateway's, but outlive the gateway and also cover other zones.
 
 A replica records nothing before it is synced, or from a delta that it merges in columns. Both
 happen when it catches up, and recording would need a Python object for each row.
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crdt import Row
+from crdt import Row, epoch_resume
 from crdt.hlc import stamp_wall
 from presence_actors.core.epochs import is_same_resume, made_at, shown_time
 from presence_actors.core.explanation import Cause, Recorded, SeatReport
@@ -20,14 +20,17 @@ from presence_actors.core.ids import NodeId, Topic, started_wall
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.store import MergeResult
-from presence_actors.core.shared.rules import Markers, is_marker
+from presence_actors.core.replica.webhooks.user_rows import ACCEPTED, DISPUTED
+from presence_actors.core.shared.rules import Markers, is_marker, is_rule
 from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.values import (
-    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
     LeaveReason,
     decode_end,
     decode_entry,
     decode_intent,
+    decode_notified,
     entry_status,
 )
 
@@ -82,9 +85,15 @@ class RowHistory:
         self._ring.run_due(now)
 
     def _note_record(self, row: Row, previous: Row | None, now: Now) -> None:
-        if row.key[2] != INTENT_KEY or self._markers.erases(row):
+        if is_rule(row) or row.key[2] == LAST_SEEN_KEY or self._markers.erases(row):
             return
-        if previous is None or made_at(previous) != made_at(row):
+        if row.key[2] == NOTIFIED_KEY:
+            notified = decode_notified(row.value)
+            if notified.state != DISPUTED and (previous is None or previous.epoch != row.epoch):
+                cause = Cause.WEBHOOK_DONE if notified.state == ACCEPTED else Cause.WEBHOOK_SENT
+                detail = f"{notified.status}, number {epoch_resume(row.epoch)}"
+                self._add(row, Recorded(WallMs(stamp_wall(row.stamp)), cause, detail=detail), now)
+        elif previous is None or made_at(previous) != made_at(row):
             intent = decode_intent(row.value)
             cause = Cause.INTENT_SET if intent.status else Cause.INTENT_CLEARED
             self._add(

@@ -20,6 +20,7 @@ still has. So the replicas start afresh in the same way, with only their records
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -90,6 +91,7 @@ from presence_actors.core.shared.placement import Progress, layout_of, members_o
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.returns import WorkerReturns
+from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]
@@ -235,8 +237,17 @@ class WorkerMachine:
         return self._authorship.refused + sum(one.deltas_refused for one in self._replicas.values())
 
     def report_on(self, topic: Topic, _now: Now) -> SeatReport:
-        """Return what this worker has recorded of the user with this topic."""
-        return self._history.report(topic)
+        """Return what this worker has recorded of the user with this topic, and her triggers."""
+        followed = filter(None, (one.triggers for one in self._replicas.values()))
+        triggers = [found for one in followed for found in one.explain(topic)]
+        return msgspec.structs.replace(self._history.report(topic), triggers=triggers)
+
+    def triggers(self, question: TriggerQuestion) -> TriggerSlice:
+        """Return a slice of a shard's armed triggers. A zone without a webhook has none."""
+        replica = self._replicas.get(question.shard)
+        if replica is None or replica.triggers is None:
+            return TriggerSlice(is_synced=replica is not None)
+        return replica.triggers.scan(question)
 
     def online(self, question: SliceQuestion, now: Now) -> Slice:
         """Return a slice of a shard's users that have a session."""
@@ -292,6 +303,8 @@ class WorkerMachine:
                 disk.note_read(event, now)
             case SaveAnswered(is_saved=is_saved):
                 disk.writer.note_answer(now, is_saved=is_saved)
+                for shard in [shard for shard, one in self._replicas.items() if one.orders.unsaved]:
+                    self._wake(shard)
             case FlushRequested():
                 disk.writer.flush(now)
             case OpenRequested():
@@ -406,6 +419,7 @@ class WorkerMachine:
             history=self._history,
             awaited=self._returns,
             began=self._started if is_from_start else None,
+            shards=self._shards,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
             disk.vouch_for(replica)
@@ -456,6 +470,8 @@ class WorkerMachine:
         due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
         for shard in dict.fromkeys([*waiting[1:], *waiting[:1], *due]):
             replica = self._replicas[shard]
+            if replica.orders.unsaved and disk is not None:
+                replica.orders.answer(partial(disk.writer.is_settled, shard, now=now))
             effects = replica.tick(now)
             batch.take(_signed(effects, replica.node) if shard in self._dropped else effects)
             self._deadlines[shard] = replica.deadline()

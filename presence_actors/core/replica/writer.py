@@ -103,8 +103,8 @@ class Writer:
         rows = [row for row, _ in result.rows]
         if which == DURABLE and (void := self._erasure.drop_arrived(rows, now)):
             rows = [row for row in rows if row.key not in void]
-        if self._records.notifications is not None and is_ready:
-            self._records.notifications.note(which, rows, now)
+        if self._records.webhooks is not None and is_ready:
+            self._records.webhooks.note(which, rows)
         self._gather(which, rows)
         if which == PRESENCE:
             self._check_holders(result.rows)
@@ -202,14 +202,19 @@ class Writer:
         """Write records that a crash must not lose."""
         if records:
             self.write(DURABLE, records)
-            self.urgent_position = self._store.durable.log_position
+            self.save_soon()
+
+    def save_soon(self) -> int:
+        """Have all records so far saved without delay, and return their position in the log."""
+        self.urgent_position = self._store.durable.log_position
+        return self.urgent_position
 
     def write_adopted(self, records: Sequence[Row]) -> None:
         """Write many records in columns. Even without any, all records so far become urgent."""
         if records:
             result = self._store.write_records(records, self._context.now, self.interest())
             self.publish(DURABLE, result)
-        self.urgent_position = self._store.durable.log_position
+        self.save_soon()
 
     def merge_forwarded(self, which: int, rows: Sequence[Row]) -> None:
         """Merge rows without a vector, since the gateway may lack other rows of their origin."""
@@ -272,7 +277,7 @@ class Writer:
 
     def interest(self) -> Interest | None:
         """Return which changes of a large delta concern gateways. Webhooks need all of them."""
-        notifies = self._records.notifications is not None and self._context.is_ready
+        notifies = self._records.webhooks is not None and self._context.is_ready
         return None if notifies else self._attached.interest(self._store.presence.columns.hasher)
 
     def _gather(self, which: int, rows: Iterable[Row]) -> None:
@@ -287,6 +292,8 @@ class Writer:
     def publish_gone(self, rows: Sequence[Row]) -> None:
         """Send watchers the live rows that were dropped without a tombstone."""
         self.drops += bool(rows)
+        if self._records.webhooks is not None:
+            self._records.webhooks.triggers.note_entries(rows)
         for row in rows:
             for watcher in self._attached.watchers_of(row.key[0]):
                 watcher.gather_gone(row)

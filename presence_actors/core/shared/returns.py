@@ -8,6 +8,7 @@ The holder of a lost session asks that of `Returns`, with what the client needs 
 * A replica asks for the entries of a dead gateway: `lost_grace_ms`.
 * A replica that starts empty has lost sessions that it cannot name, and asks once for them all:
   `restart_ms`. Watchers, lists and webhooks all go by its answer (`ShardMemory`).
+* A replica asks for a user who has no entry where a trigger expects her: the trigger's `after`.
 
 `heard_at` is the time up to which there is news of every server that can have clients, since she
 may have resumed at any of them. If a silent one is found dead, she gets as long as its own clients.
@@ -30,7 +31,7 @@ from typing import Final, NamedTuple
 
 from crdt import VersionVector
 from presence_actors.config import FOREVER_MS, Knobs
-from presence_actors.core.ids import NodeId, name_of, started_wall
+from presence_actors.core.ids import NodeId, ShardId, name_of, started_wall
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Beat, Memory, Roster
 
@@ -161,6 +162,8 @@ class WorkerReturns(Returns):
         self.zone_began: int = now.instant
         self._roster = Roster()
         self._gateways: dict[NodeId, _Gateway] = {}
+        #: When a gateway last said that it lacks each shard.
+        self._lacked_at: dict[ShardId, int] = {}
 
     def note_roster(self, roster: Roster | None) -> None:
         """Set which gateways have ended, and which may be running."""
@@ -173,6 +176,8 @@ class WorkerReturns(Returns):
         closed_until = now.instant + beat.closed_ms if beat.closed_ms else LONG_AGO
         self._gateways[gateway] = _Gateway(now.instant, now.instant - runs_ms, closed_until)
         self.note_refusals(beat.awaits_ms, now)
+        for shard in beat.lacks:
+            self._lacked_at[shard] = now.instant
         if beat.restarted_ms is not None:
             # All workers count from the same start, so that the waits of all shards end together.
             earlier_ms = max(0, self.zone_began - now.instant + beat.restarted_ms)
@@ -184,6 +189,11 @@ class WorkerReturns(Returns):
     def refusals_ms(self, now: Now) -> int:
         """Return `awaits_ms` for a `BeatAck`."""
         return max(0, self._refused_until - now.instant)
+
+    def withheld_until(self, shard: ShardId | None) -> int:
+        """Return until when a gateway may keep the users of a shard, or of any, out of rooms."""
+        lacked_at = (at for one, at in self._lacked_at.items() if shard in (None, one))
+        return max(lacked_at, default=LONG_AGO) + self._knobs.margin_ms
 
     def _heard(self, now: Now) -> dict[NodeId, _Gateway]:
         recently = now.instant - 2 * self._knobs.unreachable_after_ms

@@ -16,6 +16,7 @@ kind                   in the topic of    meaning
 ``erased_by/WORKER``   `ALL`              A worker has erased users
                                           (`core.replica.records.erasure`)
 ``activity/NAME``      the user           An app server has set or cleared an activity
+``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
 =====================  =================  ==================================================
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
@@ -89,6 +90,7 @@ __all__ = [
     "REVOKED_ROOM",
     "REVOKED_WATCH",
     "STATE_BITS",
+    "TRIGGER",
     "Marker",
     "Markers",
     "activities_in",
@@ -105,6 +107,7 @@ __all__ = [
     "is_on",
     "is_revocation",
     "is_rule",
+    "is_trigger",
     "made_by",
     "marker_in",
     "marker_row",
@@ -128,6 +131,7 @@ REVOKED_ID: Final = "revoked_id/"
 FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
 ACTIVITY: Final = "activity/"
+TRIGGER: Final = "trigger/"
 #: Stands for all users of a namespace. No user id has a control character.
 ALL: Final = UserId("\x1f")
 
@@ -166,6 +170,11 @@ def is_rule(row: Row) -> bool:
 def is_revocation(row: Row) -> bool:
     """Return whether a durable record is a revocation."""
     return row.key[2].startswith(REVOKED)
+
+
+def is_trigger(row: Row) -> bool:
+    """Return whether a durable record is a trigger, armed or ended."""
+    return row.key[2].startswith(TRIGGER)
 
 
 def _other_user_in(kind: str) -> str | None:

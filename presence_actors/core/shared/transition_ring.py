@@ -35,6 +35,7 @@ _KEY_BYTES: Final = 8
 _SLOT: Final = struct.Struct(f"<{_KEY_BYTES}sHH")
 #: A sweep visits one page in each step.
 _STEP_MS: Final = 25
+_LATEST: Final = TRANSITIONS_SHOWN_MAX + 1
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 #: The user's topic, the time of the user's marker as known to the writer or 0, and the transition.
@@ -129,12 +130,12 @@ class TransitionRing:
         pages[-1].add(_key_of(topic), record)
 
     def latest(self, topic: str) -> list[Recorded]:
-        """Return a user's last `TRANSITIONS_SHOWN_MAX` transitions, oldest first."""
+        """Return a user's last transitions, oldest first: one more than an explanation shows."""
         key = _key_of(topic)
         stored = chain(*(map(page.read, page.slots_of(key)) for page in reversed(self._pages)))
         found = [
             recorded
-            for owner, forgotten_at, recorded in filter(None, islice(stored, TRANSITIONS_SHOWN_MAX))
+            for owner, forgotten_at, recorded in filter(None, islice(stored, _LATEST))
             if owner == topic and not self._is_erased(topic, forgotten_at)
         ]
         return found[::-1]

@@ -23,6 +23,7 @@ from presence_actors.signing.claims import (
     NAMESPACE_RULE,
     PermissionClaims,
     is_namespace,
+    kept_rooms,
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, check_profile, identifier
@@ -65,6 +66,7 @@ class Claims(PermissionClaims, frozen=True):
     ephemeral: bool = False
     #: Not `profile`, which OpenID's tokens have for another purpose and must stay private.
     presence_profile: Meta | None = None
+    presence_keep: tuple[str, ...] = ()
 
     def check(
         self,
@@ -112,6 +114,7 @@ class Claims(PermissionClaims, frozen=True):
             self._token_id(),
             self.ephemeral,
             self.presence_profile,
+            self._keeps(Names.matching),
         )
 
     def permit(self) -> Permit:
@@ -127,7 +130,11 @@ class Claims(PermissionClaims, frozen=True):
             grants=grants,
             token_id=self._token_id(),
             profile=self.presence_profile,
+            keeps=self._keeps(Names.literal),
         )
+
+    def _keeps(self, names: Callable[[Iterable[str]], Names]) -> Names | None:
+        return names(kept_rooms(self.presence_keep)) if self.presence_keep else None
 
     def _short_lived_grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:
         grants = self.grants(names)

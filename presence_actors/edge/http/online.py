@@ -13,6 +13,7 @@ from presence_actors.core.commands import FindHidden, FindSources
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import ID_CHARACTERS_MAX
 from presence_actors.core.online import RoomSlice, RoomWalk, ShardWalk, Slice, Sources, Walk
+from presence_actors.core.triggers import TriggerSlice
 from presence_actors.edge.http.calls import Api, Call
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
@@ -26,13 +27,13 @@ from presence_actors.wire.peer import (
 )
 from presence_actors.wire.validation import ROOM, identifier, plain_text, room_topic
 
-__all__ = ["count", "page", "rooms"]
+__all__ = ["ask_slices", "count", "page", "rooms", "walking"]
 
 #: Walks under way at one gateway. A node may scan one slice for each in one turn. Beyond: 503.
 _WALKS_MAX: Final = 4
 _RETRY_MS: Final = 1_000
 
-_Slice = TypeVar("_Slice", Slice, RoomSlice)
+_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
 
 
 async def page(call: Call) -> web.Response:
@@ -55,23 +56,23 @@ async def rooms(call: Call) -> web.Response:
     prefix = ROOM + plain_text(start, what="prefix", characters_max=ID_CHARACTERS_MAX)
     after = room_topic(query["page"], what="page") if "page" in query else None
     limit = limit_of(query.get("limit"))
-    async with _turn(call, FindSources(after_room=after)) as sources:
+    async with walking(call, FindSources(after_room=after)) as sources:
         walk = RoomWalk(sources, call.identity.namespace, prefix=prefix, after=after, limit=limit)
         while not walk.is_done:
-            await _ask(call.api, walk, ROOMS_SUBJECT, RoomSlice)
+            await ask_slices(call.api, walk, ROOMS_SUBJECT, RoomSlice)
             walk.count((await call.run(FindHidden(walk.occupants()))).hidden)
     return answer(walk.page())
 
 
 async def _walk(call: Call, after: UserId | None, limit: int | None) -> Walk:
-    async with _turn(call, FindSources(after)) as sources:
+    async with walking(call, FindSources(after)) as sources:
         walk = Walk(sources, call.identity.namespace, after=after, limit=limit)
-        await _ask(call.api, walk, SLICE_SUBJECT, Slice)
+        await ask_slices(call.api, walk, SLICE_SUBJECT, Slice)
     return walk
 
 
 @contextlib.asynccontextmanager
-async def _turn(call: Call, find: FindSources) -> AsyncIterator[Sources]:
+async def walking(call: Call, find: FindSources) -> AsyncIterator[Sources]:
     """Count a walk as under way, and yield its sources."""
     api = call.api
     # The command goes first, because it refuses a revoked token.
@@ -86,7 +87,9 @@ async def _turn(call: Call, find: FindSources) -> AsyncIterator[Sources]:
         api.walks -= 1
 
 
-async def _ask(api: Api, walk: ShardWalk[Any, _Slice], subject: str, kind: type[_Slice]) -> None:
+async def ask_slices(
+    api: Api, walk: ShardWalk[Any, _Slice], subject: str, kind: type[_Slice]
+) -> None:
     """Send a walk's questions until it has none."""
     while (asked := walk.question()) is not None:
         worker, question = asked[0], encode_slice_question(asked[1])

@@ -60,6 +60,7 @@ IN_PATH: Final[dict[str, Schema]] = {
     "user": ID,
     "watcher": ID,
     "session": ID,
+    "trigger": ID,
     "topic": ROOM,
     "ref": REF,
     "event": {**STRING, "minLength": 1, "maxLength": limits.BROADCAST_EVENT_BYTES_MAX},
@@ -97,6 +98,11 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         **_END,
     },
     http_bodies.ActivityBody: {**_END, "data": _details(limits.ACTIVITY_BYTES_MAX)},
+    http_bodies.TriggerBody: {
+        "user": ID,
+        "room": ROOM,
+        "after": {**_SPAN, "description": f"From 3500ms to {limits.TRIGGER_AFTER_MS_MAX}ms."},
+    },
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
     http_bodies.RevocationBody: {
         "user": ID,
@@ -120,6 +126,7 @@ COMBINATIONS: Final[dict[type, Schema]] = {
             {"required": ["for"], "properties": {"for": STRING}},
         ]
     },
+    http_bodies.TriggerBody: {"anyOf": [{"required": ["user"]}, {"required": ["room"]}]},
     http_bodies.BlocksBody: {
         "not": {"properties": {"add": {"maxItems": 0}, "remove": {"maxItems": 0}}}
     },

@@ -245,6 +245,16 @@ class Revocations:
         newest = max(reversed(valid), key=lambda one: one.issued, default=None)
         return (own or {}) | newest.profile if newest and newest.profile else own
 
+    def keeps(self, credentials: Credentials, room: str) -> bool:
+        """Return whether the token or a valid permit keeps an invisible user in a room."""
+        identity, name = credentials.identity, room.removeprefix("room:")
+        return (identity.keeps is not None and name in identity.keeps) or any(
+            one.keeps is not None
+            and name in one.keeps
+            and self._opens(one, Action.JOIN, room, self._latest_for(identity, room))
+            for one in credentials.permits_for(room)
+        )
+
     def refusal(
         self,
         credentials: Credentials,

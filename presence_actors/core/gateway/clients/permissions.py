@@ -143,7 +143,7 @@ class Permissions:
                 rooms = (
                     one for one in session.rooms() if permit.grants.allows(Action.JOIN, _name(one))
                 )
-                self._gateway.registry.review_profiles(session, rooms)
+                self._gateway.registry.review_claims(session, rooms)
             self._gateway.accept(event.connection, event.request)
             return
         if event.request is not None:
@@ -238,7 +238,7 @@ class Permissions:
             else:
                 self._check_by(user, credentials.drop_expired(gateway.now.wall))
                 self._leave_forbidden(session, credentials)
-                gateway.registry.review_profiles(session, session.rooms())
+                gateway.registry.review_claims(session, session.rooms())
 
     def _check_connection(self, connection: Connection) -> None:
         if self._connections.close_if_revoked(connection):
@@ -246,7 +246,7 @@ class Permissions:
         credentials = connection.credentials
         self._check_by(credentials.topic, credentials.drop_expired(self._gateway.now.wall))
         if (session := self._connections.session_of(connection)) is not None:
-            self._gateway.registry.review_profiles(session, session.rooms())
+            self._gateway.registry.review_claims(session, session.rooms())
         if self._gateway.revocations.opens_all(credentials):
             return
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
@@ -261,7 +261,9 @@ class Permissions:
     def _leave_forbidden(self, session: Session, credentials: Credentials) -> list[Topic]:
         rooms = self._forbidden(credentials, Action.JOIN, session.rooms())
         for topic in rooms:
-            self._gateway.registry.end_entry(session, topic, LeaveReason.LEFT)
+            self._gateway.registry.leave(
+                session, topic, LeaveReason.FORBIDDEN, Cause.ROOM_FORBIDDEN
+            )
         return rooms
 
     def _forbidden(

@@ -32,7 +32,6 @@ from presence_actors.core.limits import (
     REQUESTS_PER_SECOND_MAX,
     ROOMS_PER_SESSION_MAX,
 )
-from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import (
     Activity,
     Amend,
@@ -256,7 +255,7 @@ class ClientRequests:
             error = f"not in {message.topic}: send set first"
             gateway.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, error)
             return
-        gateway.registry.end_entry(session, topic, LeaveReason.LEFT)
+        gateway.registry.leave(session, topic)
         gateway.accept(connection_id, message.id)
 
     def _on_intent(self, connection: Connection, session: Session, message: Intent) -> None:

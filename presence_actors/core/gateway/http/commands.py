@@ -13,6 +13,7 @@ topics, and is refused without them.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
+* `WhenGone` sets or cancels a trigger (`triggers`), and is answered once a replica has saved that.
 * `Explain` (`explanations`) and the commands of `walks` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
@@ -42,6 +43,7 @@ from presence_actors.core.commands import (
     ReadPrivacy,
     Revoke,
     WalkCommand,
+    WhenGone,
     Withdraw,
 )
 from presence_actors.core.effects import CommandResult
@@ -53,6 +55,7 @@ from presence_actors.core.gateway.clients.lifecycle import LAPSED, Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
+from presence_actors.core.gateway.http.triggers import TriggerCommands
 from presence_actors.core.gateway.http.walks import answer_walk
 from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
@@ -115,6 +118,7 @@ class Commands:
         self._permissions = permissions
         self.forgetting = ForgetCommands(gateway)
         self.explanations = Explanations(gateway, connections)
+        self.triggers = TriggerCommands(gateway)
         self._rules = RuleCommands(gateway)
         self._waiting: dict[RequestId, _Waiting] = {}
         self.timer = Timer(waiters=self._waiting)
@@ -225,6 +229,8 @@ class Commands:
         command, is_repeat = event.act, event.made is not None
         if isinstance(command, AccessCommand):
             return self._rules.required_topics(event.namespace, command, is_repeat=is_repeat)
+        if isinstance(command, WhenGone):
+            return []  # Its replica decides, so that no large room is loaded.
         if isinstance(command, WalkCommand) or (isinstance(command, Choose) and not is_repeat):
             return []  # A new intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
@@ -268,6 +274,9 @@ class Commands:
             return
         if isinstance(event.act, WalkCommand):
             self._results.append(answer_walk(self._gateway, event, event.act))
+            return
+        if isinstance(event.act, WhenGone):
+            self.triggers.execute(event, event.act)
             return
         topic = user_topic(event.namespace, event.act.user)
         match event.act:
@@ -456,7 +465,7 @@ class Commands:
         gateway = self._gateway
         touched: list[Topic] = []
         for room in [room for room in session.rooms() if room not in rooms]:
-            gateway.registry.end_entry(session, room, LeaveReason.LEFT)
+            gateway.registry.leave(session, room)
             touched.append(room)
         for room, meta in rooms.items():
             entry = session.entries.get(room)

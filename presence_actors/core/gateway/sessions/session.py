@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Final, Never, TypeVar
 from zlib import crc32
 
-from crdt import Origin, Row, Stamp, epoch_resume
+from crdt import Key, Origin, Row, Stamp, epoch_resume
 from presence_actors.core.commands import http_session_name
 from presence_actors.core.contract import Rng
 from presence_actors.core.entries import Device, EntryStatus, IntentStatus, Meta
@@ -23,6 +23,7 @@ from presence_actors.core.ids import (
     SessionId,
     Topic,
     UserId,
+    unseen_topic,
     user_topic,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -182,7 +183,7 @@ def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
 class SessionEntry:
     """A session's entry in a room, or in the user's own topic with its activities as meta."""
 
-    __slots__ = ("epoch", "meta", "profile", "profile_at", "since")
+    __slots__ = ("epoch", "is_kept", "is_unseen", "meta", "profile", "profile_at", "since")
 
     def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
         self.epoch = epoch
@@ -190,6 +191,9 @@ class SessionEntry:
         self.meta = meta
         self.profile: Meta | None = None
         self.profile_at = WallMs(0)
+        #: Whether the credentials keep the room while the user is invisible, and whether the row
+        #: is written to the room's `unseen_topic` for that reason.
+        self.is_kept = self.is_unseen = False
 
 
 class Session:
@@ -202,6 +206,7 @@ class Session:
     __slots__ = (
         "activity_changes",
         "announcement",
+        "away_since",
         "connection",
         "credentials",
         "device",
@@ -294,9 +299,11 @@ class Session:
         self.family = family
         #: The time of the last HTTP request, or None unless this is an HTTP session.
         self.posted = posted
-        #: Rooms that the client may have left at another gateway. Their entries keep the old resume
-        #: number until the client restates them.
-        self.unconfirmed: Mapping[Topic, None] = NO_TOPICS
+        #: Rooms that the client may have left, each with the end of its time to restate them. Until
+        #: it does, their entries keep the old resume number.
+        self.unconfirmed: Mapping[Topic, Instant] = NO_TOPICS
+        #: When the client went, while it is not here.
+        self.away_since: Instant | None = None
 
     @property
     def is_http(self) -> bool:
@@ -354,9 +361,19 @@ class Session:
         """Return whether the session has posted since a withdrawal at `until`, which voids it."""
         return self.posted is not None and reason == LeaveReason.LEFT and until < self.posted
 
-    def unconfirm_rooms(self) -> None:
-        """Require the client to restate its rooms, since it may have left them elsewhere."""
-        self.unconfirmed = dict.fromkeys(self.rooms())
+    def unconfirm_rooms(self, due: Instant) -> None:
+        """Require the client to restate its rooms by then, or by the time that each already has.
+
+        Otherwise a user who keeps opening pages would leave none of their rooms.
+        """
+        self.unconfirmed = {one: min(due, self.unconfirmed.get(one, due)) for one in self.rooms()}
+
+    def note_return(self, now: Instant) -> None:
+        """Give the unconfirmed rooms back the time in which no client could restate them."""
+        if self.unconfirmed and self.away_since is not None:
+            away_ms = now - self.away_since
+            self.unconfirmed = {one: Instant(at + away_ms) for one, at in self.unconfirmed.items()}
+        self.away_since = None
 
     def drop(self, topic: Topic) -> None:
         """Remove the entry in a topic, and remember its epoch."""
@@ -372,8 +389,13 @@ class Session:
 
     def is_written(self, topic: Topic) -> bool:
         """Return whether the entry in this topic goes to replicas."""
-        is_invisible = self.intent == IntentStatus.INVISIBLE
-        return self.is_announced and (topic == self.topic or not is_invisible)
+        is_shown = topic == self.topic or self.intent != IntentStatus.INVISIBLE
+        return self.is_announced and (is_shown or self.entries[topic].is_unseen)
+
+    def key_in(self, topic: Topic) -> Key:
+        """Return the key under which the entry in a topic is written."""
+        written = unseen_topic(topic) if self.entries[topic].is_unseen else topic
+        return written, self.user, self.session
 
     @property
     def effective_status(self) -> EntryStatus:
@@ -400,7 +422,7 @@ class Session:
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
         return Row(
-            key=(topic, self.user, self.session),
+            key=self.key_in(topic),
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
             epoch=entry.epoch,
@@ -426,7 +448,7 @@ class Session:
         """Return the entry's tombstone as an unstamped row."""
         entry, unsure = self.entries[topic], is_unsure or self.announcement is not Announcement.SURE
         return Row(
-            key=(topic, self.user, self.session),
+            key=self.key_in(topic),
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
             epoch=entry.epoch,
@@ -441,7 +463,7 @@ class Session:
         return WallMs(max(at, self.forgotten_at + 1))
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
-        """Return a tombstone for an entry that is kept until its user is visible again."""
+        """Return a tombstone for an entry that the session keeps, and may write again."""
         row, entry = self.end_row(topic, holder, LeaveReason.LEFT), self.entries[topic]
         entry.epoch = refuting_epoch(entry.epoch, superseded_by=entry.epoch)
         return row

@@ -35,8 +35,18 @@ _Relays = dict[ShardId, tuple[VersionVector, int]]
 class Beats:
     """The beats of one gateway, and all that it learns by their round trips."""
 
-    def __init__(self, context: Context, workers: Workers, pulse: Pulse, restart: Restart) -> None:
+    def __init__(
+        self,
+        context: Context,
+        upstreams: Sequence[Upstream],
+        workers: Workers,
+        pulse: Pulse,
+        restart: Restart,
+    ) -> None:
         self._context = context
+        self._upstreams = upstreams
+        #: The shards without a synced replica, as of the last round of beats.
+        self._lacks: tuple[ShardId, ...] = ()
         self._workers = workers
         self._pulse = pulse
         self._restart = restart
@@ -54,14 +64,14 @@ class Beats:
         self.tally.note_roster(event.roster)
         self.due = self._context.now.instant
 
-    def note_ack(self, state: WorkerState, ack: BeatAck, upstreams: Sequence[Upstream]) -> None:
+    def note_ack(self, state: WorkerState, ack: BeatAck) -> None:
         """Take the answer of a worker's present incarnation."""
         if ack.wall is not None:  # Otherwise it answers a segment.
             self._note_round_trip(state, ack)
         self._context.returns.note_refusals(ack.awaits_ms, self._context.now)
         self._restart.note_worker(ack.runs_ms or 0)
         for shard, relayed in ack.relayed.items():
-            upstreams[shard].relay(ack.worker, *relayed)
+            self._upstreams[shard].relay(ack.worker, *relayed)
 
     def _note_round_trip(self, state: WorkerState, ack: BeatAck) -> None:
         self.clock.note(ack)
@@ -85,6 +95,10 @@ class Beats:
             else now.next_multiple(beat_ms, after_ms=JITTER_MS)
         )
         self.tally.count(now.instant)
+        serving = () if self.lease.has_ended else self._upstreams
+        self._lacks = tuple(
+            one.shard for one in serving if not (one.health.is_current and one.health.reach.ready)
+        )
         beats: dict[NodeName, list[PeerMessage]] = {}
         for name, state in self._workers.by_name.items():
             relays = self._relay_requests(state)
@@ -113,6 +127,7 @@ class Beats:
             closed_ms=closed_ms,
             runs_ms=context.now.instant - context.started,
             restarted_ms=self._restart.restarted_ms(),
+            lacks=self._lacks,
         )
 
     def _relay_requests(self, state: WorkerState) -> _Relays:

@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import replace
+
 from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
 from presence_actors.core.epochs import attachment_of, entry_epoch, is_given_up
@@ -36,6 +38,7 @@ from presence_actors.core.messages import (
     Changed,
     Operations,
     Reach,
+    TriggerOrder,
 )
 from presence_actors.core.shared.cursors import replaced_origins, without_dead
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
@@ -200,6 +203,9 @@ class ShardQueue:
         self._has_more = False
         self._durable: dict[Key, Row] = {}
         self._end_requests: dict[Key, Row] = {}
+        #: The orders for triggers that no replica has answered, and those still to be sent.
+        self.orders: dict[RequestId, TriggerOrder] = {}
+        self._unsent_orders: list[TriggerOrder] = []
         #: Rows that superseded entries that we gave up. The next replica may lack them.
         self.superseded: dict[Key, Row] = {}
         #: Stamped rows that the current replica lacks.
@@ -235,6 +241,12 @@ class ShardQueue:
     def request_end(self, row: Row) -> None:
         """Queue an end request, in place of an unsent one with the same key."""
         self._end_requests[row.key] = row
+        self._queued[self._shard] = None
+
+    def order(self, order: TriggerOrder) -> None:
+        """Queue an order. Each new replica gets it again, until it is taken out of `orders`."""
+        self.orders[order.request] = order
+        self._unsent_orders.append(order)
         self._queued[self._shard] = None
 
     def confirm(self, request: RequestId) -> None:
@@ -296,7 +308,8 @@ class ShardQueue:
 
     @property
     def _has_writes(self) -> bool:
-        return bool(self._rows or self._durable or self._requests or any(self._forwarded))
+        has_commands = self._durable or self._requests or self._unsent_orders
+        return bool(self._rows or has_commands or any(self._forwarded))
 
     def _take_part(self) -> Operations:
         """Return the next operations, within the limits on rows and topics."""
@@ -317,11 +330,12 @@ class ShardQueue:
             end_requests=[*self._end_requests.values()],
             wants_vectors=self._wants_vectors,
             whole=announcing and self._unannounced is None,
+            triggers=self._unsent_orders,
         )
         for topic in watch:
             del self._watch[topic]
         self._durable, self._unwatch, self._end_requests = {}, {}, {}
-        self._wants_vectors = False
+        self._wants_vectors, self._unsent_orders = False, []
         return body
 
     def _take_rows(self) -> list[Row]:
@@ -389,6 +403,7 @@ class ShardQueue:
     def requeue(self) -> None:
         """Take back all that the replica has not acknowledged."""
         self._unannounced, self.is_announced = None, False
+        self._unsent_orders = [replace(one, is_repeat=True) for one in self.orders.values()]
         while self._sent:
             body, requests = self._sent.pop()
             self._requests[:0] = requests

@@ -63,7 +63,7 @@ class Upstreams:
         self._streams = 0
         self.workers = workers = Workers(context, host=host, own=own_worker)
         restart = Restart(context)
-        self.beats = Beats(context, workers, pulse, restart)
+        self.beats = Beats(context, self.by_shard, workers, pulse, restart)
         self.health = ZoneHealth(context, self.by_shard, workers, pulse, restart)
 
     def __iter__(self) -> Iterator[Upstream]:
@@ -138,7 +138,7 @@ class Upstreams:
         if is_lost or state.node != message.worker:
             self._leave(name)
         state.note_ack(message, self._context.now.instant)
-        self.beats.note_ack(state, message, self.by_shard)
+        self.beats.note_ack(state, message)
 
     def receive(
         self, sender: NodeId, segment: Segment

@@ -41,11 +41,13 @@ from presence_actors.core.messages import (
     Operations,
     Reach,
     Said,
+    TriggerAnswer,
 )
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.store import Interest
 from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
+from presence_actors.core.shared.rules import is_trigger
 from presence_actors.core.values import FOR_ALL, INTENT_KEY
 
 __all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
@@ -104,6 +106,7 @@ class AttachedGateway:
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
         self._erasures: dict[Key, ErasureReport] = {}
+        self._answers: list[TriggerAnswer] = []
         #: Set by anything to send, even only the vectors. Cleared when all of it is sent.
         self.is_dirty = False
         #: Whether the last `Changed` had no room for all that was due.
@@ -119,7 +122,9 @@ class AttachedGateway:
     # Buffering.
 
     def gather(self, which: int, row: Row) -> None:
-        """Buffer a row that changed in one of the gateway's topics."""
+        """Buffer a row that changed in one of the gateway's topics. Gateways need no triggers."""
+        if which == DURABLE and is_trigger(row):
+            return
         opening = self._opening.get(Topic(row.key[0])) if self._opening else None
         if opening is not None:
             # An intent for all gateways may be pending, and a segment must not repeat a key.
@@ -195,6 +200,13 @@ class AttachedGateway:
         self._erasures[report.marker] = report
         self.is_dirty = True
 
+    def gather_answer(self, answer: TriggerAnswer) -> None:
+        """Buffer the answer to an order. An app server waits for it, so it waits for no slot."""
+        self._answers.append(answer)
+        self.is_dirty = True
+        if self.stream is not None:
+            self.stream.release()
+
     # Sending.
 
     @property
@@ -225,7 +237,9 @@ class AttachedGateway:
             more=more,
             erasures=[*self._erasures.values()],
             settled_before=self.settled_before,
+            triggers=self._answers,
         )
+        self._answers = []
         self._superseding, self._erasures, self.settled_before = {}, {}, WallMs(0)
         if not rest:
             self._loaded, self._full_resync = {}, {}

@@ -7,7 +7,7 @@ are to be written are returned unstamped, for `writer`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from crdt import Key, Row, Rows, VersionVector
 from presence_actors.core.ids import name_of, zone_of
@@ -22,7 +22,8 @@ from presence_actors.core.replica.records.user_records import (
     intents_to_repeat,
     records_of_last_seen,
 )
-from presence_actors.core.replica.webhooks.notifications import Notifications
+from presence_actors.core.replica.webhooks.sender import Webhooks
+from presence_actors.core.shared.returns import News
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import FOR_ALL
@@ -33,7 +34,9 @@ __all__ = ["DurableRecords"]
 class DurableRecords:
     """Connects the erasure, retention, webhooks and `invisible` intents of one replica."""
 
-    def __init__(self, context: Context, *, has_webhooks: bool, has_disk: bool) -> None:
+    def __init__(
+        self, context: Context, news: Callable[[Now], News], *, has_webhooks: bool, has_disk: bool
+    ) -> None:
         store, knobs, zone = context.store, context.knobs, zone_of(context.node)
         self._context = context
         self._durable = store.durable
@@ -42,7 +45,7 @@ class DurableRecords:
         )
         markers = self.erasure.markers
         #: None if webhooks are disabled.
-        self.notifications = Notifications(context, markers) if has_webhooks else None
+        self.webhooks = Webhooks(context, markers, news) if has_webhooks else None
         self.retention = Retention(store.durable, knobs, zone if has_webhooks else None)
         self.invisible = InvisibleIntents(markers)
         #: What the file had at the start.
@@ -56,16 +59,16 @@ class DurableRecords:
         """Fill the empty map from our file. Return False if the stamps are ahead of our clock."""
         is_loaded = self._context.store.load(records, vector, now)
         self.loaded = self._durable.vector
-        if self.notifications is not None:
-            self.notifications.note_file(records)
+        if self.webhooks is not None:
+            self.webhooks.statuses.note_file(records)
         self.invisible.note(self._durable.holder_rows(FOR_ALL))
         self.erasure.note_loaded(now)
         return is_loaded
 
     def for_handover(self, records: Sequence[Row]) -> list[Row]:
         """Return those records of another file that supersede the stored ones."""
-        if self.notifications is not None:
-            self.notifications.note_file(records)
+        if self.webhooks is not None:
+            self.webhooks.statuses.note_file(records)
         admitted = self._admit(records)
         self.erasure.delete_refused(records, admitted, self._context.now)
         return newer_records(self._durable, admitted)
@@ -137,6 +140,5 @@ class DurableRecords:
 
     def _on_dropped(self, records: list[Row]) -> None:
         self.invisible.drop(records)
-        if self.notifications is not None:
-            context = self._context
-            self.notifications.note_dropped(records, context.now, is_synced=context.is_ready)
+        if self.webhooks is not None:
+            self.webhooks.note_dropped(records)

@@ -1,7 +1,7 @@
-"""Finds the records that have *expired*: last-seen times, ended intents and webhook records.
+"""Finds the *expired* records: last-seen times, webhook records, and ended intents and triggers.
 
 They are dropped without a tombstone (`erasure`). For last seen that is always safe, because every
-older version has expired too. An intent or a webhook record may supersede a version that never
+older version has expired too. Any other record may supersede a version that never
 expires, so no copy of that version may be left:
 
 * The record is dropped only after all replicas and gateways have been in contact for a while.
@@ -22,8 +22,10 @@ from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.epochs import made_at, turn_of
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import REPEAT_MS_MAX
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.webhooks.ledger import is_known_offline
+from presence_actors.core.shared.rules import changed_at, is_on, is_trigger
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -90,7 +92,7 @@ class Retention:
         return list(rows)
 
     def may_drop(self, record: Row) -> bool:
-        """Return whether a stored intent or webhook record is to be dropped."""
+        """Return whether a stored intent, trigger or webhook record is to be dropped."""
         return self._has_expired(record, self._settled_at) and not _has_turn(record)
 
     def emptied(self, records: Iterable[Row]) -> list[Row]:
@@ -118,7 +120,8 @@ class Retention:
                 end is not None and wall - end >= knobs.ended_intent_ms + knobs.unreachable_ms_max
             )
         if record.key[2] != NOTIFIED_KEY:
-            return False
+            is_ended = is_trigger(record) and not is_on(record)
+            return is_ended and wall - changed_at(record) >= REPEAT_MS_MAX
         notified = decode_notified(record.value)
         kept_ms = knobs.horizon_ms if notified.ephemeral else knobs.last_seen_ms
         # Without the record, the next number is the time in seconds, which must be greater.

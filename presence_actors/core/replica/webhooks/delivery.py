@@ -5,12 +5,18 @@ attempt anew, so that a retry says what is true by then.
 
 * A failed attempt is retried with backoff. After `NOTIFICATION_SPAN_MS_MAX` the webhook is dead,
   and is kept for operators to inspect.
+* One that waits for its retry holds no place, so a receiver that refuses some users or tenants
+  delays no others. For the same reason, retries leave half of the places to first attempts, and
+  those with the fewest attempts go first.
+* A receiver that accepts nothing gets few retries. First attempts go on, since they are no more
+  than it gets while it is well.
 * The receiver can pause all attempts, or say that it is gone for good.
 """
 
 from __future__ import annotations
 
 import enum
+import heapq
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -21,6 +27,8 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
     NOTIFICATION_ANSWER_MS_MAX,
+    NOTIFICATION_PROBE_MS,
+    NOTIFICATION_RETRIES_IN_A_ROW_MAX,
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_RETRY_MS_MIN,
     NOTIFICATION_SPAN_MS_MAX,
@@ -37,6 +45,8 @@ P = TypeVar("P")
 _DOUBLINGS_MAX: Final = NOTIFICATION_RETRY_MS_MAX.bit_length()
 #: A webhook that fails for less than this is no trouble yet.
 _FAILING_MS_MIN: Final = 5_000
+#: The retries of one tick.
+_STEP: Final = 50
 
 
 class Stage(enum.Enum):
@@ -44,6 +54,8 @@ class Stage(enum.Enum):
 
     SENT = enum.auto()
     BACKING_OFF = enum.auto()
+    #: Its backoff is over, and it waits for its turn.
+    QUEUED = enum.auto()
     #: Its owner must `send` it again, or `drop` it.
     DUE = enum.auto()
     #: The receiver has accepted it, or it has failed for so long that it counts as delivered.
@@ -72,7 +84,13 @@ class Deliveries(Generic[K, P]):
 
     def __init__(self) -> None:
         self._by_key: dict[K, Delivery[K, P]] = {}
-        #: When each delivery is retried or times out.
+        self._by_id: dict[str, Delivery[K, P]] = {}
+        self._in_flight: set[K] = set()
+        #: A heap of the attempts and the key of each queued delivery. Other items are stale.
+        self._queue: list[tuple[int, K]] = []
+        #: The retries since the last acceptance, and when the last was made.
+        self._retries, self._retried_at = 0, Instant(0)
+        #: When each delivery ends its backoff or times out.
         self._timers: LeaseTable[K] = LeaseTable()
         #: The end of a pause that the receiver requested.
         self._paused_until = Instant(0)
@@ -96,7 +114,7 @@ class Deliveries(Generic[K, P]):
     def room(self, now: Instant) -> int:
         """Return how many further deliveries may begin now."""
         is_open = now >= self._paused_until and not self.is_receiver_gone
-        return NOTIFICATIONS_IN_FLIGHT_MAX - len(self._by_key) if is_open else 0
+        return NOTIFICATIONS_IN_FLIGHT_MAX - len(self._in_flight) if is_open else 0
 
     def failure(self, now: Instant) -> str | None:
         """Return for operators why webhooks keep failing, if they do."""
@@ -105,18 +123,33 @@ class Deliveries(Generic[K, P]):
 
     def deadline(self) -> Instant | None:
         """Return when `take_due` may next have something."""
-        return self._timers.deadline()
+        due = (self._timers.deadline(), self._next_turn())
+        return min((at for at in due if at is not None), default=None)
+
+    def _next_turn(self) -> Instant | None:
+        """Return when the next queued delivery may be retried, unless that needs an answer."""
+        if not self._queue or 2 * len(self._in_flight) >= NOTIFICATIONS_IN_FLIGHT_MAX:
+            return None
+        is_down = self._retries >= NOTIFICATION_RETRIES_IN_A_ROW_MAX
+        return Instant(max(self._paused_until, self._retried_at + is_down * NOTIFICATION_PROBE_MS))
 
     def send(self, key: K, payload: P, sent_id: str, now: Instant) -> None:
         """Record an attempt: a first one if there is `room`, or a retry that is due."""
         delivery = self._by_key.setdefault(key, Delivery(key, payload, now))
+        if delivery.attempts:
+            del self._by_id[delivery.sent_id]
+            self._retries, self._retried_at = self._retries + 1, now
         delivery.payload, delivery.sent_id, delivery.stage = payload, sent_id, Stage.SENT
+        self._by_id[sent_id] = delivery
+        self._in_flight.add(key)
         delivery.attempts += 1
         self._timers.renew(key, Instant(now + NOTIFICATION_ANSWER_MS_MAX))
 
     def drop(self, key: K) -> None:
         """End a delivery that is no longer wanted, if there is one."""
-        self._by_key.pop(key, None)
+        if (delivery := self._by_key.pop(key, None)) is not None:
+            del self._by_id[delivery.sent_id]
+        self._in_flight.discard(key)
         self._timers.release(key)
 
     def erase(self, key: K) -> None:
@@ -131,7 +164,8 @@ class Deliveries(Generic[K, P]):
         if answer.retry_after_ms:
             span_ms = min(answer.retry_after_ms, NOTIFICATION_SPAN_MS_MAX)
             self._paused_until = max(self._paused_until, Instant(now + span_ms))
-        delivery = next((one for one in self._by_key.values() if one.sent_id == answer.id), None)
+        delivery = self._by_id.get(answer.id)
+        self._retries = 0 if answer.taken else self._retries
         if delivery is not None and answer.taken:
             # A late acceptance counts, because the receiver may be slow or busy.
             self.accepted += 1
@@ -146,17 +180,26 @@ class Deliveries(Generic[K, P]):
             delivery = self._by_key[key]
             if delivery.stage is Stage.SENT:
                 self._fail(delivery, "no answer", now)
-            elif self.is_receiver_gone:
-                self._end(delivery, Stage.ABANDONED)
+                yield delivery
             elif now < self._paused_until:
                 self._back_off(delivery, now)
             else:
-                delivery.stage = Stage.DUE
-            yield delivery
+                delivery.stage = Stage.QUEUED
+                heapq.heappush(self._queue, (delivery.attempts, key))
+        for _ in range(_STEP if self._queue else 0):
+            if (turn := self._next_turn()) is None or now < turn:
+                return
+            queued = self._by_key.get(heapq.heappop(self._queue)[1])
+            if queued is not None and queued.stage is Stage.QUEUED:
+                queued.stage = Stage.DUE
+                if self.is_receiver_gone:
+                    self._end(queued, Stage.ABANDONED)
+                yield queued
 
     def _fail(self, delivery: Delivery[K, P], reason: str, now: Instant) -> None:
         self.failed += 1
         delivery.failure = reason
+        self._in_flight.discard(delivery.key)
         if now - delivery.began < NOTIFICATION_SPAN_MS_MAX and not self.is_receiver_gone:
             self._back_off(delivery, now)
             return

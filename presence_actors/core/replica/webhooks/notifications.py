@@ -18,7 +18,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final, NamedTuple
 
-from crdt import Row, VersionVector
+from msgspec.structs import replace
+
+from crdt import Row
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.ids import zone_of
@@ -34,6 +36,7 @@ from presence_actors.core.replica.webhooks.ledger import (
     notification,
     with_mark,
 )
+from presence_actors.core.replica.webhooks.log_reader import LogReader
 from presence_actors.core.replica.webhooks.user_rows import UserKey, UserRows, user_of
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.returns import LONG_AGO
@@ -43,6 +46,7 @@ from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
+    LeaveReason,
     decode_intent,
     decode_notified,
 )
@@ -55,7 +59,6 @@ __all__ = ["Notifications"]
 _STEP: Final = 100
 #: The confirmations of one tick. A silence ends for all shards of a worker in the same tick.
 _CONFIRMATIONS_STEP: Final = 10
-_NOTHING: Final = VersionVector()
 #: A status that keeps changing is sent after this many debounce intervals.
 _DEBOUNCES_MAX: Final = 10
 
@@ -103,8 +106,12 @@ class Notifications:
         #: The users whose `offline` was accepted with a mark, each with the number of its record.
         #: They wait for the end of the silence.
         self._unconfirmed: dict[UserKey, int] = {}
-        #: Per map, the range of its log that `note_all` has yet to read.
-        self._unread: dict[int, tuple[int, int]] = {}
+        self._unread = [LogReader(one, step=_STEP) for one in context.store.maps]
+
+    @property
+    def is_in_silence(self) -> bool:
+        """Whether an `offline` has a mark, as of the last tick."""
+        return self._silence.since is not None
 
     def inspect(self) -> NoticesView:
         """Return a view of the state for operators and metrics."""
@@ -138,24 +145,17 @@ class Notifications:
 
         Those are the users with an entry, and the users that app servers do not know as offline.
         """
-        presence, durable = self._context.store.maps
-        self._unread = {PRESENCE: (0, presence.log_position), DURABLE: (0, durable.log_position)}
+        for reader in self._unread:
+            reader.begin()
         self._read_on(now)
 
     def _read_on(self, now: Now) -> None:
         """Take the next rows for `note_all`. Those that change meanwhile come through `note`."""
-        for which, (after, last) in list(self._unread.items()):
-            rows, reached, _ = self._context.store.maps[which].missing(
-                _NOTHING, after=after, limit=_STEP
-            )
-            self._unread[which] = reached, last
-            if reached >= last:
-                del self._unread[which]
-            for row in rows:
-                if which == DURABLE:
-                    self._note_stored(row, now)
-                elif row.live and (key := user_of(row)) is not None:
-                    self._schedule_check(key, now)
+        for row in self._unread[PRESENCE].take():
+            if row.live and (key := user_of(row)) is not None:
+                self._schedule_check(key, now)
+        for row in self._unread[DURABLE].take():
+            self._note_stored(row, now)
 
     def _note_stored(self, record: Row, now: Now) -> None:
         key, kind, value = record.key[:2], record.key[2], record.value
@@ -167,13 +167,11 @@ class Notifications:
         elif kind == NOTIFIED_KEY and not is_known_offline(decode_notified(value), zone):
             self._schedule_check(key, now)
 
-    def note_dropped(self, records: list[Row], now: Now, *, is_synced: bool) -> None:
+    def note_dropped(self, records: list[Row], now: Now) -> None:
         """Take the records that the durable map has dropped."""
         for row in records:
             if row.key[2] == NOTIFIED_KEY and self._ledger.note_dropped(row, now):
                 self._checks.renew(row.key[:2], now.instant)
-        if is_synced:
-            self.note(DURABLE, records, now)
 
     def note_file(self, records: Iterable[Row]) -> None:
         """Take the records of a file."""
@@ -204,7 +202,8 @@ class Notifications:
 
     def deadline(self) -> Instant | None:
         """Return when the next status check, intent expiry or retry is due."""
-        if self._unread or self._released or (self._unconfirmed and self._silence.since is None):
+        is_reading = not (self._unread[PRESENCE].is_done and self._unread[DURABLE].is_done)
+        if is_reading or self._released or (self._unconfirmed and self._silence.since is None):
             return self._context.now.instant
         tables = (self._checks, self._intent_expiries, self._deliveries)
         return min((end for one in tables if (end := one.deadline()) is not None), default=None)
@@ -356,6 +355,10 @@ class Notifications:
 
     def _send(self, key: UserKey, notice: _Notice, now: Now) -> None:
         sent = with_mark(key, notice.notify, self._silence.since)
+        if notice.is_farewell:
+            sent = replace(sent, reason=LeaveReason.ERASED)
+        elif sent.status == UserStatus.OFFLINE:
+            sent = replace(sent, reason=self._rows.goodbye(key, now.wall)[0])
         self._deliveries.send(key, notice, sent.id, now.instant)
         self._context.effects.append(sent)
 

@@ -7,13 +7,14 @@ from typing import Final
 
 from crdt import Row, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import NodeId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.rules import Markers
-from presence_actors.core.shared.user_status import fold_user
+from presence_actors.core.shared.user_status import fold_user, goodbye_of, intent_of
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -23,6 +24,7 @@ from presence_actors.core.values import (
     decode_end,
     decode_last_seen,
     decode_notified,
+    entry_intent,
     is_ephemeral,
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
@@ -67,9 +69,36 @@ class UserRows:
             wall=wall,
         )
 
+    def _status_records(self, key: UserKey) -> list[Row]:
+        """Return a user's intent and last-seen time, without a look at her many rules."""
+        stored = (self._store.durable.get((*key, kind)) for kind in (INTENT_KEY, LAST_SEEN_KEY))
+        return [row for row in stored if row is not None and not self._markers.erases(row)]
+
+    def is_hidden(self, key: UserKey, wall: WallMs) -> bool:
+        """Return whether the user has chosen `invisible`."""
+        return intent_of(self._status_records(key), wall).status == IntentStatus.INVISIBLE
+
+    def is_visible(self, key: UserKey, wall: WallMs) -> bool:
+        """Return whether the user has a session that watchers see, if only as `unreachable`."""
+        rows = filterfalse(self._markers.ends, self._store.presence.topic_rows(key[0]))
+        shown = (row for row in rows if entry_intent(row.status) != IntentStatus.INVISIBLE)
+        return any(shown) and not self.is_hidden(key, wall)
+
+    def goodbye(self, key: UserKey, wall: WallMs) -> tuple[str | None, WallMs | None]:
+        """Return why and when an `offline` user left, if known. Hiding is a sign-off."""
+        goodbye = goodbye_of((), self._status_records(key), wall)
+        if self.is_hidden(key, wall):
+            return goodbye.reason or LeaveReason.LEFT, goodbye.last_seen
+        return self._ephemeral_end(key) or (goodbye.reason, goodbye.last_seen)
+
+    def has_ended_since(self, key: UserKey, since: WallMs, wall: WallMs) -> bool:
+        """Return whether a session has ended from this time on. A hidden user's do not count."""
+        rows = () if self.is_hidden(key, wall) else self._session_rows(key)
+        return any(stamp_wall(row.stamp) >= since for row in rows)
+
     def has_moved(self, key: UserKey, offline: StatusFrame) -> bool:
         """Return whether the user's last session has gone on at a gateway of which we lack news."""
-        return LeaveReason.REPLACED in (offline.reason, self._ephemeral_end(key))
+        return LeaveReason.REPLACED in (offline.reason, *(self._ephemeral_end(key) or ()))
 
     def is_forgotten(self, key: UserKey) -> bool:
         """Return whether the user is forgotten, and has not returned."""
@@ -86,12 +115,12 @@ class UserRows:
         rows = self._store.presence.topic_rows(key[0], beyond=_NOTHING)
         return [*filterfalse(is_end_request, rows)]
 
-    def _ephemeral_end(self, key: UserKey) -> str | None:
-        """Return why the user's last session ended, if no last-seen record says so."""
+    def _ephemeral_end(self, key: UserKey) -> tuple[str, WallMs] | None:
+        """Return why and when the user's last session ended, if no last-seen record says so."""
         last = max(self._session_rows(key), key=lambda row: row.stamp, default=None)
         if last is None or last.live or not is_ephemeral(last):
             return None
-        return decode_end(last.value).reason
+        return decode_end(last.value).reason, WallMs(stamp_wall(last.stamp))
 
     def is_ephemeral(self, key: UserKey) -> bool:
         """Return whether the user has had only ephemeral sessions."""

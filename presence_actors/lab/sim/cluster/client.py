@@ -18,6 +18,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.entries import Meta
 from presence_actors.core.events import AppAsked, ConnectionLost, DeadlineReached, SessionEvent
+from presence_actors.core.grants import Names
 from presence_actors.core.ids import ConnectionId, NodeName, RequestId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.session import SessionMachine
@@ -78,8 +79,9 @@ class Client:
         #: When each answer arrived, in virtual milliseconds.
         self.answered_ms: dict[RequestId, int] = {}
         self.frozen = False
-        #: The profile in the token of each new connection.
+        #: The profile and the kept rooms in the token of each new connection.
         self.profile: Meta | None = None
+        self.keeps: Names | None = None
         #: Whether the client's network lets it connect to gateways.
         self.reachable = True
         #: If set, a load balancer leads each new connection to this gateway, whatever its URL.

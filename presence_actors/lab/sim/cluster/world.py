@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count, product
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -36,6 +36,7 @@ from presence_actors.core.effects import (
     Discard,
     GatewayEffect,
     Notify,
+    NotifyGone,
     PassOn,
     Save,
     Send,
@@ -141,7 +142,8 @@ class Trace:
 
 
 #: A webhook receiver. It takes the worker, the notification, and a function for the response.
-Notified = Callable[[NodeId, Notify, Callable[[NoticeAnswered], None]], None]
+#: Gets a `Notify` or, only if triggers are set, a `NotifyGone`.
+Notified = Callable[[NodeId, Any, Callable[[NoticeAnswered], None]], None]
 
 
 class World:
@@ -531,7 +533,7 @@ class World:
             self._send(process, effect.to, effect.messages)
         elif isinstance(effect, Save | Discard):
             self.disks_of(process).carry_out(process, effect)
-        elif isinstance(effect, Notify) and self.notified is not None:
+        elif isinstance(effect, Notify | NotifyGone) and self.notified is not None:
             self._trace.note(self.elapsed_ms, process.name, effect.id)
             self.notified(process.node, effect, partial(self._post, process))
 
@@ -666,7 +668,7 @@ class World:
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name))
+            identity = Identity(Namespace("default"), UserId(client.name), keeps=client.keeps)
             identity = msgspec.structs.replace(identity, profile=client.profile)
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
@@ -782,11 +784,11 @@ class World:
 
     # HTTP commands and queries.
 
-    def act(self, gateway: NodeName, act: Command) -> RequestId:
+    def act(self, gateway: NodeName, act: Command, namespace: str = "default") -> RequestId:
         """Submit an HTTP command to a gateway. The result appears in `acted`."""
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))
-        self.tell(gateway, ActRequested(request, Namespace("default"), act))
+        self.tell(gateway, ActRequested(request, Namespace(namespace), act))
         return request
 
     def query(self, gateway: int, *, topics: list[str], users: list[str]) -> Answer | None:

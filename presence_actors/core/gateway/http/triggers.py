@@ -1,0 +1,59 @@
+"""Passes the commands for triggers to the replicas, and their answers back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from presence_actors.core.commands import WhenGone
+from presence_actors.core.effects import CommandResult
+from presence_actors.core.events import ActRequested
+from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.upstream.shard import Upstream
+from presence_actors.core.limits import COMMANDS_PENDING_MAX, TRIGGER_AFTER_MS_MAX
+from presence_actors.core.messages import TriggerAnswer, TriggerOrder
+from presence_actors.core.shared.triggers import home_of, trigger_key
+from presence_actors.core.vocabulary import Err, ErrorCode
+
+__all__ = ["TriggerCommands"]
+
+
+class TriggerCommands:
+    """Executes `WhenGone`."""
+
+    def __init__(self, gateway: GatewayState) -> None:
+        self._gateway = gateway
+
+    def execute(self, event: ActRequested, command: WhenGone) -> None:
+        """Queue the order for a command, or refuse that."""
+        gateway = self._gateway
+        key = trigger_key(event.namespace, command.id, command.user, command.room)
+        queue, refusal = gateway.upstreams.of(home_of(key)).queue, self._refusal(command)
+        if refusal is None and len(queue.orders) >= COMMANDS_PENDING_MAX:
+            error = f"{COMMANDS_PENDING_MAX} triggers already wait for a replica; try again"
+            refusal = Err(code=ErrorCode.UNAVAILABLE, message=error)
+        if refusal is not None:
+            gateway.effects.append(CommandResult(event.request, refusal=refusal))
+            return
+        at, is_repeat = event.made or gateway.now.wall, event.made is not None
+        queue.order(
+            TriggerOrder(event.request, key, at, is_repeat, command.after_ms, command.cancels)
+        )
+
+    def note_answers(self, upstream: Upstream, answers: Iterable[TriggerAnswer]) -> None:
+        """Answer the commands that a replica has saved or refused."""
+        for one in answers:
+            if (order := upstream.queue.orders.pop(one.request, None)) is not None:
+                refusal = None if one.code is None else Err(code=one.code, message=one.message)
+                self._gateway.effects.append(CommandResult(one.request, order.at, refusal))
+
+    def _refusal(self, command: WhenGone) -> Err | None:
+        least_ms = self._gateway.knobs.margin_ms
+        if not (command.user or command.room):
+            return Err(code=ErrorCode.BAD_FRAME, message="a trigger needs a user, a room or both")
+        if command.cancels or least_ms <= command.after_ms <= TRIGGER_AFTER_MS_MAX:
+            return None
+        error = (
+            f"after is {command.after_ms / 1_000:g} s; give from {least_ms / 1_000:g} s, in which "
+            f"a silent server is noticed, to {TRIGGER_AFTER_MS_MAX // 1_000} s"
+        )
+        return Err(code=ErrorCode.BAD_FRAME, message=error)

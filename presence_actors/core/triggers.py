@@ -1,0 +1,102 @@
+"""What app servers and operators are shown of triggers.
+
+`core.replica.webhooks.triggers` says when a trigger fires.
+"""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+
+from presence_actors.core.ids import Namespace, ShardId, UserId
+from presence_actors.core.instants import WallMs
+
+__all__ = [
+    "ExplainedTrigger",
+    "ListedTrigger",
+    "TriggerQuestion",
+    "TriggerSlice",
+    "Wait",
+    "describe_wait",
+]
+
+#: The user and the kind in the key of a trigger. A shard lists its triggers in their order.
+Place = tuple[str, str]
+
+
+class Wait(enum.StrEnum):
+    """What an armed trigger waits for. The first that applies is named."""
+
+    LEAVE = "leave"
+    AFTER = "after"
+    CONTACT = "contact"
+    RETURNS = "returns"
+    SHARD = "shard"
+    SENDER = "sender"
+    RECEIVER = "receiver"
+
+
+_WAITS: dict[str, str] = {
+    Wait.LEAVE: "a leave",
+    Wait.AFTER: "the end of its `after`",
+    Wait.CONTACT: "contact with a silent server",
+    Wait.RETURNS: "the chance of lost clients to return",
+    Wait.SHARD: "a shard without which its user can join no room",
+    Wait.SENDER: "the replica that posts it, in the zone where it was set",
+    Wait.RECEIVER: "the backend to accept its webhook",
+}
+
+
+def describe_wait(wait: str) -> str:
+    """Return a wait in words. A later release may have more of them."""
+    return _WAITS.get(wait, wait)
+
+
+class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
+    """An armed trigger. Without a room it waits for `offline`, without a user for an empty room."""
+
+    id: str
+    user: UserId | None
+    room: str | None
+    after_ms: int
+    set_at: WallMs
+    #: Where it was set, and so whose receiver gets the webhook.
+    zone: str
+    #: leave, after, contact, returns, shard, sender or receiver.
+    waits_for: str
+    #: Why and when she left, as the webhook would say now.
+    reason: str | None
+    left_at: WallMs | None
+
+
+class ExplainedTrigger(ListedTrigger, frozen=True, kw_only=True):
+    """A trigger that is armed, or has ended lately. Then `waits_for` is empty."""
+
+    #: accepted, cancelled or given_up.
+    outcome: str | None = None
+    ended_at: WallMs | None = None
+
+
+class TriggerQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Asks a worker for the next triggers of a shard, as far as they have the given names."""
+
+    namespace: Namespace
+    shard: ShardId
+    id: str | None = None
+    user: UserId | None = None
+    #: A topic without the namespace.
+    room: str | None = None
+    #: The last trigger of the previous page, and that of the previous slice.
+    after: Place | None = None
+    start: Place = ("", "")
+
+
+class TriggerSlice(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A worker's answer, with the fields of a `core.online.Slice`."""
+
+    is_synced: bool
+    triggers: list[ListedTrigger] = []
+    next: Place | None = None
+    silences: list[tuple[str, WallMs]] = []
+    awaits_clients: bool = False

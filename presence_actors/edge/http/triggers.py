@@ -1,0 +1,97 @@
+"""Serves the routes that set, cancel and list triggers."""
+
+from __future__ import annotations
+
+import base64
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from presence_actors.core.commands import FindSources, WhenGone
+from presence_actors.core.ids import ShardId, UserId, room_name
+from presence_actors.core.online import TriggerWalk
+from presence_actors.core.shared.triggers import trigger_key
+from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
+from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.edge.http.calls import Call
+from presence_actors.edge.http.online import ask_slices, walking
+from presence_actors.edge.http.queries import limit_of
+from presence_actors.edge.http.responses import answer
+from presence_actors.wire.http_bodies import TriggerBody, trigger_of
+from presence_actors.wire.peer import TRIGGERS_SUBJECT
+from presence_actors.wire.validation import FrameRefused, identifier, room_topic
+
+__all__ = ["TriggerCancelled", "TriggerSet", "cancel", "page", "set_trigger"]
+
+_LAST: Final = msgspec.json.Decoder(tuple[str, TriggerBody])
+
+
+class TriggerCancelled(msgspec.Struct, frozen=True):
+    """A trigger that is not armed any more, if it was."""
+
+    id: str
+    user: str | None
+    room: str | None
+
+
+class TriggerSet(TriggerCancelled, frozen=True):
+    """A trigger that is armed and saved."""
+
+    after_ms: int
+
+
+async def set_trigger(call: Call) -> web.Response:
+    """Set a trigger."""
+    command = trigger_of(await call.body(TriggerBody), call.request.match_info["trigger"])
+    await call.run(command)
+    return answer(TriggerSet(*_names(command), command.after_ms))
+
+
+async def cancel(call: Call) -> web.Response:
+    """End a trigger without a webhook."""
+    command = trigger_of(TriggerBody(**call.request.query), call.request.match_info["trigger"])
+    await call.run(replace(command, cancels=True))
+    return answer(TriggerCancelled(*_names(command)))
+
+
+def _names(command: WhenGone) -> tuple[str, str | None, str | None]:
+    return command.id, command.user, command.room and room_name(command.room)
+
+
+async def page(call: Call) -> web.Response:
+    """Answer with a page of the armed triggers."""
+    query, namespace = call.request.query, call.identity.namespace
+    question = TriggerQuestion(
+        namespace,
+        ShardId(0),
+        id=identifier(query["id"], what="id") if "id" in query else None,
+        user=UserId(identifier(query["user"], what="user")) if "user" in query else None,
+        room=room_topic(query["room"], what="room") if "room" in query else None,
+    )
+    find, limit = FindSources(), limit_of(query.get("limit"))
+    if "page" in query:
+        last = _last_in(query["page"])
+        find = FindSources(after_room=last.room) if last.room else FindSources(last.user)
+        question = replace(
+            question, after=trigger_key(namespace, last.id, last.user, last.room)[1:]
+        )
+    async with walking(call, find) as sources:
+        walk = TriggerWalk(sources, replace(question, shard=sources.first), limit=limit)
+        await ask_slices(call.api, walk, TRIGGERS_SUBJECT, TriggerSlice)
+    return answer(walk.page(None if walk.last is None else _page_after(walk.last)))
+
+
+def _page_after(last: ListedTrigger) -> str:
+    names = TriggerBody(user=last.user or msgspec.UNSET, room=last.room or msgspec.UNSET)
+    return base64.urlsafe_b64encode(msgspec.json.encode((last.id, names))).decode().rstrip("=")
+
+
+def _last_in(text: str) -> WhenGone:
+    try:
+        name, names = _LAST.decode(base64.urlsafe_b64decode(text + "=="))
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        reason = "page is invalid; give the `next` of the previous page"
+        raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
+    return trigger_of(names, name)
